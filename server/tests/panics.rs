@@ -60,7 +60,7 @@ impl Protocol for FaultyProtocol {
     }
 
     fn is_finished(&self) -> bool {
-        assert_ne!(self.fault, "poll");
+        assert_ne!(self.fault, "is_finished");
         false
     }
 
@@ -135,7 +135,7 @@ fn handler_panic_closes_only_its_own_connection() {
     for (n, fault) in [
         "data",
         "encoder",
-        "poll",
+        "is_finished",
         "eof",
         "disconnect",
         "twice",

@@ -273,7 +273,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let _lock = register(dir.path(), "1", 7, "/d");
         std::os::unix::fs::symlink(dir.path().join("1.json"), dir.path().join("2.json")).unwrap();
-        assert_eq!(run_files(dir.path()).len(), 1, "links are ignored");
+        assert_eq!(run_files(dir.path()).len(), 1, "symlinks are ignored");
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
         assert!(run_files(dir.path()).is_empty());
     }

@@ -83,7 +83,7 @@ mod tests {
             candidates.split_whitespace(),
             stagger,
             attempt,
-            |error: &String| error == "!final",
+            |error: &String| error == "!fatal",
         ));
         (result, started.into_inner())
     }
@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn fatal_error_ends_race() {
         assert_eq!(
-            run_race("!a !final c", LONG),
-            (Err(vec!["!a".into(), "!final".into()]), 2)
+            run_race("!a !fatal c", LONG),
+            (Err(vec!["!a".into(), "!fatal".into()]), 2)
         );
     }
 }

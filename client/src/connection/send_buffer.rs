@@ -471,7 +471,10 @@ mod tests {
         );
         let mut late = Box::pin(send_buffer.send(b"late\n", false, |_| ()));
         assert!(late.as_mut().now_or_never().is_none(), "the buffer is full");
-        assert_eq!(try_take(&send_buffer).unwrap().len(), MAX_BUFFERED + 6);
+        assert_eq!(
+            try_take(&send_buffer).unwrap().len(),
+            MAX_BUFFERED + "early\n".len()
+        );
         assert!(late.now_or_never().unwrap().is_ok());
     }
 

@@ -47,11 +47,11 @@ impl SeqTracker {
         // Messages arrive in batches from one origin, so it is usually at the front already.
         self.0[..=index].rotate_right(1);
         let last = &mut self.0[0].1;
-        if last
-            .1
-            .zip(position)
-            .map_or(seq <= last.0, |(last, position)| position <= last)
-        {
+        let is_duplicate = match (last.1, position) {
+            (Some(last_position), Some(position)) => position <= last_position,
+            _ => seq <= last.0,
+        };
+        if is_duplicate {
             return SeqStatus::Duplicate;
         }
         let missed = seq.saturating_sub(last.0 + 1);

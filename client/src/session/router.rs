@@ -675,8 +675,8 @@ mod tests {
             .map(|delivery| match delivery {
                 Delivery::Message(m) => format!("{} {}", m.channel, m.seq),
                 Delivery::Gap(g) => format!("gap {} {}", g.channel, g.missed),
-                Delivery::Disconnected => "off".into(),
-                Delivery::Reconnected => "on".into(),
+                Delivery::Disconnected => "disconnected".into(),
+                Delivery::Reconnected => "reconnected".into(),
             })
             .collect()
     }
@@ -718,7 +718,7 @@ mod tests {
         router.deliver(message("ops", "a", 4));
         assert_eq!(
             received(&mut sub),
-            ["ops 1", "off", "on", "gap ops 2", "ops 4"]
+            ["ops 1", "disconnected", "reconnected", "gap ops 2", "ops 4"]
         );
         router.deliver(message("ops", "a-restarted", 1));
         assert_eq!(received(&mut sub), ["ops 1"]);
@@ -731,7 +731,7 @@ mod tests {
         }
         assert_eq!(
             received(&mut sub),
-            ["off"],
+            ["disconnected"],
             "unread interruptions are merged"
         );
     }
@@ -753,7 +753,10 @@ mod tests {
             router.deliver(message("ops", origin, seq));
         }
         for sub in [&mut one, &mut two] {
-            assert_eq!(received(sub), ["off", "on", "ops 8", "gap ops 2", "ops 4"]);
+            assert_eq!(
+                received(sub),
+                ["disconnected", "reconnected", "ops 8", "gap ops 2", "ops 4"]
+            );
         }
     }
 
@@ -939,14 +942,23 @@ mod tests {
         router.deliver(message_with_id(15, 2, "ops", 7));
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
-        assert_eq!(received(&mut ops), ["off", "on", "ops 1", "ops 7", "off"]);
+        assert_eq!(
+            received(&mut ops),
+            [
+                "disconnected",
+                "reconnected",
+                "ops 1",
+                "ops 7",
+                "disconnected"
+            ]
+        );
         // The replay overlaps, and the connection is lost again before the restore completes.
         for (hlc, server, seq) in [(15, 2, 7), (18, 2, 8), (21, 1, 2)] {
             router.deliver(message_with_id(hlc, server, "ops", seq));
         }
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
-        assert_eq!(received(&mut ops), ["ops 8", "ops 2", "off"]);
+        assert_eq!(received(&mut ops), ["ops 8", "ops 2", "disconnected"]);
     }
 
     #[test]
@@ -1017,10 +1029,13 @@ mod tests {
         router.on_restored();
         router.confirm(2, None);
         router.deliver(message_with_id(102, 1, "ops", 102));
-        assert_eq!(received(&mut live), ["ops 100", "ops 101", "on", "ops 102"]);
+        assert_eq!(
+            received(&mut live),
+            ["ops 100", "ops 101", "reconnected", "ops 102"]
+        );
         let expected = (50..=101)
             .map(|seq| format!("ops {seq}"))
-            .chain(["on".into(), "ops 102".into()]);
+            .chain(["reconnected".into(), "ops 102".into()]);
         assert_eq!(received(&mut replaying), expected.collect::<Vec<_>>());
     }
 }

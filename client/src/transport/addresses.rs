@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(
             cluster.reconnect_order(&[], "a:1", &[], 0.0),
             ["a:1", "b:1", "c:1"],
-            "a hub that has just started"
+            "a newly started server lists only itself"
         );
         cluster.update(&list("1:1 2:1 3:1 4:1 5:1 6:1 c:1"));
         assert_eq!(

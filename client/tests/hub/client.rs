@@ -62,7 +62,7 @@ fn message_is_delivered_with_headers_and_reply_channel() {
         assert_eq!((published.seq, published.subscribers), (1, 1));
         for sub in [&mut exact, &mut wildcard] {
             let Some(Delivery::Message(message)) = sub.next().await else {
-                panic!("a message")
+                panic!("expected a message")
             };
             assert_eq!(
                 (message.channel.as_str(), message.from.as_str(), message.seq),
@@ -88,7 +88,7 @@ fn unacked_publishes_are_ordered_and_flushed() {
         assert_eq!(alice.publish("ops", "last").await.unwrap().seq, 20_001);
         for n in 0..20_000 {
             let Some(Delivery::Message(message)) = sub.next().await else {
-                panic!("message {n}")
+                panic!("expected message {n}")
             };
             assert_eq!(message.data.get(), n.to_string());
         }
@@ -171,7 +171,10 @@ fn reconnect_restores_name_subscriptions_and_services() {
         assert_eq!(hub.subscriptions("carol"), ["ops"]);
         assert!(hub.has_provider("add"));
         hub.publish("ops", "2");
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 2"]);
+        assert_eq!(
+            next_deliveries(&mut ops, 3).await,
+            ["disconnected", "reconnected", "ops: 2"]
+        );
     });
 }
 
@@ -206,14 +209,24 @@ fn reconnect_replays_history_and_reports_evicted_messages() {
         hub.publish("ops", "5");
         assert_eq!(
             next_deliveries(&mut ops, 6).await,
-            ["off", "gap ops 1", "ops: 3", "ops: 4", "on", "ops: 5"]
+            [
+                "disconnected",
+                "gap ops 1",
+                "ops: 3",
+                "ops: 4",
+                "reconnected",
+                "ops: 5"
+            ]
         );
         let restarted = Hub::start("alpha");
         relay.set_target(Some(restarted.addr()));
         hub.drop_connections();
         reconnected(&mut events).await;
         restarted.publish("ops", "1");
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"]);
+        assert_eq!(
+            next_deliveries(&mut ops, 3).await,
+            ["disconnected", "reconnected", "ops: 1"]
+        );
     });
 }
 
@@ -247,11 +260,8 @@ fn in_flight_request_survives_reconnect_and_runs_once() {
             let (response, ()) = futures::join!(bob.request("slow", 1), interrupt);
             assert_eq!(response.unwrap().get(), r#""done""#);
         }
-        assert_eq!(
-            hub.server.services.counts().2,
-            2,
-            "each request was executed once"
-        );
+        let (_, _, total_requests) = hub.server.services.counts();
+        assert_eq!(total_requests, 2, "each request was executed once");
     });
 }
 
@@ -340,7 +350,8 @@ fn drain_redirects_client_to_advertised_server() {
         let client = connect(&old, "alice").await;
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
-        old.set_peers(&[new.addr()], 100);
+        let max_clients = 100;
+        old.set_peers(&[new.addr()], max_clients);
         old.drain();
         let closing = find_event(&mut events, |event| match event {
             Event::Closing(closing) => Some(closing),
@@ -350,7 +361,10 @@ fn drain_redirects_client_to_advertised_server() {
         assert_eq!(reconnected(&mut events).await, "alice");
         assert_eq!(new.subscriptions("alice"), ["ops"]);
         new.publish("ops", "1");
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"]);
+        assert_eq!(
+            next_deliveries(&mut ops, 3).await,
+            ["disconnected", "reconnected", "ops: 1"]
+        );
     });
 }
 

@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 /// A timeout that fails the test if the client waits for it.
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// A peer's client limit at which it is advertised for failover, but is not a redirect target.
+const NO_CAPACITY: u32 = 0;
+/// A peer's client limit at which new clients are redirected to it.
+const SPARE_CAPACITY: u32 = 100;
+
 /// Returns an address that refuses connections.
 fn closed_port() -> String {
     hubbub_testkit::port::reserve().to_string()
@@ -34,7 +39,7 @@ async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> (Strin
 fn client_fails_over_to_advertised_server() {
     run(async {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        alpha.set_peers(&["0.0.0.0:7411", beta.addr()], 0);
+        alpha.set_peers(&["0.0.0.0:7411", beta.addr()], NO_CAPACITY);
         let client = connect(&alpha, "alice").await;
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
@@ -53,7 +58,10 @@ fn client_fails_over_to_advertised_server() {
             (vec!["ops".into()], true)
         );
         beta.publish("ops", "1");
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"]);
+        assert_eq!(
+            next_deliveries(&mut ops, 3).await,
+            ["disconnected", "reconnected", "ops: 1"]
+        );
     });
 }
 
@@ -146,7 +154,7 @@ fn initial_connect_skips_unresponsive_address() {
 fn overloaded_server_redirects_transparently() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        alpha.set_peers(&[beta.addr()], 100);
+        alpha.set_peers(&[beta.addr()], SPARE_CAPACITY);
         let client = connect(&alpha, "alice").await;
         assert_eq!(
             (client.server_info().server.as_str(), client.name().as_str()),
@@ -169,8 +177,8 @@ fn overloaded_server_redirects_transparently() {
 fn redirect_loop_stops_after_one_hop() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        alpha.set_peers(&[beta.addr()], 100);
-        beta.set_peers(&[alpha.addr()], 100);
+        alpha.set_peers(&[beta.addr()], SPARE_CAPACITY);
+        beta.set_peers(&[alpha.addr()], SPARE_CAPACITY);
         assert_eq!(connect(&alpha, "alice").await.server_info().server, "beta");
         assert_eq!(
             (alpha.total_connections(), beta.total_connections()),
@@ -183,7 +191,7 @@ fn redirect_loop_stops_after_one_hop() {
 fn unreachable_redirect_falls_back_to_original_server() {
     run(async {
         let alpha = Hub::start("alpha");
-        alpha.set_peers(&[&closed_port(), &closed_port()], 100);
+        alpha.set_peers(&[&closed_port(), &closed_port()], SPARE_CAPACITY);
         assert_eq!(connect(&alpha, "alice").await.server_info().server, "alpha");
         assert_eq!(alpha.total_connections(), 2);
     });
@@ -196,7 +204,7 @@ fn redirect_uses_first_reachable_target() {
         let unresponsive = black_hole().await;
         alpha.set_peers(
             &[&closed_port(), &unresponsive, beta.addr(), gamma.addr()],
-            100,
+            SPARE_CAPACITY,
         );
         let options = Options::new(alpha.addr()).connect_timeout(Duration::from_secs(10));
         assert_eq!(
@@ -212,7 +220,7 @@ fn name_conflict_at_redirect_target_falls_back() {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let other = connect(&beta, "alice").await;
         beta.log_in(&other, "another account");
-        alpha.set_peers(&[beta.addr()], 100);
+        alpha.set_peers(&[beta.addr()], SPARE_CAPACITY);
         let client = connect(&alpha, "alice").await;
         assert_eq!(
             (client.server_info().server.as_str(), client.name().as_str()),
@@ -225,7 +233,7 @@ fn name_conflict_at_redirect_target_falls_back() {
 fn redirects_can_be_disabled() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        alpha.set_peers(&[beta.addr()], 100);
+        alpha.set_peers(&[beta.addr()], SPARE_CAPACITY);
         let client = Options::new(alpha.addr())
             .follow_redirects(false)
             .connect()
@@ -244,9 +252,9 @@ fn redirects_are_followed_on_every_reconnect() {
         // attempt.
         let relay = Relay::to(&beta).await;
         relay.forward_once();
-        alpha.set_peers(&[relay.addr()], 0);
-        beta.set_peers(&[gamma.addr()], 100);
-        gamma.set_peers(&[relay.addr()], 0);
+        alpha.set_peers(&[relay.addr()], NO_CAPACITY);
+        beta.set_peers(&[gamma.addr()], SPARE_CAPACITY);
+        gamma.set_peers(&[relay.addr()], NO_CAPACITY);
         let client = connect(&alpha, "alice").await;
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
@@ -259,7 +267,7 @@ fn redirects_are_followed_on_every_reconnect() {
         gamma.publish("ops", "1");
         assert_eq!(
             next_deliveries(&mut ops, 3).await,
-            ["off", "on", "ops: 1"],
+            ["disconnected", "reconnected", "ops: 1"],
             "one disconnect and one reconnect"
         );
         relay.set_target(Some(beta.addr()));
@@ -267,7 +275,7 @@ fn redirects_are_followed_on_every_reconnect() {
         assert_eq!(
             reconnected(&mut events).await.0,
             "beta",
-            "gamma is dead, so beta accepts the client after redirecting it"
+            "gamma is dead, so the redirect fails and the client returns to beta"
         );
         assert_eq!(beta.total_connections(), 3);
     });
@@ -358,7 +366,7 @@ fn drain_migrates_session_and_reports_gaps() {
         }
         // Offer no other live server, because it would win the connection race if beta took more
         // than 250 ms.
-        alpha.set_peers(&[beta.addr(), &closed_port()], 100);
+        alpha.set_peers(&[beta.addr(), &closed_port()], SPARE_CAPACITY);
         let start = Instant::now();
         alpha.drain();
         let retry_ms = loop {
@@ -380,7 +388,13 @@ fn drain_migrates_session_and_reports_gaps() {
         for sub in [&mut ops, &mut all] {
             assert_eq!(
                 next_deliveries(sub, 5).await,
-                ["off", "on", "ops: 3", "gap ops 2", "ops: 4"]
+                [
+                    "disconnected",
+                    "reconnected",
+                    "ops: 3",
+                    "gap ops 2",
+                    "ops: 4"
+                ]
             );
         }
     });

@@ -32,7 +32,10 @@ fn login_is_restored_until_token_is_deleted() {
         let mut events = client.events();
         let mut team = client.subscribe(["team.x"]).await.unwrap();
         hub.drop_connections();
-        assert_eq!(next_deliveries(&mut team, 2).await, ["off", "on"]);
+        assert_eq!(
+            next_deliveries(&mut team, 2).await,
+            ["disconnected", "reconnected"]
+        );
         client.publish("team.x", 1).await.unwrap();
         assert_eq!(next_deliveries(&mut team, 1).await, ["team.x: 1"]);
 
@@ -89,7 +92,10 @@ fn revoked_pattern_does_not_affect_other_patterns() {
         hub.publish("team.a", "2");
         assert_eq!(next_deliveries(&mut both, 1).await, ["team.a: 2"]);
         hub.drop_connections();
-        assert_eq!(next_deliveries(&mut both, 2).await, ["off", "on"]);
+        assert_eq!(
+            next_deliveries(&mut both, 2).await,
+            ["disconnected", "reconnected"]
+        );
         hub.publish("team.a", "3");
         assert_eq!(next_deliveries(&mut both, 1).await, ["team.a: 3"]);
     });

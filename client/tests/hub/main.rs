@@ -30,8 +30,8 @@ async fn next_deliveries(
     let deliveries = stream.take(count).map(|delivery| match delivery {
         Delivery::Message(m) => format!("{}: {}", m.channel, m.data),
         Delivery::Gap(gap) => format!("gap {} {}", gap.channel, gap.missed),
-        Delivery::Disconnected => "off".into(),
-        Delivery::Reconnected => "on".into(),
+        Delivery::Disconnected => "disconnected".into(),
+        Delivery::Reconnected => "reconnected".into(),
     });
     deliveries.collect().await
 }

@@ -58,7 +58,7 @@ fn replay_precedes_live_messages() {
         drop(live);
         let mut ops = client.subscribe_since(["ops"], start).await.unwrap();
         let Some(Delivery::Message(first)) = ops.next().await else {
-            panic!("a message")
+            panic!("expected a message")
         };
         assert_eq!(first.data.get(), "1");
         drop(ops);
@@ -103,7 +103,7 @@ fn replay_longer_than_queue_applies_backpressure() {
         assert!(
             markers
                 .iter()
-                .all(|marker| marker == "off" || marker == "on"),
+                .all(|marker| marker == "disconnected" || marker == "reconnected"),
             "{markers:?}"
         );
         assert_eq!(client.publish("ops", "last").await.unwrap().seq, 20_001);

@@ -365,9 +365,9 @@ fn announce_ready(
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
     }
 
-    if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure)
-        && !has_accounts
-    {
+    let is_exposed =
+        !addr.ip().is_loopback() || (config.web.base_url.is_some() && !config.insecure);
+    if is_exposed && !has_accounts {
         if config.insecure {
             log::warn!(addr:% = addr; "no accounts exist: anyone who can reach this address has full access");
         } else {

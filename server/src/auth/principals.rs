@@ -16,19 +16,30 @@ use std::sync::atomic::Ordering;
 
 /// The cache, optionally overlaid with uncommitted changes.
 #[derive(Clone, Copy)]
-struct Overlay<'a>(&'a AclCache, Option<&'a Changes>);
+struct Overlay<'a> {
+    cache: &'a AclCache,
+    changes: Option<&'a Changes>,
+}
 
 impl<'a> Overlay<'a> {
+    /// Returns a view of the committed state only.
+    fn committed(cache: &'a AclCache) -> Self {
+        Overlay {
+            cache,
+            changes: None,
+        }
+    }
+
     fn account(self, name: &str) -> Option<&'a Account> {
         let changed = self
-            .1
+            .changes
             .and_then(|changes| changes.accounts.get(&*fold_case(name)));
-        changed.map_or_else(|| self.0.account(name), Option::as_ref)
+        changed.map_or_else(|| self.cache.account(name), Option::as_ref)
     }
 
     fn token(self, id: &str) -> Option<&'a Token> {
-        let changed = self.1.and_then(|changes| changes.tokens.get(id));
-        changed.map_or_else(|| self.0.token(id), Option::as_ref)
+        let changed = self.changes.and_then(|changes| changes.tokens.get(id));
+        changed.map_or_else(|| self.cache.token(id), Option::as_ref)
     }
 
     fn issuers(self, principal: &Principal) -> impl Iterator<Item = Principal> + 'a {
@@ -94,18 +105,21 @@ impl<'a> Overlay<'a> {
 impl AclCache {
     /// Iterates over a principal and the chain of principals that issued its token.
     pub fn issuers(&self, principal: &Principal) -> impl Iterator<Item = Principal> + '_ {
-        Overlay(self, None).issuers(principal)
+        Overlay::committed(self).issuers(principal)
     }
 
     /// Checks that a principal's account and credential still exist. Ignores issuers, bans and
     /// expiry.
     pub fn check_current(&self, principal: &Principal) -> Result<(), ProtocolError> {
-        Overlay(self, None).check_current(principal)
+        Overlay::committed(self).check_current(principal)
     }
 
     /// Extends `changes` to delete every token whose account or issuer those changes revoke.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
-        let after = Overlay(self, Some(changes));
+        let after = Overlay {
+            cache: self,
+            changes: Some(changes),
+        };
         let owners = changes
             .tokens
             .keys()
@@ -213,7 +227,7 @@ impl AccessControl {
         now_ms: i64,
     ) -> Result<(), ProtocolError> {
         let cache = self.cache();
-        Overlay(&cache, None).check_chain(principal)?;
+        Overlay::committed(&cache).check_chain(principal)?;
         let mut chain = cache.issuers(principal);
         chain.try_for_each(|issuer| {
             issuer
@@ -238,7 +252,7 @@ impl AccessControl {
         }
         self.check_not_revoked(&login.principal, now_ms)?;
 
-        if Overlay(&self.cache(), None).is_logged_out(&login.principal) {
+        if Overlay::committed(&self.cache()).is_logged_out(&login.principal) {
             return not_allowed("your token was revoked");
         }
         if self

@@ -192,14 +192,16 @@ fn flags_override_environment_which_overrides_file() {
     // `HUBBUB_CONFIG`.
     let absent = [("HUBBUB_CONFIG", "/absent.toml")];
     let config = load_with(
-        &["--name", "far", "check", "--name", "near", "--config", file],
+        &[
+            "--name", "before", "check", "--name", "after", "--config", file,
+        ],
         &absent,
     )
     .unwrap()
     .config;
     assert_eq!(
         (config.name.value.as_str(), config.threads, config.insecure),
-        ("near", 2, true)
+        ("after", 2, true)
     );
 }
 

@@ -49,7 +49,7 @@ mod tests {
     fn identifies_listening_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("bound");
-        let owner = describe_port_owner(addr).expect("this process holds the port");
+        let owner = describe_port_owner(addr).expect("this process owns the port");
         assert!(
             owner.starts_with("another listener of this server"),
             "{owner}"

@@ -195,7 +195,7 @@ mod tests {
             .unwrap();
         let deadline = Instant::now() + Duration::from_secs(10);
         while !matches!(pid_file::probe(pid_file), Ok(PidFileState::Running(_))) {
-            assert!(Instant::now() < deadline, "the holder did not start");
+            assert!(Instant::now() < deadline, "the fake server did not start");
             std::thread::sleep(Duration::from_millis(5));
         }
         child

@@ -100,7 +100,7 @@ mod tests {
     fn failed_write_removes_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         // The target is a directory, so the write succeeds and the rename fails.
-        let path = dir.path().join("taken");
+        let path = dir.path().join("directory");
         fs::create_dir_all(path.join("inside")).unwrap();
         assert!(write_atomic(&path, b"x", 0o600).is_err());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -60,13 +60,13 @@ impl Level {
     fn from_number(number: u64) -> Option<Level> {
         Self::TABLE
             .iter()
-            .find(|row| row.1 == number)
-            .map(|row| row.0)
+            .find(|(_, femme_number, ..)| *femme_number == number)
+            .map(|(level, ..)| *level)
     }
 
     fn name_and_color(self) -> (&'static str, &'static str) {
-        let row = Self::TABLE[self as usize];
-        (row.2, row.3)
+        let (_, _, name, color, _) = Self::TABLE[self as usize];
+        (name, color)
     }
 }
 
@@ -160,7 +160,7 @@ impl Event {
     }
 
     fn render_journal(&self) -> String {
-        let prefix = Level::TABLE[self.level as usize].4;
+        let (.., prefix) = Level::TABLE[self.level as usize];
         let mut line = format!("{prefix}{}", escape_text(&self.message));
         self.push_fields(false, &mut line);
         line

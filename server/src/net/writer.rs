@@ -159,15 +159,13 @@ impl Writer {
             };
         }
 
-        let [priority, _] = &self.queues;
-        let cycle = priority.add(dirty, bytes, started, true);
-        let (is_bulk, cycle) = match cycle {
+        // Only the priority queue is bounded, so adding to the bulk queue cannot fail.
+        let [priority, bulk] = &self.queues;
+        let (is_bulk, cycle) = match priority.add(dirty, bytes, started, true) {
             Ok(cycle) => (false, cycle),
             Err(dirty) => (
                 true,
-                self.queues[1]
-                    .add(dirty, bytes, started, false)
-                    .unwrap_or_default(),
+                bulk.add(dirty, bytes, started, false).unwrap_or_default(),
             ),
         };
         PendingFlush {

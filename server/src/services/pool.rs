@@ -268,8 +268,8 @@ mod tests {
         drop(second);
         let third = pool.submit(flow(2), 3, |_| Ok("third".to_owned()));
         sender.send(()).expect("the first job is still waiting");
-        let outcomes =
-            [(); 2].map(|()| futures::executor::block_on(pool.next_outcome()).expect("an outcome"));
+        let outcomes = [(); 2]
+            .map(|()| futures::executor::block_on(pool.next_outcome()).expect("the job completes"));
         let responses =
             outcomes.map(|outcome| (outcome.request, outcome.response.unwrap_or_default()));
         assert_eq!(

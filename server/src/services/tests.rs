@@ -15,8 +15,8 @@ pub(super) const BUILTINS: &[Builtin] = &[
         replaceable: false,
     },
     Builtin {
-        name: "test.stand-in",
-        about: "the hub's own",
+        name: "test.replaceable",
+        about: "the built-in version",
         cost: |task| {
             if task.payload.len() < 3 {
                 Cost::Inline
@@ -24,7 +24,7 @@ pub(super) const BUILTINS: &[Builtin] = &[
                 Cost::Long
             }
         },
-        handler: |task| Ok(format!("\"own {}\"", task.payload.to_str())),
+        handler: |task| Ok(format!("\"built-in {}\"", task.payload.to_str())),
         replaceable: true,
     },
     Builtin {
@@ -102,8 +102,8 @@ impl Fixture {
 
     /// Waits for one result from the pool and sends its reply.
     fn complete_pool_job(&self) {
-        let outcome =
-            futures::executor::block_on(self.services.pool.next_outcome()).expect("an outcome");
+        let outcome = futures::executor::block_on(self.services.pool.next_outcome())
+            .expect("the job completes");
         let mut turn = TurnContext::new(self.now);
         self.services
             .on_pool_outcome(&outcome, &self.hub, &mut turn);
@@ -408,38 +408,38 @@ fn builtin_serves_until_client_offers_service() {
     let (client, worker) = (fixture.client(), fixture.client());
     let send = |text: &str| {
         fixture
-            .request(&client, "test.stand-in", text)
+            .request(&client, "test.replaceable", text)
             .expect("request is accepted")
     };
     send("a");
     assert_eq!(
         received_lines(&client),
-        ["ok test.stand-in: own a"],
+        ["ok test.replaceable: built-in a"],
         "served inline"
     );
     send("heavy");
     fixture.complete_pool_job();
     assert_eq!(
         received_lines(&client),
-        ["ok test.stand-in: own heavy"],
+        ["ok test.replaceable: built-in heavy"],
         "served by the pool"
     );
     assert_eq!(
         (
-            fixture.service_info("test.stand-in").providers,
-            fixture.service_info("test.stand-in").about.as_str()
+            fixture.service_info("test.replaceable").providers,
+            fixture.service_info("test.replaceable").about.as_str()
         ),
-        (1, "the hub's own")
+        (1, "the built-in version")
     );
 
     fixture
         .services
-        .offer(&worker, "test.stand-in", "better", None)
+        .offer(&worker, "test.replaceable", "better", None)
         .expect("service is replaceable");
     assert_eq!(
         (
-            fixture.service_info("test.stand-in").providers,
-            fixture.service_info("test.stand-in").about.as_str()
+            fixture.service_info("test.replaceable").providers,
+            fixture.service_info("test.replaceable").about.as_str()
         ),
         (1, "better")
     );
@@ -456,22 +456,22 @@ fn builtin_serves_until_client_offers_service() {
         .expect("request is assigned to the worker");
     assert_eq!(
         received_lines(&client),
-        ["ok test.stand-in: from the worker"]
+        ["ok test.replaceable: from the worker"]
     );
 
     // No request is lost when the worker disconnects.
     send("c");
     fixture.close(&worker);
     fixture.complete_pool_job();
-    assert_eq!(received_lines(&client), ["ok test.stand-in: own c"]);
+    assert_eq!(received_lines(&client), ["ok test.replaceable: built-in c"]);
     send("d");
-    assert_eq!(received_lines(&client), ["ok test.stand-in: own d"]);
+    assert_eq!(received_lines(&client), ["ok test.replaceable: built-in d"]);
     assert_eq!(
         (
-            fixture.service_info("test.stand-in").requests,
-            fixture.service_info("test.stand-in").about.as_str()
+            fixture.service_info("test.replaceable").requests,
+            fixture.service_info("test.replaceable").about.as_str()
         ),
-        (5, "the hub's own")
+        (5, "the built-in version")
     );
 
     let error = fixture

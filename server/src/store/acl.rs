@@ -80,13 +80,14 @@ pub(crate) fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
-    if flag(1)? && rows.names.is_empty() {
+    let (had_acl, had_account): (bool, bool) = (flag(0)?, flag(1)?);
+    if had_account && rows.names.is_empty() {
         return Err(Error::new(
             ErrorKind::Corrupt,
             "the database had accounts, but they are missing",
         ));
     }
-    Ok((AclCache::new(version(sql)?, rows), flag(0)?))
+    Ok((AclCache::new(version(sql)?, rows), had_acl))
 }
 
 /// Writes `changes` and returns the new version. Requires the hub lock and an up-to-date `cache`.

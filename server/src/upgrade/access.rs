@@ -74,7 +74,8 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         .iter()
         .any(|(_, record)| matches!(record, Record::Rule(..) | Record::Ban(..)))
     {
-        acl::write_state(sql, true, false, None)?;
+        let (has_acl, has_account) = (true, false);
+        acl::write_state(sql, has_acl, has_account, None)?;
     }
 
     // Each step is planned against the result of the previous one.

@@ -149,13 +149,14 @@ impl World {
                     );
                 }
             }
-            82..90 => self.send_from_random_client(plain, |world| {
-                let (service, nonce) = (world.pick(&SERVICES).unwrap_or("upper"), world.rng.u32(..));
-                let ms = world.rng.u64(200..3_000);
-                format!(
-                    r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{nonce}}}"#
-                )
-            }),
+                        82..90 => self.send_from_random_client(plain, |world| {
+                            let service = world.pick(&SERVICES).unwrap_or("upper");
+                            let nonce = world.rng.u32(..);
+                            let ms = world.rng.u64(200..3_000);
+                            format!(
+                                r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{nonce}}}"#
+                            )
+                        }),
             _ => self.send_from_random_client(plain, |world| {
                 let channel = world.pick(&CHANNELS).unwrap_or("ops");
                 match world.rng.u32(0..6) {
@@ -226,7 +227,7 @@ impl World {
         self.clients[client_idx].services.insert(service.to_owned());
         self.send_command(
             client_idx,
-            &format!(r#""op":"serve","service":"{service}","about":"what it says""#),
+            &format!(r#""op":"serve","service":"{service}","about":"a test service""#),
         );
     }
 

@@ -24,7 +24,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
 
     let idle_rss = process.rss();
     let cpu_before = process.cpu_time();
-    let before = output_counters().unwrap_or_default();
+    let (bytes_before, updates_before, bursts_before) = output_counters().unwrap_or_default();
     let started = Instant::now();
     let flood = Flood::start(hub, options.rate)?;
     std::thread::sleep(WARM_UP);
@@ -32,7 +32,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     std::thread::sleep(Duration::from_secs(options.seconds).saturating_sub(started.elapsed()));
 
     let cpu_used = process.cpu_time() - cpu_before;
-    let after = output_counters().unwrap_or_default();
+    let (bytes_after, updates_after, bursts_after) = output_counters().unwrap_or_default();
     let seconds = started.elapsed().as_secs_f64();
     let final_rss = process.rss();
 
@@ -57,17 +57,17 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     table.add(
         "flood: marked frames per second",
         "",
-        per_second(after.1 - before.1),
+        per_second(updates_after - updates_before),
     );
     table.add(
         "flood: output bursts per second, at least 1 ms apart",
         "",
-        per_second(after.2 - before.2),
+        per_second(bursts_after - bursts_before),
     );
     table.add(
         "flood: terminal output",
         "KiB/s",
-        per_second(after.0 - before.0) / 1024.0,
+        per_second(bytes_after - bytes_before) / 1024.0,
     );
     table.add(
         "flood: CPU usage, all threads",

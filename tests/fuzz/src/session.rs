@@ -31,7 +31,7 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
     let server = Arc::new(Server::new(hub.clone(), services, cluster.into(), None));
     let port = Protocols::new(&server, &Default::default(), "".as_ref())
         .port(protocol)
-        .expect("a protocol");
+        .expect("unknown protocol");
 
     for chunk_size in [usize::MAX, 7] {
         let turn = &mut TurnContext::new(Now::read());

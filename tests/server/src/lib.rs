@@ -238,13 +238,18 @@ impl Hub {
 
     /// Redirects all clients to the peers.
     pub fn drain(&self) {
-        self.with_turn(|_, turn| self.server.drain_clients(false, turn));
+        let skip_busy = false;
+        self.with_turn(|_, turn| self.server.drain_clients(skip_busy, turn));
     }
 
     /// Closes a client's connection without a closing event.
     pub fn drop_connection(&self, name: &str) {
         self.with_turn(|hub, turn| {
-            hub.close(&hub.clients.find(name)[0], CloseReason::Silent("cut"), turn)
+            hub.close(
+                &hub.clients.find(name)[0],
+                CloseReason::Silent("dropped by the test"),
+                turn,
+            )
         });
     }
 
@@ -272,10 +277,9 @@ impl Hub {
     /// Closes all connections without a closing event.
     pub fn drop_connections(&self) {
         self.with_turn(|hub, turn| {
-            hub.clients
-                .all()
-                .iter()
-                .for_each(|client| hub.close(client, CloseReason::Silent("cut"), turn));
+            hub.clients.all().iter().for_each(|client| {
+                hub.close(client, CloseReason::Silent("dropped by the test"), turn)
+            });
         });
     }
 

@@ -198,12 +198,12 @@ impl Network {
             .map(|peer| self.addrs[*peer].as_str())
             .collect();
         let run_or_panic = |line: String| run(&line).unwrap_or_else(|error| panic!("{error}"));
-        run_or_panic(format!("{nft_add} table inet apart"));
+        run_or_panic(format!("{nft_add} table inet partition"));
         run_or_panic(format!(
-            "{nft_add} chain inet apart {hook} {{ type filter hook {hook} priority 0 ; }}"
+            "{nft_add} chain inet partition {hook} {{ type filter hook {hook} priority 0 ; }}"
         ));
         run_or_panic(format!(
-            "{nft_add} rule inet apart {hook} ip {addr_field} {{ {} }} {rule} drop",
+            "{nft_add} rule inet partition {hook} ip {addr_field} {{ {} }} {rule} drop",
             peers.join(", ")
         ));
     }
@@ -211,7 +211,7 @@ impl Network {
     /// Removes all drop rules of server `index`.
     pub fn heal(&self, index: usize) {
         run(&format!(
-            "ip netns exec {} nft delete table inet apart",
+            "ip netns exec {} nft delete table inet partition",
             self.namespaces[index]
         ))
         .unwrap_or_else(|error| panic!("{error}"));

@@ -319,7 +319,7 @@ impl Terminal {
 
     /// Waits until the program has exited and all its output is parsed, and returns its exit code.
     #[track_caller]
-    pub fn exit_code(&self) -> u32 {
+    pub fn exit_code(&self) -> i32 {
         let status = wait::within(wait::DEFAULT_TIMEOUT, || {
             lock(&self.child)
                 .try_wait()
@@ -330,7 +330,7 @@ impl Terminal {
         };
         self.shared
             .wait_for(wait::DEFAULT_TIMEOUT, |view| view.is_closed().then_some(()));
-        status.exit_code()
+        i32::try_from(status.exit_code()).expect("exit code out of range")
     }
 
     /// Returns `true` if the program has not exited.

@@ -268,10 +268,10 @@ fn publish_to_groups(hub: &Hub, measure: Measure<'_>) {
 
 fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
     let mut provider = hub.client(Encoding::Json);
-    provider.call("serve pit").ok();
+    provider.call("serve sink").ok();
     let mut requesters = connect_clients(hub, 30);
     for requester in &mut requesters {
-        let request = "{\"op\":\"request\",\"service\":\"pit\",\"timeout_ms\":600000}\n";
+        let request = "{\"op\":\"request\",\"service\":\"sink\",\"timeout_ms\":600000}\n";
         requester.socket().send(request.repeat(40_000));
     }
     // Discard the requests, so that the provider is not closed as a slow consumer.

@@ -3,6 +3,7 @@
 //! In NATS traffic, `|` stands for CRLF.
 
 use crate::LISTENER_ARGS;
+use crate::wire::{NO_PROPERTIES, PUBLISH_QOS_0, QOS_0, QOS_1, RETAIN};
 use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{Cluster, Encoding, Hub, Storage, wait};
@@ -24,7 +25,7 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
         ..Connect::default()
     }
     .connect(cluster.hub(0))
-    .publish("home/kitchen/temp", "21.5", true);
+    .publish("home/kitchen/temp", "21.5", RETAIN);
     assert_eq!(native.line(), "[home.kitchen.temp] sensor: 21.5");
     assert_eq!(nats.lines(2), "MSG home.kitchen.temp 1 4|21.5");
     while !stream.expect_line().contains(r#""message":"21.5""#) {}
@@ -39,7 +40,7 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
         Connect::default().connect(&hub),
         Nats::connect(&hub, ""),
     );
-    mqtt.subscribe("a", 0);
+    mqtt.subscribe("a", QOS_0);
     nats.exchange("SUB a 1");
     let headers = json!({"title": "two\r\nlines", "no name": "x"});
     native.call_json(json!({"op": "publish", "channel": "a", "data": {"n": 1}, "headers": headers, "reply": "b.c"})).ok();
@@ -49,12 +50,15 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
     );
     // The topic, two User Properties (0x26), the Response Topic (0x08) and the payload.
     assert_eq!(
-        mqtt.expect(0x30),
+        mqtt.expect(PUBLISH_QOS_0),
         b"\0\x01a\x27\x26\0\x07no name\0\x01x\x26\0\x05title\0\x0atwo  lines\x08\0\x03b/c{\"n\":1}"
     );
 
     native.call("subscribe a").ok();
-    mqtt.socket.send(packet(0x30, &[&text("a"), b"\0\xff\xfe"]));
+    mqtt.socket.send(packet(
+        PUBLISH_QOS_0,
+        &[&text("a"), NO_PROPERTIES, b"\xff\xfe"],
+    ));
     let event = native.event();
     assert_eq!(
         (event.get("data"), &event.get("headers")["encoding"]),
@@ -86,7 +90,7 @@ fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
         );
         let mut worker = hubs[1].client(Encoding::Json);
         nats.exchange(&format!("SUB {channel} 1"));
-        mqtt.subscribe(channel, 0);
+        mqtt.subscribe(channel, QOS_0);
         worker
             .call(&format!("subscribe {channel} group=g ack=on"))
             .ok();
@@ -96,8 +100,10 @@ fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
             .client(Encoding::Json)
             .call(&format!("subscribe {channel}"))
             .ok();
-        mqtt.socket
-            .send(packet(0x30, &[&text(channel), b"\0", &payload]));
+        mqtt.socket.send(packet(
+            PUBLISH_QOS_0,
+            &[&text(channel), NO_PROPERTIES, &payload],
+        ));
 
         let expected = [
             format!("MSG {channel} 1 60000\r\n").as_bytes(),
@@ -106,7 +112,8 @@ fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
         ]
         .concat();
         assert!(
-            nats.socket.bytes(expected.len()) == expected && mqtt.expect(0x30).ends_with(&payload)
+            nats.socket.bytes(expected.len()) == expected
+                && mqtt.expect(PUBLISH_QOS_0).ends_with(&payload)
         );
         let history = worker.call(&format!("history {channel}")).json()["messages"][0].clone();
         for message in [worker.event().json, history] {
@@ -136,7 +143,7 @@ fn queue_group_spans_protocols() {
         Nats::connect(&hub, ""),
     );
     native.call("subscribe jobs group=g").ok();
-    mqtt.subscribe("$share/g/jobs", 1);
+    mqtt.subscribe("$share/g/jobs", QOS_1);
     assert_eq!(
         nats.exchange("SUB jobs g 1|PUB jobs 1|1|PUB jobs 1|2|PUB jobs 1|3"),
         "MSG jobs 1 1|3"

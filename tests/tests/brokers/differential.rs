@@ -2,6 +2,7 @@
 //! reference broker.
 
 use crate::LISTENER_ARGS;
+use crate::wire::{ANONYMOUS_V3_CONNECT, CONNACK, CONNECT, PUBLISH_QOS_1_RETAINED, SUCCESS};
 use hubbub_tests::client::brokers::{Mqtt, packet, text};
 use hubbub_tests::process::third_party::{program, python};
 use hubbub_tests::{Hub, Program, Socket, port, wait};
@@ -76,13 +77,11 @@ fn documented_bridge_copies_all_retained_messages() {
         session_present: false,
         code: 0,
     };
-    writer
-        .socket
-        .send(packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]));
-    writer.expect(0x20);
+    writer.socket.send(packet(CONNECT, &[ANONYMOUS_V3_CONNECT]));
+    writer.expect(CONNACK);
     let publish = |n| {
         packet(
-            0x33,
+            PUBLISH_QOS_1_RETAINED,
             &[
                 &text(&format!("r/{n}")),
                 &(1 + n as u16).to_be_bytes(),
@@ -93,7 +92,7 @@ fn documented_bridge_copies_all_retained_messages() {
     writer
         .socket
         .send((0..COUNT).flat_map(publish).collect::<Vec<u8>>());
-    assert!((0..COUNT).all(|_| writer.puback() == 0));
+    assert!((0..COUNT).all(|_| writer.puback() == SUCCESS));
     mosquitto.process().signal(Signal::TERM);
     mosquitto.finish().ok();
 

@@ -1,6 +1,13 @@
 //! MQTT behavior that client libraries hide: flow control, retransmission, timeouts and WebSocket
 //! framing.
 
+use crate::wire::{
+    ANONYMOUS_V3_CONNECT, CONNACK, CONNECT, DISCONNECT, DUP, KEEP_ALIVE_TIMEOUT, NO_PROPERTIES,
+    NO_RETAIN, PACKET_TOO_LARGE, PUBACK, PUBCOMP, PUBLISH_QOS_0, PUBLISH_QOS_0_RETAINED,
+    PUBLISH_QOS_1, PUBLISH_QOS_1_RETAINED, PUBLISH_QOS_2, PUBREC, PUBREL, QOS_0, QOS_1,
+    RECEIVE_MAXIMUM, RETAIN, SESSION_TAKEN_OVER, SUBACK, SUBSCRIBE, SUCCESS, UNSUBACK, UNSUBSCRIBE,
+    id_without_properties,
+};
 use hubbub_tests::client::brokers::{Connect, packet, text};
 use hubbub_tests::{Encoding, Hub, noise, wait};
 
@@ -8,19 +15,19 @@ use hubbub_tests::{Encoding, Hub, noise, wait};
 fn receive_maximum_limits_messages_in_flight() {
     let hub = Hub::start();
     let mut reader = Connect {
-        properties: &[0x21, 0, 2],
+        properties: &[RECEIVE_MAXIMUM, 0, 2],
         ..Connect::default()
     }
     .connect(&hub);
-    reader.subscribe("a", 1);
+    reader.subscribe("a", QOS_1);
     let mut writer = Connect::default().connect(&hub);
     assert_eq!(
-        ["1", "2", "3"].map(|n| writer.publish("a", n, false)),
-        [0; 3]
+        ["1", "2", "3"].map(|n| writer.publish("a", n, NO_RETAIN)),
+        [SUCCESS; 3]
     );
     let [_, second] = [(); 2].map(|()| reader.message());
     reader.assert_no_packets();
-    reader.socket.send(packet(0x40, &[&second.packet_id]));
+    reader.socket.send(packet(PUBACK, &[&second.packet_id]));
     assert_eq!(reader.receive_and_ack(), "a 3");
 }
 
@@ -28,7 +35,7 @@ fn receive_maximum_limits_messages_in_flight() {
 fn keep_alive_timeout_closes_client_and_publishes_will() {
     let hub = Hub::start();
     let mut reader = Connect::default().connect(&hub);
-    reader.subscribe("will", 0);
+    reader.subscribe("will", QOS_0);
     let mut idle = Connect {
         keep_alive_s: 1,
         will: Some(("will", 0)),
@@ -36,8 +43,8 @@ fn keep_alive_timeout_closes_client_and_publishes_will() {
     }
     .connect(&hub);
     assert_eq!(
-        (idle.expect(0xe0)[0], &*reader.receive_and_ack()),
-        (0x8d, "will gone")
+        (idle.expect(DISCONNECT)[0], &*reader.receive_and_ack()),
+        (KEEP_ALIVE_TIMEOUT, "will gone")
     );
 }
 
@@ -45,15 +52,15 @@ fn keep_alive_timeout_closes_client_and_publishes_will() {
 fn will_precedes_new_messages_after_session_takeover() {
     let hub = Hub::start();
     let mut reader = Connect::default().connect(&hub);
-    reader.subscribe("state", 0);
+    reader.subscribe("state", QOS_0);
     let sensor = Connect {
         id: "sensor",
         will: Some(("state", 0)),
         ..Connect::default()
     };
     let (mut old, mut new) = (sensor.connect(&hub), sensor.connect(&hub));
-    new.publish("state", "here", false);
-    assert_eq!(old.expect(0xe0)[0], 0x8e);
+    new.publish("state", "here", NO_RETAIN);
+    assert_eq!(old.expect(DISCONNECT)[0], SESSION_TAKEN_OVER);
     assert_eq!(
         [reader.receive_and_ack(), reader.receive_and_ack()],
         ["state gone", "state here"]
@@ -66,15 +73,19 @@ fn retained_messages_may_exceed_queue_limit() {
     let mut writer = Connect::default().connect(&hub);
     for n in 0..3_000 {
         writer.socket.send(packet(
-            0x33,
-            &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()],
+            PUBLISH_QOS_1_RETAINED,
+            &[
+                &text(&format!("a/{n:04}")),
+                &id_without_properties(1),
+                payload.as_bytes(),
+            ],
         ));
     }
     for _ in 0..3_000 {
-        writer.expect(0x40);
+        writer.expect(PUBACK);
     }
 
-    for qos in [0, 1] {
+    for qos in [QOS_0, QOS_1] {
         let mut reader = Connect::default().connect(&hub);
         reader.subscribe("#", qos);
         for n in 0..3_000 {
@@ -91,26 +102,26 @@ fn retained_messages_precede_live_messages_without_duplicates() {
     for (id, expiry_s) in [("clean", 0), ("persistent", 255)] {
         let topic = |name| format!("{id}/{name}");
         for name in ["a", "b", "c", "d", "e"] {
-            writer.publish(&topic(name), "old", true);
+            writer.publish(&topic(name), "old", RETAIN);
         }
         // With a Receive Maximum of 1, the server sends one retained message and then waits for its
         // acknowledgment.
         let mut reader = Connect {
             id,
             expiry_s,
-            properties: &[0x21, 0, 1],
+            properties: &[RECEIVE_MAXIMUM, 0, 1],
             ..Connect::default()
         }
         .connect(&hub);
-        reader.subscribe("other", 0);
-        reader.subscribe(&topic("#"), 1);
+        reader.subscribe("other", QOS_0);
+        reader.subscribe(&topic("#"), QOS_1);
         let first = reader.message();
         assert_eq!(first.text, topic("a old"));
-        writer.publish("other", "live", false);
-        writer.publish(&topic("a"), "new", true);
-        writer.publish(&topic("d"), "new", true);
+        writer.publish("other", "live", NO_RETAIN);
+        writer.publish(&topic("a"), "new", RETAIN);
+        writer.publish(&topic("d"), "new", RETAIN);
 
-        reader.socket.send(packet(0x40, &[&first.packet_id]));
+        reader.socket.send(packet(PUBACK, &[&first.packet_id]));
         assert_eq!(
             [(); 3].map(|()| reader.receive_and_ack()),
             ["b old", "c old", "e old"].map(topic)
@@ -128,27 +139,28 @@ fn messages_deferred_by_retained_scan_survive_reconnect() {
     let hub = Hub::start();
     let mut writer = Connect::default().connect(&hub);
     for topic in ["r/a", "r/b", "r/c"] {
-        writer.publish(topic, "old", true);
+        writer.publish(topic, "old", RETAIN);
     }
     let app = Connect {
         id: "app",
         expiry_s: 255,
-        properties: &[0x21, 0, 1],
+        properties: &[RECEIVE_MAXIMUM, 0, 1],
         ..Connect::default()
     };
     let mut reader = app.connect(&hub);
-    reader.subscribe("live", 1);
-    reader.subscribe("r/#", 1);
+    reader.subscribe("live", QOS_1);
+    reader.subscribe("r/#", QOS_1);
     reader.message();
-    assert_eq!(writer.publish("live", "1", false), 0);
-    reader
-        .socket
-        .send(packet(0xa2, &[&[0, 2, 0], &text("r/#")]));
-    reader.expect(0xb0);
+    assert_eq!(writer.publish("live", "1", NO_RETAIN), SUCCESS);
+    reader.socket.send(packet(
+        UNSUBSCRIBE,
+        &[&id_without_properties(2), &text("r/#")],
+    ));
+    reader.expect(UNSUBACK);
     reader.disconnect();
 
     let mut reader = app.connect(&hub);
-    writer.publish("live", "2", false);
+    writer.publish("live", "2", NO_RETAIN);
     let mut live =
         std::iter::repeat_with(|| reader.receive_and_ack()).filter(|text| text.starts_with("live"));
     assert_eq!(
@@ -166,7 +178,12 @@ fn client_subscribes_to_five_thousand_retained_topics() {
     writer.socket.send(
         topics
             .iter()
-            .flat_map(|topic| packet(0x31, &[&text(topic), b"\0on"]))
+            .flat_map(|topic| {
+                packet(
+                    PUBLISH_QOS_0_RETAINED,
+                    &[&text(topic), NO_PROPERTIES, b"on"],
+                )
+            })
             .collect::<Vec<u8>>(),
     );
     writer.assert_no_packets();
@@ -179,11 +196,13 @@ fn client_subscribes_to_five_thousand_retained_topics() {
     .connect(&hub);
     let filters: Vec<u8> = topics
         .iter()
-        .flat_map(|topic| [text(topic), vec![1]].concat())
+        .flat_map(|topic| [text(topic), vec![QOS_1]].concat())
         .collect();
-    reader.socket.send(packet(0x82, &[&[0, 1, 0], &filters]));
-    assert_eq!(reader.expect(0x90)[3..], [1; 5_000]);
-    writer.publish("home/0", "off", false);
+    reader
+        .socket
+        .send(packet(SUBSCRIBE, &[&id_without_properties(1), &filters]));
+    assert_eq!(reader.expect(SUBACK)[3..], [QOS_1; 5_000]);
+    writer.publish("home/0", "off", NO_RETAIN);
     for topic in &topics {
         assert_eq!(reader.receive_and_ack(), format!("{topic} on"));
     }
@@ -193,10 +212,12 @@ fn client_subscribes_to_five_thousand_retained_topics() {
         .iter()
         .flat_map(|topic| text(topic))
         .collect();
-    reader.socket.send(packet(0xa2, &[&[0, 2, 0], &filters]));
-    assert_eq!(reader.expect(0xb0)[3..], [0; 1_000]);
-    writer.publish("home/999", "off", false);
-    writer.publish("home/1000", "off", false);
+    reader
+        .socket
+        .send(packet(UNSUBSCRIBE, &[&id_without_properties(2), &filters]));
+    assert_eq!(reader.expect(UNSUBACK)[3..], [SUCCESS; 1_000]);
+    writer.publish("home/999", "off", NO_RETAIN);
+    writer.publish("home/1000", "off", NO_RETAIN);
     assert_eq!(reader.receive_and_ack(), "home/1000 off");
 }
 
@@ -204,7 +225,12 @@ fn client_subscribes_to_five_thousand_retained_topics() {
 fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
     let (hub, numbers) = (Hub::start(), 1..=200_u8);
     let mut writer = Connect::default().connect(&hub);
-    let publish = |n| packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]);
+    let publish = |n| {
+        packet(
+            PUBLISH_QOS_0_RETAINED,
+            &[&text(&format!("home/{n}/state")), NO_PROPERTIES, b"on"],
+        )
+    };
     writer
         .socket
         .send(numbers.clone().flat_map(publish).collect::<Vec<u8>>());
@@ -216,24 +242,38 @@ fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
         ..Connect::default()
     }
     .connect(&hub);
-    let subscribe = |n| packet(0x82, &[&[0, n, 0], &text(&format!("+/{n}/#")), &[1]]);
+    let subscribe = |n| {
+        packet(
+            SUBSCRIBE,
+            &[
+                &id_without_properties(n),
+                &text(&format!("+/{n}/#")),
+                &[QOS_1],
+            ],
+        )
+    };
     reader
         .socket
         .send(numbers.clone().flat_map(subscribe).collect::<Vec<u8>>());
     let (mut acknowledged, mut retained) = (0, 0);
     while retained < *numbers.end() {
         match reader.packet() {
-            (0x90, body) => {
+            (SUBACK, body) => {
                 acknowledged += 1;
-                assert_eq!(body, [0, acknowledged, 0, 1]);
+                assert_eq!(body, [0, acknowledged, 0, QOS_1]);
             }
             received => {
                 retained += 1;
                 assert_eq!(
                     received,
                     (
-                        0x31,
-                        [&text(&format!("home/{retained}/state"))[..], b"\0on"].concat()
+                        PUBLISH_QOS_0_RETAINED,
+                        [
+                            &text(&format!("home/{retained}/state"))[..],
+                            NO_PROPERTIES,
+                            b"on"
+                        ]
+                        .concat()
                     )
                 );
                 assert!(retained <= acknowledged);
@@ -251,15 +291,16 @@ fn default_limits_allow_device_list_and_camera_image() {
         .into_bytes();
     for (topic, payload) in [("devices", devices), ("camera", noise(1, (4 << 20) - 16))] {
         let [mut writer, mut live, mut late] = [(); 3].map(|()| Connect::default().connect(&hub));
-        let body = [&text(topic)[..], &[0], &payload].concat();
-        live.subscribe(topic, 0);
-        writer
-            .socket
-            .send(packet(0x33, &[&text(topic), &[0, 1, 0], &payload]));
-        assert!(live.expect(0x30) == body, "{topic}");
-        assert_eq!(writer.puback(), 0);
-        late.subscribe(topic, 0);
-        assert!(late.expect(0x31) == body, "{topic}");
+        let body = [&text(topic)[..], NO_PROPERTIES, &payload].concat();
+        live.subscribe(topic, QOS_0);
+        writer.socket.send(packet(
+            PUBLISH_QOS_1_RETAINED,
+            &[&text(topic), &id_without_properties(1), &payload],
+        ));
+        assert!(live.expect(PUBLISH_QOS_0) == body, "{topic}");
+        assert_eq!(writer.puback(), SUCCESS);
+        late.subscribe(topic, QOS_0);
+        assert!(late.expect(PUBLISH_QOS_0_RETAINED) == body, "{topic}");
     }
 }
 
@@ -268,8 +309,8 @@ fn packet_limit_follows_configured_frame_limit() {
     for option in ["--max-frame", "--max-packet"] {
         let hub = Hub::with([option, "1KiB"]);
         let mut client = Connect::default().connect(&hub);
-        client.start_publish("a", &"x".repeat(1_024), false);
-        assert_eq!(client.expect(0xe0)[0], 0x95, "{option}");
+        client.start_publish("a", &"x".repeat(1_024), NO_RETAIN);
+        assert_eq!(client.expect(DISCONNECT)[0], PACKET_TOO_LARGE, "{option}");
     }
 }
 
@@ -279,13 +320,16 @@ fn share_name_forms_one_group_per_filter() {
     let [mut first, mut second, mut multi_level, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"]
         .map(|filter| {
             let mut member = Connect::default().connect(&hub);
-            assert_eq!(member.subscribe(&format!("$share/g/{filter}"), 1), 1);
+            assert_eq!(
+                member.subscribe(&format!("$share/g/{filter}"), QOS_1),
+                QOS_1
+            );
             member
         });
     let mut writer = Connect::default().connect(&hub);
     assert_eq!(
-        ["1", "2"].map(|n| writer.publish("s/1/t", n, false)),
-        [0; 2]
+        ["1", "2"].map(|n| writer.publish("s/1/t", n, NO_RETAIN)),
+        [SUCCESS; 2]
     );
 
     let mut shared = [first.receive_and_ack(), second.receive_and_ack()];
@@ -307,18 +351,18 @@ fn mqtt_31_client_resumes_qos_2_exchange() {
         let mut socket = hub.socket();
         // Protocol level 3, no Clean Session, no keep-alive, and the client ID "old".
         socket.send(packet(
-            0x10,
+            CONNECT,
             &[&text("MQIsdp"), &[3, 0, 0, 0], &text("old")],
         ));
-        assert_eq!(socket.bytes(4), [0x20, 2, 0, 0]);
+        assert_eq!(socket.bytes(4), [CONNACK, 2, 0, 0]);
         socket
     };
     let mut first = connect();
-    first.send(packet(0x34, &[&text("a"), &[0, 1], b"x"]));
-    assert_eq!(first.bytes(4), [0x50, 2, 0, 1]);
+    first.send(packet(PUBLISH_QOS_2, &[&text("a"), &[0, 1], b"x"]));
+    assert_eq!(first.bytes(4), [PUBREC, 2, 0, 1]);
     let mut second = connect();
-    second.send([0x6a, 2, 0, 1]);
-    assert_eq!(second.bytes(4), [0x70, 2, 0, 1]);
+    second.send([PUBREL | DUP, 2, 0, 1]);
+    assert_eq!(second.bytes(4), [PUBCOMP, 2, 0, 1]);
 }
 
 #[test]
@@ -327,10 +371,10 @@ fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
     let mut writer = Connect::default().connect(&hub);
     let publish = |n: u8| {
         packet(
-            0x32,
+            PUBLISH_QOS_1,
             &[
                 &text(["kept", "recent"][usize::from(n % 2)]),
-                &[0, n, 0],
+                &id_without_properties(n),
                 b"x",
             ],
         )
@@ -339,7 +383,7 @@ fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
         .socket
         .send((1..=100).flat_map(publish).collect::<Vec<u8>>());
     for n in 1..=100 {
-        assert_eq!(writer.expect(0x40)[1], n);
+        assert_eq!(writer.expect(PUBACK)[1], n);
     }
     assert_eq!(
         hub.client(Encoding::Text).call("history kept").rows().len(),
@@ -357,10 +401,10 @@ const UPGRADE: [&str; 3] = [
 #[test]
 fn websocket_frames_may_split_packets_anywhere() {
     let hub = Hub::start();
-    let message = packet(0x30, &[&text("a"), b"hi"]);
+    let message = packet(PUBLISH_QOS_0, &[&text("a"), b"hi"]);
     let packets = [
-        packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
-        packet(0x82, &[b"\0\x01\0\x01a\0"]),
+        packet(CONNECT, &[ANONYMOUS_V3_CONNECT]),
+        packet(SUBSCRIBE, &[b"\0\x01\0\x01a\0"]),
         message.clone(),
     ]
     .concat();
@@ -388,8 +432,8 @@ fn websocket_carries_packets_up_to_packet_limit() {
     let frame_header =
         |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
     let packets = [
-        packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
-        packet(0x32, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
+        packet(CONNECT, &[ANONYMOUS_V3_CONNECT]),
+        packet(PUBLISH_QOS_1, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
     ]
     .concat();
     socket.send([frame_header(packets.len()), packets].concat());
@@ -423,11 +467,12 @@ fn cross_origin_websocket_is_rejected() {
 fn disconnect_for_exceeded_limit_is_logged() {
     let hub = Hub::with(["--max-queue", "512KiB"]);
     let [mut large, mut slow, mut writer] = [(); 3].map(|()| Connect::default().connect(&hub));
-    large.socket.send([0x30, 0xff, 0xff, 0xff, 0x7f]);
+    // This packet declares the greatest possible length.
+    large.socket.send([PUBLISH_QOS_0, 0xff, 0xff, 0xff, 0x7f]);
     hub.wait_for_log("too-large");
 
-    slow.subscribe("a", 0);
-    while writer.publish("a", &"x".repeat(100_000), false) == 0 {}
+    slow.subscribe("a", QOS_0);
+    while writer.publish("a", &"x".repeat(100_000), NO_RETAIN) == SUCCESS {}
     hub.wait_for_log("slow-consumer");
 }
 
@@ -436,23 +481,29 @@ fn large_qos_0_burst_waits_for_slow_subscriber() {
     let hub = Hub::with(["--stall-timeout", "5m"]);
     let [mut first, mut second, mut camera] = [(); 3].map(|()| Connect::default().connect(&hub));
     assert_eq!(
-        [first.subscribe("cam/+", 0), second.subscribe("cam/+", 1)],
-        [0, 1]
+        [
+            first.subscribe("cam/+", QOS_0),
+            second.subscribe("cam/+", QOS_1)
+        ],
+        [QOS_0, QOS_1]
     );
     let image = vec![0xff; 900_000];
     for n in 0..20 {
-        camera
-            .socket
-            .send(packet(0x30, &[&text(&format!("cam/{n:02}")), &[0], &image]));
+        camera.socket.send(packet(
+            PUBLISH_QOS_0,
+            &[&text(&format!("cam/{n:02}")), NO_PROPERTIES, &image],
+        ));
     }
-    camera.socket.send(packet(0x30, &[&text("cam/end"), &[0]]));
+    camera
+        .socket
+        .send(packet(PUBLISH_QOS_0, &[&text("cam/end"), NO_PROPERTIES]));
     camera.assert_no_packets();
 
     for subscriber in [&mut first, &mut second] {
         for n in 0..20 {
             assert!(
-                subscriber.expect(0x30)
-                    == [&text(&format!("cam/{n:02}"))[..], &[0], &image].concat()
+                subscriber.expect(PUBLISH_QOS_0)
+                    == [&text(&format!("cam/{n:02}"))[..], NO_PROPERTIES, &image].concat()
             );
         }
         assert_eq!(subscriber.receive_and_ack(), "cam/end ");

@@ -1,6 +1,9 @@
 //! Unicode channel names across protocols.
 
 use crate::LISTENER_ARGS;
+use crate::wire::{
+    CONNACK, CONNECT, MIN_ERROR_CODE, NO_RETAIN, NOT_AUTHORIZED, PUBLISH_QOS_1, QOS_0, SUCCESS,
+};
 use hubbub_tests::client::brokers::{Connect, Mqtt, Nats, packet, text};
 use hubbub_tests::{Cluster, Encoding, Hub, Socket};
 use serde_json::json;
@@ -22,7 +25,7 @@ fn unicode_name_is_preserved_across_protocols_and_servers() {
             .ok()
             .ends_with(&format!("\"{channel}\" büro"))
     );
-    mqtt.subscribe(topic, 0);
+    mqtt.subscribe(topic, QOS_0);
     nats.exchange("SUB z2m.* 1");
     let mut stream = hub.stream(&format!("/{}/json", channel.replace(' ', "%20")), &[]);
     cluster.wait_joined();
@@ -32,7 +35,7 @@ fn unicode_name_is_preserved_across_protocols_and_servers() {
         ..Connect::default()
     }
     .connect(cluster.hub(0))
-    .publish(topic, "21", false);
+    .publish(topic, "21", NO_RETAIN);
     assert_eq!(native.line(), format!("[\"{channel}\"] sensor: 21"));
     assert_eq!(mqtt.receive_and_ack(), format!("{topic} 21"));
     assert_eq!(nats.lines(2), "MSG z2m.Датчик%20в%20детской 1 2|21");
@@ -56,7 +59,7 @@ fn longest_names_cross_servers_unchanged() {
         ..Connect::default()
     }
     .connect(cluster.hub(1));
-    reader.subscribe("a/#", 0);
+    reader.subscribe("a/#", QOS_0);
     cluster.wait_joined();
 
     let mut writer = Connect {
@@ -74,11 +77,14 @@ fn longest_names_cross_servers_unchanged() {
         "a/b%C3%BCro",
         "a/ 50% /",
     ] {
-        assert_eq!(writer.publish(topic, "x", false), 0, "{topic}");
+        assert_eq!(writer.publish(topic, "x", NO_RETAIN), SUCCESS, "{topic}");
         assert_eq!(reader.receive_and_ack(), format!("{topic} x"));
     }
     for topic in [long + "a", deep + "/a"] {
-        assert!(writer.publish(&topic, "x", false) >= 0x80, "{topic}");
+        assert!(
+            writer.publish(&topic, "x", NO_RETAIN) >= MIN_ERROR_CODE,
+            "{topic}"
+        );
     }
 }
 
@@ -88,7 +94,7 @@ fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
     let mut socket = Socket::connect(hub.port("mqtt"));
     // An MQTT 3.1.1 handshake, with Clean Session and no keep-alive.
     socket.send(packet(
-        0x10,
+        CONNECT,
         &[&text("MQTT"), b"\x04\x02\0\0", &text("sensor")],
     ));
     let mut sensor = Mqtt {
@@ -96,10 +102,11 @@ fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
         session_present: false,
         code: 0,
     };
-    sensor.expect(0x20);
-    sensor
-        .socket
-        .send(packet(0x32, &[&text(&"a".repeat(1025)), b"\0\x01x"]));
+    sensor.expect(CONNACK);
+    sensor.socket.send(packet(
+        PUBLISH_QOS_1,
+        &[&text(&"a".repeat(1025)), b"\0\x01x"],
+    ));
     // MQTT 3 has no error codes in PUBACK, so the server closes the connection.
     assert_eq!(sensor.socket.line(), None);
 }
@@ -171,9 +178,12 @@ fn alternative_spellings_do_not_bypass_acl() {
 
     // In MQTT these spellings are distinct topics, so they must not reach the denied channels.
     let mut mqtt = Connect::default().connect(&hub);
-    assert_eq!(mqtt.publish("home/büro", "x", false), 0x87);
+    assert_eq!(mqtt.publish("home/büro", "x", NO_RETAIN), NOT_AUTHORIZED);
     for topic in ["home/b%C3%BCro", "home/bu\u{308}ro", "home/a%20b"] {
-        assert!(mqtt.publish(topic, "x", false) < 0x80, "{topic}");
+        assert!(
+            mqtt.publish(topic, "x", NO_RETAIN) < MIN_ERROR_CODE,
+            "{topic}"
+        );
     }
     admin.assert_no_events();
 }

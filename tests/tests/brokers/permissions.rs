@@ -1,10 +1,11 @@
 //! ACL enforcement for MQTT and NATS clients.
 
 use crate::LISTENER_ARGS;
+use crate::wire::{
+    DISCONNECT, NO_MATCHING_SUBSCRIBERS, NO_RETAIN, NOT_AUTHORIZED, QOS_0, QOS_1, RETAIN, SUCCESS,
+};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::{Client, Cluster, Hub};
-
-const NOT_AUTHORIZED: u8 = 0x87;
 
 /// Starts a hub where `ann` and `bob` may read and write `team.>`, and returns it with an admin
 /// client.
@@ -71,10 +72,10 @@ fn acl_applies_to_mqtt_clients() {
         }
         .connect(&hub)
         .code,
-        0
+        SUCCESS
     );
-    assert_eq!(client.publish("secret", "x", true), NOT_AUTHORIZED);
-    root.subscribe("secret", 0);
+    assert_eq!(client.publish("secret", "x", RETAIN), NOT_AUTHORIZED);
+    root.subscribe("secret", QOS_0);
     for filter in [
         "secret",
         "secret/#",
@@ -83,17 +84,17 @@ fn acl_applies_to_mqtt_clients() {
         "$share/g/secret/+",
         "$sys/#",
     ] {
-        assert_eq!(client.subscribe(filter, 0), NOT_AUTHORIZED, "{filter}");
+        assert_eq!(client.subscribe(filter, QOS_0), NOT_AUTHORIZED, "{filter}");
     }
 
     // `team/#` also matches `team`, which Ann may not read, whether retained or live.
-    root.publish("team", "retained", true);
-    assert_eq!(client.subscribe("team/#", 0), 0);
-    root.publish("team", "live", false);
+    root.publish("team", "retained", RETAIN);
+    assert_eq!(client.subscribe("team/#", QOS_0), QOS_0);
+    root.publish("team", "live", NO_RETAIN);
     client.assert_no_packets();
 
     admin.call("account delete ann").ok();
-    assert_eq!(client.expect(0xe0)[0], NOT_AUTHORIZED);
+    assert_eq!(client.expect(DISCONNECT)[0], NOT_AUTHORIZED);
 }
 
 #[test]
@@ -107,8 +108,8 @@ fn persistent_session_does_not_bypass_acl() {
     };
     let mut app = ann.connect(&hub);
     assert_eq!(
-        ["team/a", "team/b"].map(|filter| app.subscribe(filter, 1)),
-        [1, 1]
+        ["team/a", "team/b"].map(|filter| app.subscribe(filter, QOS_1)),
+        [QOS_1, QOS_1]
     );
     app.disconnect();
 
@@ -206,9 +207,9 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
         ..ann
     }
     .connect(&hub);
-    root.publish("secret/a", "retained", true);
-    root.publish("team/a", "retained", true);
-    let mut clients = [(0, 0), (1, 0), (1, 255)].map(|(qos, expiry_s)| {
+    root.publish("secret/a", "retained", RETAIN);
+    root.publish("team/a", "retained", RETAIN);
+    let mut clients = [(QOS_0, 0), (QOS_1, 0), (QOS_1, 255)].map(|(qos, expiry_s)| {
         let mut client = Connect { expiry_s, ..ann }.connect(&hub);
         assert_eq!(
             (client.subscribe("#", qos), &*client.receive_and_ack()),
@@ -239,7 +240,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
         admin.call(command).ok();
         let payload = "x".repeat(40_000);
         for topic in ["secret/a", "secret/b", "team/a", "team/b"] {
-            root.publish(topic, &payload, false);
+            root.publish(topic, &payload, NO_RETAIN);
         }
         for client in &mut clients {
             let received: Vec<_> = topics
@@ -287,7 +288,7 @@ fn restricted_shared_wildcard_does_not_starve_other_members() {
             ..Connect::default()
         }
         .connect(hub);
-        assert_eq!(member.subscribe("$share/g/+/#", 1), 1);
+        assert_eq!(member.subscribe("$share/g/+/#", QOS_1), QOS_1);
         member
     });
 
@@ -298,8 +299,8 @@ fn restricted_shared_wildcard_does_not_starve_other_members() {
     .connect(local);
     let topics = ["secret/a", "team/b", "team/a", "secret/b"];
     assert_eq!(
-        topics.map(|topic| writer.publish(topic, "x", false)),
-        [0; 4]
+        topics.map(|topic| writer.publish(topic, "x", NO_RETAIN)),
+        [SUCCESS; 4]
     );
     assert_eq!(
         topics.map(|_| unrestricted.receive_and_ack()),
@@ -327,7 +328,7 @@ fn offline_session_queues_only_permitted_messages() {
         ..Connect::default()
     };
     let mut client = app.connect(&hub);
-    assert_eq!(client.subscribe("+/#", 1), 1);
+    assert_eq!(client.subscribe("+/#", QOS_1), QOS_1);
     client.disconnect();
 
     let mut root = Connect {
@@ -336,12 +337,12 @@ fn offline_session_queues_only_permitted_messages() {
     }
     .connect(&hub);
     assert_eq!(
-        root.publish("secret/a", "x", false),
-        0x10,
+        root.publish("secret/a", "x", NO_RETAIN),
+        NO_MATCHING_SUBSCRIBERS,
         "no session should have queued the message"
     );
     for topic in ["secret", "secret/kept", "team/kept", "team/a"] {
-        root.publish(topic, "x", false);
+        root.publish(topic, "x", NO_RETAIN);
     }
     let mut client = app.connect(&hub);
     assert_eq!(
@@ -355,9 +356,9 @@ fn offline_session_queues_only_permitted_messages() {
 fn broker_statistics_cannot_be_forged() {
     let hub = Hub::with(LISTENER_ARGS);
     let [mut monitor, mut client] = [(); 2].map(|()| Connect::default().connect(&hub));
-    monitor.subscribe("$SYS/broker/uptime", 0);
+    monitor.subscribe("$SYS/broker/uptime", QOS_0);
     assert_eq!(
-        client.publish("$SYS/broker/uptime", "1", true),
+        client.publish("$SYS/broker/uptime", "1", RETAIN),
         NOT_AUTHORIZED
     );
     assert!(
@@ -372,7 +373,7 @@ fn broker_statistics_cannot_be_forged() {
     monitor.assert_no_packets();
     // Bridges may still publish their connection state.
     assert_eq!(
-        client.publish("$SYS/broker/connection/bridge/state", "1", true),
-        0x10
+        client.publish("$SYS/broker/connection/bridge/state", "1", RETAIN),
+        NO_MATCHING_SUBSCRIBERS
     );
 }

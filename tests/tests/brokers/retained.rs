@@ -3,6 +3,7 @@
 //!
 //! The tests delay live messages, either by a database commit or by forwarding from another server.
 
+use crate::wire::{DISCONNECT, MIN_ERROR_CODE, QOS_1, RETAIN};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::{Cluster, Hub};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A `DISCONNECT` packet that ends the session by setting the Session Expiry Interval (0x11) to
 /// zero.
-const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
+const END_SESSION: [u8; 9] = [DISCONNECT, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
 /// Increments a retained counter on `writer_hub` while clients subscribe to it on `reader_hub`, and
 /// asserts that each subscriber receives consecutive values.
@@ -19,7 +20,7 @@ fn assert_consecutive_values(writer_hub: &Hub, reader_hub: &Hub, expiry_s: u8) {
         Connect::default().connect(writer_hub),
         Arc::new(AtomicBool::new(false)),
     );
-    writer.publish("counter", "0", true);
+    writer.publish("counter", "0", RETAIN);
     let is_stopped = is_done.clone();
     let publisher = std::thread::spawn(move || {
         for first in (1_u32..)
@@ -27,10 +28,10 @@ fn assert_consecutive_values(writer_hub: &Hub, reader_hub: &Hub, expiry_s: u8) {
             .take_while(|_| !is_stopped.load(Ordering::Relaxed))
         {
             for n in first..first + 4 {
-                writer.start_publish("counter", &n.to_string(), true);
+                writer.start_publish("counter", &n.to_string(), RETAIN);
             }
             for _ in 0..4 {
-                assert!(writer.puback() < 0x80);
+                assert!(writer.puback() < MIN_ERROR_CODE);
             }
         }
     });
@@ -42,7 +43,7 @@ fn assert_consecutive_values(writer_hub: &Hub, reader_hub: &Hub, expiry_s: u8) {
             ..Connect::default()
         }
         .connect(reader_hub);
-        app.subscribe("counter", 1);
+        app.subscribe("counter", QOS_1);
         let values = [(); 6].map(|()| {
             app.receive_and_ack()["counter ".len()..]
                 .parse::<u32>()

@@ -1,5 +1,10 @@
 //! Persistent MQTT sessions and retained messages across reconnects, restarts and servers.
 
+use crate::wire::{
+    DISCONNECT, DUP, MIN_ERROR_CODE, NO_RETAIN, PUBACK, PUBCOMP, PUBLISH_QOS_1_RETAINED,
+    PUBLISH_QOS_2, PUBREC, PUBREL, QOS_0, QOS_1, QOS_2, RECEIVE_MAXIMUM, RETAIN,
+    SERVER_SHUTTING_DOWN, SESSION_TAKEN_OVER, SUCCESS, id_without_properties,
+};
 use hubbub_tests::client::brokers::{Connect, packet, text};
 use hubbub_tests::{Cluster, Encoding, Hub, Storage, on_every_store};
 
@@ -31,14 +36,17 @@ fn acknowledged_state_survives_crash(storage: &Storage) {
         }
         .connect(&hub),
     );
-    app.subscribe("a/#", 1);
+    app.subscribe("a/#", QOS_1);
     app.disconnect();
     for (topic, payload) in [("state/a", "on"), ("state/b", "on"), ("state/b", "")] {
-        sensor.publish(topic, payload, true);
+        sensor.publish(topic, payload, RETAIN);
     }
-    let qos_2_publish = packet(0x34, &[&text("a"), &[0, 7, 0], b"before"]);
+    let qos_2_publish = packet(
+        PUBLISH_QOS_2,
+        &[&text("a"), &id_without_properties(7), b"before"],
+    );
     sensor.socket.send(&qos_2_publish);
-    sensor.expect(0x50);
+    sensor.expect(PUBREC);
     hub.kill();
 
     let hub = storage.hub().start();
@@ -49,8 +57,8 @@ fn acknowledged_state_survives_crash(storage: &Storage) {
     .connect(&hub);
     sensor
         .socket
-        .send([qos_2_publish, packet(0x62, &[&[0, 7]])].concat());
-    assert_eq!([sensor.expect(0x50), sensor.expect(0x70)], [[0, 7]; 2]);
+        .send([qos_2_publish, packet(PUBREL, &[&[0, 7]])].concat());
+    assert_eq!([sensor.expect(PUBREC), sensor.expect(PUBCOMP)], [[0, 7]; 2]);
     hub.client(Encoding::Text).call("publish a.b after").ok();
     let mut app = APP.connect(&hub);
     assert_eq!(
@@ -61,7 +69,7 @@ fn acknowledged_state_survives_crash(storage: &Storage) {
         ),
         (true, "a before", "a/b after")
     );
-    app.subscribe("state/+", 0);
+    app.subscribe("state/+", QOS_0);
     assert_eq!(app.receive_and_ack(), "state/a on");
     app.assert_no_packets();
 }
@@ -69,10 +77,10 @@ fn acknowledged_state_survives_crash(storage: &Storage) {
 fn durable_message_is_queued_for_session_before_puback(storage: &Storage) {
     let hub = storage.hub().args(["--keep", "a=1d"]).start();
     let (mut app, mut sensor) = (APP.connect(&hub), Connect::default().connect(&hub));
-    app.subscribe("a", 1);
+    app.subscribe("a", QOS_1);
     app.disconnect();
     for n in 0..10 {
-        assert_eq!(sensor.publish("a", &n.to_string(), false), 0);
+        assert_eq!(sensor.publish("a", &n.to_string(), NO_RETAIN), SUCCESS);
     }
     hub.kill();
 
@@ -92,13 +100,13 @@ fn durable_message_commits_with_its_session_copies(storage: &Storage) {
     );
     assert_eq!(
         [
-            offline.subscribe("a", 1),
-            online.subscribe("a", NO_LOCAL | 1)
+            offline.subscribe("a", QOS_1),
+            online.subscribe("a", NO_LOCAL | QOS_1)
         ],
-        [1, 1]
+        [QOS_1, QOS_1]
     );
     offline.disconnect();
-    assert_eq!(online.publish("a", "own", false), 0);
+    assert_eq!(online.publish("a", "own", NO_RETAIN), SUCCESS);
     let mut writer = hub.client(Encoding::Json);
     assert_eq!(writer.call("publish a native").json()["subscribers"], 2);
     assert_eq!(online.message().text, "a native");
@@ -129,7 +137,7 @@ fn connected_session_is_disconnected_on_stored_queue_overflow(storage: &Storage)
         ])
         .start();
     let mut app = APP.connect(&hub);
-    app.subscribe("a", 1);
+    app.subscribe("a", QOS_1);
     let mut writer = hub.client(Encoding::Text);
     for n in 0..20 {
         writer
@@ -145,26 +153,26 @@ fn connected_session_is_disconnected_on_stored_queue_overflow(storage: &Storage)
 fn in_flight_messages_resume_after_restart(storage: &Storage) {
     let mut hub = storage.hub().start();
     let mut app = APP.connect(&hub);
-    app.subscribe("a", 2);
+    app.subscribe("a", QOS_2);
     let [received, unacked] = ["1", "2"].map(|n| {
         hub.client(Encoding::Text)
             .call(&format!("publish a {n}"))
             .ok();
         app.message()
     });
-    app.socket.send(packet(0x50, &[&received.packet_id]));
-    app.expect(0x62);
+    app.socket.send(packet(PUBREC, &[&received.packet_id]));
+    app.expect(PUBREL);
     hub.terminate();
-    assert_eq!(app.expect(0xe0)[0], 0x8b);
+    assert_eq!(app.expect(DISCONNECT)[0], SERVER_SHUTTING_DOWN);
     hub.wait_exit();
 
     let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
-    assert_eq!(app.expect(0x62), received.packet_id);
+    assert_eq!(app.expect(PUBREL), received.packet_id);
     let resent = app.message();
     assert_eq!(
         (&*resent.text, resent.flags, resent.packet_id),
-        ("a 2", 8 | 4, unacked.packet_id)
+        ("a 2", DUP | (QOS_2 << 1), unacked.packet_id)
     );
 }
 
@@ -172,15 +180,15 @@ fn in_flight_messages_resume_after_restart(storage: &Storage) {
 fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     let hub = Hub::start();
     let (mut app, mut reader) = (APP.connect(&hub), Connect::default().connect(&hub));
-    app.subscribe("a", 1);
+    app.subscribe("a", QOS_1);
     app.disconnect();
-    reader.subscribe("will/+", 0);
+    reader.subscribe("will/+", QOS_0);
     // This message has a Message Expiry Interval (0x02) of one second.
     reader.socket.send(packet(
-        0x33,
+        PUBLISH_QOS_1_RETAINED,
         &[&text("a"), &[0, 1, 5, 0x02, 0, 0, 0, 1], b"for a second"],
     ));
-    reader.expect(0x40);
+    reader.expect(PUBACK);
 
     // The second connection resumes the session within the will delay, which cancels the will.
     let reconnecting = Connect {
@@ -201,7 +209,7 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     assert_eq!(reader.receive_and_ack(), "will/short gone");
     assert!(!short_lived.connect(&hub).session_present);
     let mut app = APP.connect(&hub);
-    app.subscribe("a", 1);
+    app.subscribe("a", QOS_1);
     app.assert_no_packets();
 }
 
@@ -209,7 +217,7 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
 fn session_keeps_first_ten_thousand_messages() {
     let hub = Hub::start();
     let (mut app, mut writer) = (APP.connect(&hub), hub.client(Encoding::Text));
-    app.subscribe("a", 1);
+    app.subscribe("a", QOS_1);
     app.disconnect();
     writer.call("quiet on").ok();
     writer.socket().send(
@@ -231,7 +239,7 @@ fn session_keeps_first_ten_thousand_messages() {
 fn session_follows_client_to_another_server() {
     let cluster = Cluster::joined(2);
     let mut first = APP.connect(cluster.hub(0));
-    first.subscribe("a", 1);
+    first.subscribe("a", QOS_1);
     cluster
         .client(1, Encoding::Text)
         .call("publish a unanswered")
@@ -240,8 +248,8 @@ fn session_follows_client_to_another_server() {
 
     let mut second = APP.connect(cluster.hub(1));
     assert_eq!(
-        (first.expect(0xe0)[0], &*second.receive_and_ack()),
-        (0x8e, "a unanswered")
+        (first.expect(DISCONNECT)[0], &*second.receive_and_ack()),
+        (SESSION_TAKEN_OVER, "a unanswered")
     );
     cluster
         .client(0, Encoding::Text)
@@ -251,7 +259,7 @@ fn session_follows_client_to_another_server() {
     second.assert_no_packets();
 
     let _clean = Connect { expiry_s: 0, ..APP }.connect(cluster.hub(0));
-    assert_eq!(second.expect(0xe0)[0], 0x8e);
+    assert_eq!(second.expect(DISCONNECT)[0], SESSION_TAKEN_OVER);
 }
 
 #[test]
@@ -259,7 +267,7 @@ fn peers_queue_messages_for_session_of_stopped_server() {
     for stop in [Cluster::terminate, Cluster::kill] {
         let mut cluster = Cluster::joined(3);
         let mut app = APP.connect(cluster.hub(0));
-        app.subscribe("a", 1);
+        app.subscribe("a", QOS_1);
         cluster.wait_joined();
         stop(&mut cluster, 0);
 
@@ -267,13 +275,13 @@ fn peers_queue_messages_for_session_of_stopped_server() {
             assert_eq!(
                 Connect::default()
                     .connect(cluster.hub(index))
-                    .publish("a", "missed", false),
-                0
+                    .publish("a", "missed", NO_RETAIN),
+                SUCCESS
             );
         }
         Connect::default()
             .connect(cluster.hub(1))
-            .publish("state", "on", true);
+            .publish("state", "on", RETAIN);
         let mut app = APP.connect(cluster.hub(2));
         assert_eq!(
             [app.receive_and_ack(), app.receive_and_ack()],
@@ -283,9 +291,9 @@ fn peers_queue_messages_for_session_of_stopped_server() {
         cluster.restart(0);
         cluster.wait_joined();
         let mut late = Connect::default().connect(cluster.hub(0));
-        late.subscribe("state", 0);
+        late.subscribe("state", QOS_0);
         assert_eq!(late.receive_and_ack(), "state on");
-        late.publish("a", "live", false);
+        late.publish("a", "live", NO_RETAIN);
         assert_eq!(app.receive_and_ack(), "a live");
         app.assert_no_packets();
     }
@@ -297,17 +305,17 @@ fn offline_member_receives_shared_messages_only_if_last_to_disconnect() {
     let last = Connect { id: "last", ..APP };
     let (mut offline, mut worker) = (APP.connect(cluster.hub(0)), last.connect(cluster.hub(0)));
     assert_eq!(
-        [&mut offline, &mut worker].map(|member| member.subscribe("$share/g/jobs/+", 1)),
-        [1, 1]
+        [&mut offline, &mut worker].map(|member| member.subscribe("$share/g/jobs/+", QOS_1)),
+        [QOS_1, QOS_1]
     );
     let mut writer = Connect::default().connect(cluster.hub(1));
     offline.disconnect();
     for _ in 0..4 {
-        writer.publish("jobs/a", "now", false);
+        writer.publish("jobs/a", "now", NO_RETAIN);
         assert_eq!(worker.receive_and_ack(), "jobs/a now");
     }
     worker.disconnect();
-    writer.publish("jobs/a", "later", false);
+    writer.publish("jobs/a", "later", NO_RETAIN);
     assert_eq!(
         last.connect(cluster.hub(0)).receive_and_ack(),
         "jobs/a later"
@@ -321,7 +329,7 @@ fn roaming_client_misses_no_messages_from_third_server() {
         APP.connect(cluster.hub(0)),
         cluster.client(2, Encoding::Text),
     );
-    app.subscribe("a", 1);
+    app.subscribe("a", QOS_1);
     cluster.wait_joined();
     let publisher = std::thread::spawn(move || {
         for n in 0..3_000 {
@@ -343,14 +351,14 @@ fn retained_delivery_resumes_after_reconnect() {
     let hub = Hub::start();
     let mut writer = Connect::default().connect(&hub);
     for n in 0..10 {
-        assert!(writer.publish(&format!("a/{n}"), "x", true) < 0x80);
+        assert!(writer.publish(&format!("a/{n}"), "x", RETAIN) < MIN_ERROR_CODE);
     }
     Connect {
-        properties: &[0x21, 0, 1],
+        properties: &[RECEIVE_MAXIMUM, 0, 1],
         ..APP
     }
     .connect(&hub)
-    .subscribe("a/+", 1);
+    .subscribe("a/+", QOS_1);
     let mut app = APP.connect(&hub);
     while app.receive_and_ack() != "a/9 x" {}
 }

@@ -1,5 +1,9 @@
 //! Redelivery of a shared subscription's messages when a member's session ends (MQTT 5.0 §4.8.2).
 
+use crate::wire::{
+    NO_RETAIN, PUBACK, PUBLISH_QOS_2, PUBREC, QOS_0, QOS_1, QOS_2, RECEIVE_MAXIMUM,
+    UNSPECIFIED_ERROR, id_without_properties,
+};
 use hubbub_tests::client::brokers::{Connect, Mqtt, packet, text};
 use hubbub_tests::cluster::view;
 use hubbub_tests::environment::storage::Backend;
@@ -18,7 +22,7 @@ on_every_store!(
 /// Connects a client and subscribes it to the shared subscription `filter` with QoS 1.
 fn join(hub: &Hub, connect: Connect<'_>, filter: &str) -> Mqtt {
     let mut member = connect.connect(hub);
-    assert_eq!(member.subscribe(filter, 1), 1);
+    assert_eq!(member.subscribe(filter, QOS_1), QOS_1);
     member
 }
 
@@ -26,7 +30,7 @@ fn join(hub: &Hub, connect: Connect<'_>, filter: &str) -> Mqtt {
 #[track_caller]
 fn receive_unacked(member: &mut Mqtt) -> String {
     let message = member.message();
-    assert_eq!(message.flags, 2, "{message:?}");
+    assert_eq!(message.flags, QOS_1 << 1, "{message:?}");
     message.text
 }
 
@@ -48,19 +52,22 @@ fn queue_of_ended_session_moves_to_another_member(storage: &Storage) {
     });
     let (mut member, mut writer) = (first.connect(&hub), Connect::default().connect(&hub));
     assert_eq!(
-        [member.subscribe(JOBS, 1), member.subscribe("own", 1)],
-        [1, 1]
+        [
+            member.subscribe(JOBS, QOS_1),
+            member.subscribe("own", QOS_1)
+        ],
+        [QOS_1, QOS_1]
     );
-    writer.publish("jobs/a", "done", false);
+    writer.publish("jobs/a", "done", NO_RETAIN);
     assert_eq!(member.receive_and_ack(), "jobs/a done");
-    writer.publish("jobs/a", "begun", false);
+    writer.publish("jobs/a", "begun", NO_RETAIN);
     member.message();
     member.disconnect();
-    writer.publish("own", "private", false);
-    writer.publish("jobs/a", "queued", false);
+    writer.publish("own", "private", NO_RETAIN);
+    writer.publish("jobs/a", "queued", NO_RETAIN);
 
     let mut other = second.connect(&hub);
-    other.subscribe(JOBS, 1);
+    other.subscribe(JOBS, QOS_1);
     other.assert_no_packets();
     other.disconnect();
     assert!(
@@ -82,36 +89,40 @@ fn queue_of_ended_session_moves_to_another_member(storage: &Storage) {
 fn eligible_messages_are_redelivered_only_to_remote_member() {
     let cluster = Cluster::joined(2);
     let mut member = Connect {
-        properties: &[0x21, 0, 2],
+        properties: &[RECEIVE_MAXIMUM, 0, 2],
         ..Connect::default()
     }
     .connect(cluster.hub(0));
     let [mut writer, mut watcher] = [(); 2].map(|()| Connect::default().connect(cluster.hub(0)));
     assert_eq!(
         [
-            member.subscribe(JOBS, 2),
-            watcher.subscribe("$share/other/jobs/+", 0)
+            member.subscribe(JOBS, QOS_2),
+            watcher.subscribe("$share/other/jobs/+", QOS_0)
         ],
-        [2, 0]
+        [QOS_2, QOS_0]
     );
-    writer.publish("jobs/a", "rejected", false);
+    writer.publish("jobs/a", "rejected", NO_RETAIN);
     let rejected = member.message();
     member
         .socket
-        .send(packet(0x40, &[&rejected.packet_id, &[0x80]]));
+        .send(packet(PUBACK, &[&rejected.packet_id, &[UNSPECIFIED_ERROR]]));
     member.assert_no_packets();
-    writer.publish("jobs/a", "begun", false);
+    writer.publish("jobs/a", "begun", NO_RETAIN);
     // Only the first of these fits within the member's Receive Maximum.
     for (id, payload) in [(1, "sent with QoS 2"), (2, "waiting")] {
         writer.socket.send(packet(
-            0x34,
-            &[&text("jobs/a"), &[0, id, 0], payload.as_bytes()],
+            PUBLISH_QOS_2,
+            &[
+                &text("jobs/a"),
+                &id_without_properties(id),
+                payload.as_bytes(),
+            ],
         ));
-        writer.expect(0x50);
+        writer.expect(PUBREC);
     }
 
     let mut other = Connect::default().connect(cluster.hub(1));
-    other.subscribe(JOBS, 1);
+    other.subscribe(JOBS, QOS_1);
     drop(member);
     assert_eq!(
         [receive_unacked(&mut other), receive_unacked(&mut other)],
@@ -122,7 +133,7 @@ fn eligible_messages_are_redelivered_only_to_remote_member() {
     let mut third = join(
         cluster.hub(0),
         Connect {
-            properties: &[0x21, 0, 1],
+            properties: &[RECEIVE_MAXIMUM, 0, 1],
             ..Connect::default()
         },
         JOBS,
@@ -130,7 +141,7 @@ fn eligible_messages_are_redelivered_only_to_remote_member() {
     drop(other);
     let first = third.message();
     third.assert_no_packets();
-    third.socket.send(packet(0x40, &[&first.packet_id]));
+    third.socket.send(packet(PUBACK, &[&first.packet_id]));
     assert_eq!(
         [first.text, receive_unacked(&mut third)],
         ["jobs/a begun", "jobs/a waiting"]
@@ -152,7 +163,7 @@ fn unstored_message_survives_session_discarded_by_peer() {
     let mut first = join(cluster.hub(0), member, JOBS);
     Connect::default()
         .connect(cluster.hub(0))
-        .publish("jobs/a", "x", false);
+        .publish("jobs/a", "x", NO_RETAIN);
     assert_eq!(receive_unacked(&mut first), "jobs/a x");
 
     let mut other = join(cluster.hub(1), Connect::default(), JOBS);
@@ -168,7 +179,7 @@ fn unstored_message_survives_session_discarded_by_peer() {
 fn native_member_receives_redelivery() {
     let hub = Hub::start();
     let (mut member, mut native) = (Connect::default().connect(&hub), hub.client(Encoding::Json));
-    member.subscribe("$share/g/jobs", 1);
+    member.subscribe("$share/g/jobs", QOS_1);
     native.call("publish jobs begun").ok();
     member.message();
     native.call("subscribe jobs group=g").ok();
@@ -181,15 +192,15 @@ fn only_poison_message_is_dropped_after_max_attempts() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
     let one_at_a_time = Connect {
-        properties: &[0x21, 0, 1],
+        properties: &[RECEIVE_MAXIMUM, 0, 1],
         ..Connect::default()
     };
     let (mut member, mut writer) = (
         join(&hub, one_at_a_time, JOBS),
         Connect::default().connect(&hub),
     );
-    writer.publish("jobs/a", "poison", false);
-    writer.publish("jobs/a", "valid", false);
+    writer.publish("jobs/a", "poison", NO_RETAIN);
+    writer.publish("jobs/a", "valid", NO_RETAIN);
     for _ in 0..hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS {
         assert_eq!(receive_unacked(&mut member), "jobs/a poison");
         // Wait until both messages have reached the current member. Otherwise the second one could
@@ -230,7 +241,7 @@ fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Sto
     join(hub, stored, "$share/g/stored").disconnect();
     let member = join(hub, Connect::default(), JOBS);
     for topic in ["stored", "jobs/a", "jobs/deleted"] {
-        writer.publish(topic, "x", false);
+        writer.publish(topic, "x", NO_RETAIN);
     }
     member.disconnect();
     // A clean start ends the stored session.
@@ -259,7 +270,7 @@ fn redeliveries_over_quota_are_dropped(storage: &Storage) {
     let member = join(&hub, Connect::default(), JOBS);
     Connect::default()
         .connect(&hub)
-        .publish("jobs/a", "x", false);
+        .publish("jobs/a", "x", NO_RETAIN);
     // Simulate a storage quota that is already used up.
     storage.sql(&format!(
         "INSERT INTO mqtt_usage (owner, bytes) VALUES ('a1', {})",
@@ -287,7 +298,7 @@ fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
     let member = join(&hub, Connect::default(), JOBS);
     Connect::default()
         .connect(&hub)
-        .publish("jobs/a", "x", false);
+        .publish("jobs/a", "x", NO_RETAIN);
     storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job WHEN new.key IS NOT NULL AND new.channel IS NOT NULL
         BEGIN SELECT raise(ABORT, 'injected'); END",
@@ -334,7 +345,7 @@ fn redelivery_follows_members_regrouped_by_acl_change() {
             },
             &filter,
         );
-        writer.publish(&format!("jobs/{id}"), "x", false);
+        writer.publish(&format!("jobs/{id}"), "x", NO_RETAIN);
         let unacked = receive_unacked(&mut member);
         let mut other = join(&hub, bob, &filter);
         admin.call(&format!("allow bob jobs.{id} read-write")).ok();

@@ -1,5 +1,6 @@
 //! `hubbub login` and the admin subcommands, with piped input and in a real terminal.
 
+use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub};
 use std::path::Path;
@@ -55,12 +56,14 @@ fn saved_login_is_used_until_logout() {
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
     let rejected = ann(&["pub", "team.x", "hi"], "");
     assert!(
-        rejected.failed(1).contains("to log in, run: hubbub login"),
+        rejected
+            .failed(EXIT_REJECTED)
+            .contains("to log in, run: hubbub login"),
         "{rejected:?}"
     );
     assert!(
         ann(&["login"], "ann\nwrong password\n")
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("wrong name or password")
     );
 
@@ -97,7 +100,7 @@ fn saved_login_is_used_until_logout() {
     assert_eq!(ann(&["access"], "").ok().matches("hubbub on ").count(), 1);
 
     assert_eq!(ann(&["logout"], "").ok(), "ann is logged out\n");
-    ann(&["pub", "team.x", "hi"], "").failed(1);
+    ann(&["pub", "team.x", "hi"], "").failed(EXIT_REJECTED);
     assert!(
         !run_as_operator(&hub, &["access"], "")
             .ok()
@@ -109,7 +112,7 @@ fn saved_login_is_used_until_logout() {
     let revoked = ann(&["pub", "team.x", "hi"], "");
     assert!(
         revoked
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("your saved login is no longer valid; run hubbub login"),
         "{revoked:?}"
     );
@@ -162,12 +165,16 @@ fn script_token_is_limited_to_account_permissions() {
     ci(&["pub", "builds.shop", "ok"]).ok();
     assert!(
         ci(&["pub", "team.x", "hi"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("run hubbub access to see your permissions")
     );
-    ci(&["history", "builds.shop"]).failed(1);
+    ci(&["history", "builds.shop"]).failed(EXIT_REJECTED);
     // A token must not create further tokens, because those would outlive its revocation.
-    assert!(ci(&["token", "create", "ci"]).failed(1).contains("admin"));
+    assert!(
+        ci(&["token", "create", "ci"])
+            .failed(EXIT_REJECTED)
+            .contains("admin")
+    );
 
     let check =
         |args: [&str; 3]| run_as_operator(&hub, &[&["access", "--check"], &args[..]].concat(), "");
@@ -175,14 +182,14 @@ fn script_token_is_limited_to_account_permissions() {
         check(["ci", "publish", "builds.x"]).ok(),
         "yes: ci has write on builds.>\n"
     );
-    assert_eq!(check(["ci", "read", "builds.x"]).code, Some(1));
+    assert_eq!(check(["ci", "read", "builds.x"]).code, Some(EXIT_REJECTED));
 
     let listed = run_as_operator(&hub, &["access", "--as", "ci", "--json"], "").json();
     let id = listed[0]["tokens"][0]["id"].as_str().unwrap();
     run_as_operator(&hub, &["token", "delete", id], "").ok();
     assert!(
         ci(&["pub", "builds.shop", "ok"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("the token was set by --token or HUBBUB_TOKEN")
     );
 }
@@ -233,16 +240,18 @@ fn account_errors_are_reported_before_password_prompt() {
     let hub = Hub::start();
     let first = run_as_operator(&hub, &["account", "add", "ann"], "");
     assert!(
-        first.failed(2).contains("hubbub account add ann --admin"),
+        first
+            .failed(EXIT_USAGE)
+            .contains("hubbub account add ann --admin"),
         "{first:?}"
     );
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();
     assert!(
         run_as_operator(&hub, &["account", "add", "Ann", "--admin"], "")
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("already")
     );
-    run_as_operator(&hub, &["account", "change", "ann"], "").failed(2);
+    run_as_operator(&hub, &["account", "change", "ann"], "").failed(EXIT_USAGE);
     run_as_operator(
         &hub,
         &["account", "change", "ann", "--password"],
@@ -311,7 +320,7 @@ fn password_is_not_echoed() {
     terminal.wait_for_text("Password for ann:");
     // Ctrl-C aborts the prompt.
     terminal.type_text("half a pass\x03");
-    assert_eq!(terminal.exit_code(), 2);
+    assert_eq!(terminal.exit_code(), EXIT_USAGE);
     terminal.assert_restored();
 }
 
@@ -366,7 +375,7 @@ fn tui_handles_login_and_revoked_access() {
     terminal.wait_until_absent("2 team.x");
     // The reason for the disconnect is printed after the full-screen UI has closed.
     hub.operator().call("account delete bob").ok();
-    assert_eq!(terminal.exit_code(), 3);
+    assert_eq!(terminal.exit_code(), EXIT_NO_CONNECTION);
     terminal.wait_for_text("connection closed: not-allowed: ");
     assert!(!output_and_files(&terminal).contains(PASSWORD));
 }
@@ -379,7 +388,7 @@ fn saved_user_login_overrides_operator_token_and_error_explains_it() {
     let rejected = run_as_operator(&hub, &add, "");
     assert!(
         rejected
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("you are not logged in as an admin"),
         "{rejected:?}"
     );
@@ -411,7 +420,7 @@ fn account_and_token_lists_respect_permissions() {
     );
     assert!(
         admin(&["token", "list", "nobody"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("nobody")
     );
     for listed in [
@@ -445,7 +454,7 @@ fn https_login_sets_default_server_until_logout() {
 
     let untrusted = ann(&["login", &url]).finish();
     let (_, suggestion) = untrusted
-        .failed(3)
+        .failed(EXIT_NO_CONNECTION)
         .split_once(&format!("--server {url} --fingerprint "))
         .unwrap();
     let mut login = ann(&[
@@ -480,7 +489,7 @@ fn https_login_sets_default_server_until_logout() {
     assert!(
         ann(&["whois", "--server", "127.0.0.1:1"])
             .finish()
-            .failed(3)
+            .failed(EXIT_NO_CONNECTION)
             .contains("127.0.0.1:1")
     );
 
@@ -498,7 +507,7 @@ fn pub_attaches_file_if_channel_is_writable() {
 
     assert!(
         run_as_user(home.path(), &hub, &publish("secret"), "")
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("not-allowed")
     );
     run_as_operator(&hub, &publish("secret"), "").ok();

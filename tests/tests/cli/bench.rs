@@ -1,5 +1,6 @@
 //! The counts that `hubbub bench` reports. Its timings are not checked.
 
+use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use serde_json::Value;
 
@@ -77,8 +78,8 @@ fn bench_request_counts_responses_and_reports_missing_service() {
     );
     assert!(
         hubbub(&hub, ["bench", "request", "nope", "--msgs", "1"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("no-such-service")
     );
-    hubbub(&hub, ["bench", "pub", "load", "--msgs", "none"]).failed(2);
+    hubbub(&hub, ["bench", "pub", "load", "--msgs", "none"]).failed(EXIT_USAGE);
 }

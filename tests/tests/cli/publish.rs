@@ -1,5 +1,6 @@
 //! `hubbub pub` and `hubbub msg`.
 
+use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -134,7 +135,7 @@ fn notification_flags_set_title_priority_tags_and_links() {
     ] {
         assert!(
             hubbub(&hub, [&publish, &["x"][..], &invalid].concat())
-                .failed(2)
+                .failed(EXIT_USAGE)
                 .contains(expected_error)
         );
     }
@@ -206,7 +207,7 @@ fn stdin_without_dash_is_one_message() {
     program.feed("one\ntwo\n");
     program.finish().ok();
     assert_eq!(reader.event().get("data"), "one\ntwo");
-    hubbub(&hub, ["pub", "ops"]).failed(2);
+    hubbub(&hub, ["pub", "ops"]).failed(EXIT_USAGE);
 }
 
 #[test]
@@ -218,18 +219,23 @@ fn invalid_line_is_reported_after_publishing_earlier_lines() {
     program.feed(format!("one\ntwo\n{}\nfour\n", "x".repeat(2 << 20)));
     let finished = program.finish();
     assert!(
-        finished.failed(2).contains("line 3") && finished.stderr.contains("2 messages"),
+        finished.failed(EXIT_USAGE).contains("line 3") && finished.stderr.contains("2 messages"),
         "{finished:?}"
     );
     assert_eq!(reader.drain_events().len(), 2);
 
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--json"]);
     program.feed("1\n{\n3\n");
-    assert!(program.finish().failed(2).contains("line 2"));
+    assert!(program.finish().failed(EXIT_USAGE).contains("line 2"));
 
     let mut program = Program::hubbub(&hub, ["pub", "a..b", "-"]);
     program.feed("1\n2\n");
-    assert!(program.finish().failed(1).contains("bad-channel"));
+    assert!(
+        program
+            .finish()
+            .failed(EXIT_REJECTED)
+            .contains("bad-channel")
+    );
 }
 
 #[test]
@@ -266,7 +272,7 @@ fn template_placeholders_are_expanded() {
         .ok();
         assert_eq!(reader.event().get("data"), "beat {{Count}}");
     }
-    hubbub(&hub, ["pub", "ops", "-", "--template"]).failed(2);
+    hubbub(&hub, ["pub", "ops", "-", "--template"]).failed(EXIT_USAGE);
 }
 
 #[test]
@@ -286,7 +292,7 @@ fn text_may_start_with_dash() {
 
     assert!(
         hubbub(&hub, ["pub", "ops", "hi", "--quite"])
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("--quiet")
     );
     let mut bob = hub.named(Encoding::Text, "bob");

@@ -1,5 +1,6 @@
 //! Query subcommands and their text and JSON output.
 
+use crate::EXIT_REJECTED;
 use hubbub_tests::{Client, Encoding, Hub, hubbub};
 use serde_json::{Value, json};
 
@@ -248,7 +249,9 @@ fn builtin_services_accept_plain_arguments() {
     }
     let rejected = hubbub(&hub, ["request", "factor", "a dozen"]);
     assert!(
-        rejected.failed(1).starts_with("hubbub: bad-argument: "),
+        rejected
+            .failed(EXIT_REJECTED)
+            .starts_with("hubbub: bad-argument: "),
         "{rejected:?}"
     );
 }
@@ -261,5 +264,8 @@ fn number_beyond_float_range_is_rejected_immediately() {
         &hub,
         ["--json", "--timeout", "1h", "request", "factor", &nines],
     );
-    assert!(finished.failed(1).contains("too-large"), "{finished:?}");
+    assert!(
+        finished.failed(EXIT_REJECTED).contains("too-large"),
+        "{finished:?}"
+    );
 }

@@ -1,5 +1,6 @@
 //! The behavior of `hubbub` when its connection is lost and restored.
 
+use crate::EXIT_NO_CONNECTION;
 use hubbub_tests::{Encoding, Program, hub, hubbub};
 
 #[test]
@@ -81,7 +82,7 @@ fn publisher_reports_progress_when_reconnect_times_out() {
     drop(stdin);
     let finished = program.finish();
     assert!(
-        finished.failed(3).contains("accepted"),
+        finished.failed(EXIT_NO_CONNECTION).contains("accepted"),
         "the error must report the progress: {finished:?}"
     );
 }

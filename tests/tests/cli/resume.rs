@@ -1,5 +1,6 @@
 //! `hubbub sub` misses no messages with `--since`, with `--resume` or across server failures.
 
+use crate::EXIT_USAGE;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, wait};
 use std::collections::HashMap;
@@ -57,7 +58,7 @@ fn since_replays_history() {
 
     let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "yesterday"]);
     assert!(
-        invalid.failed(2).contains("an age such as 10m"),
+        invalid.failed(EXIT_USAGE).contains("an age such as 10m"),
         "{invalid:?}"
     );
 }
@@ -77,7 +78,7 @@ fn resume_continues_after_client_and_server_crashes() {
     assert!(
         Program::start(command)
             .finish()
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("in use by another process")
     );
 

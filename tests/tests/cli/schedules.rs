@@ -1,5 +1,6 @@
 //! `hubbub pub --at` and `--in`, and `hubbub schedules`.
 
+use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, hubbub};
 
 #[test]
@@ -57,7 +58,7 @@ fn schedules_are_listed_and_canceled() {
     assert_eq!(hubbub(&hub, ["schedules"]).ok(), "");
     assert!(
         hubbub(&hub, ["schedules", "--cancel", &id])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("does not exist")
     );
 }
@@ -77,7 +78,10 @@ fn invalid_times_are_explained() {
             "--at and --in cannot be used",
         ),
     ] {
-        assert!(hubbub(&hub, args).failed(2).contains(expected), "{args:?}");
+        assert!(
+            hubbub(&hub, args).failed(EXIT_USAGE).contains(expected),
+            "{args:?}"
+        );
     }
 }
 

@@ -1,5 +1,6 @@
 //! `hubbub serve`, which exposes a shell command as a service.
 
+use crate::{EXIT_REJECTED, EXIT_TIMEOUT};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use rustix::process::Signal;
 
@@ -56,12 +57,15 @@ fn failed_command_returns_error_to_caller() {
         &["bad", "--exec", "echo out; echo no such thing >&2; exit 3"],
     );
     let finished = hubbub(&hub, ["request", "bad", "x"]);
-    assert!(finished.failed(1).contains("no such thing"), "{finished:?}");
+    assert!(
+        finished.failed(EXIT_REJECTED).contains("no such thing"),
+        "{finished:?}"
+    );
     program.wait_for_stderr("no such thing");
     let _slow = serve(&hub, &["slow", "--exec", "sleep 30", "--timeout", "200ms"]);
     let timed_out = hubbub(&hub, ["request", "slow", "x"]);
     assert!(
-        timed_out.code == Some(1) || timed_out.code == Some(4),
+        timed_out.code == Some(EXIT_REJECTED) || timed_out.code == Some(EXIT_TIMEOUT),
         "{timed_out:?}"
     );
     assert!(!timed_out.stderr.is_empty());

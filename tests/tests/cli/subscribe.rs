@@ -1,5 +1,6 @@
 //! `hubbub sub`: output formats, exit conditions, groups and `--exec`.
 
+use crate::EXIT_SIGINT;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{Value, json};
 
@@ -59,7 +60,7 @@ fn each_line_is_flushed_immediately() {
     program.process().signal(rustix::process::Signal::TERM);
     let finished = program.finish();
     assert!(
-        finished.code.is_none() || finished.code == Some(0) || finished.code == Some(130),
+        finished.code.is_none() || finished.code == Some(0) || finished.code == Some(EXIT_SIGINT),
         "{finished:?}"
     );
 }

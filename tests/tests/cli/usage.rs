@@ -1,5 +1,6 @@
 //! Help output, and the exit codes for usage errors, rejections, connection failures and timeouts.
 
+use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{ClosedPort, Encoding, Finished, Hub, Program, hub, hubbub};
 use std::net::TcpListener;
@@ -128,7 +129,10 @@ fn usage_error_exits_2_without_connecting() {
         &["points", "--clients", "0"],
     ] {
         let finished = run(args);
-        assert!(finished.failed(2).len() > 10, "{args:?}: {finished:?}");
+        assert!(
+            finished.failed(EXIT_USAGE).len() > 10,
+            "{args:?}: {finished:?}"
+        );
         assert_eq!(finished.stdout, "", "{args:?}");
     }
 }
@@ -151,7 +155,10 @@ fn rejection_exits_1_and_prints_error_code() {
         (&["--token", "wrong", "drain"], "not-allowed"),
     ] {
         let finished = hubbub(&hub, args);
-        assert!(finished.failed(1).contains(code), "{args:?}: {finished:?}");
+        assert!(
+            finished.failed(EXIT_REJECTED).contains(code),
+            "{args:?}: {finished:?}"
+        );
         assert_eq!(finished.stdout, "", "{args:?}");
     }
     let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
@@ -159,7 +166,7 @@ fn rejection_exits_1_and_prints_error_code() {
     };
     assert!(
         hubbub(&hub, ["--name", "BOB", "ping"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("name-taken")
     );
 }
@@ -177,7 +184,10 @@ fn connection_failure_exits_3_and_prints_address() {
         &["serve", "x", "--exec", "true"],
     ] {
         let finished = run(&[&["--server", &addr], args].concat());
-        assert!(finished.failed(3).contains(&addr), "{args:?}: {finished:?}");
+        assert!(
+            finished.failed(EXIT_NO_CONNECTION).contains(&addr),
+            "{args:?}: {finished:?}"
+        );
     }
 }
 
@@ -186,12 +196,12 @@ fn timeout_exits_4() {
     let hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
     provider.call("serve slow").ok();
-    hubbub(&hub, ["request", "slow", "x", "--timeout", "200ms"]).failed(4);
-    hubbub(&hub, ["sub", "ops", "--timeout", "200ms"]).failed(4);
+    hubbub(&hub, ["request", "slow", "x", "--timeout", "200ms"]).failed(EXIT_TIMEOUT);
+    hubbub(&hub, ["sub", "ops", "--timeout", "200ms"]).failed(EXIT_TIMEOUT);
     // This listener accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = silent.local_addr().unwrap().to_string();
-    run(&["--server", &addr, "--timeout", "300ms", "ping"]).failed(4);
+    run(&["--server", &addr, "--timeout", "300ms", "ping"]).failed(EXIT_TIMEOUT);
 }
 
 #[test]
@@ -205,7 +215,7 @@ fn foreign_protocol_fails_without_panic() {
     });
     let finished = run(&["--server", &addr, "--timeout", "2s", "ping"]);
     assert!(
-        finished.code == Some(3) || finished.code == Some(4),
+        finished.code == Some(EXIT_NO_CONNECTION) || finished.code == Some(EXIT_TIMEOUT),
         "{finished:?}"
     );
     assert!(!finished.stderr.contains("panicked"), "{finished:?}");
@@ -341,7 +351,7 @@ fn operator_authenticates_with_token_from_data_directory() {
         &hub,
         ["drain", "--data-dir", empty_dir.path().to_str().unwrap()],
     );
-    assert!(finished.failed(2).contains("operator.token"));
+    assert!(finished.failed(EXIT_USAGE).contains("operator.token"));
 
     let mut drained = hub::builder().start();
     hubbub(
@@ -369,7 +379,7 @@ fn full_and_unreachable_servers_give_different_errors() {
     let _only_client = hub.client(Encoding::Text);
     assert!(
         hubbub(&hub, ["pub", "ops", "hi"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .starts_with("hubbub: too-many: this server is full")
     );
 
@@ -384,7 +394,10 @@ fn full_and_unreachable_servers_give_different_errors() {
         RETRY_TIMEOUT,
     ]);
     assert!(
-        finished.failed(3).contains("Connection refused") && finished.stderr.contains("; "),
+        finished
+            .failed(EXIT_NO_CONNECTION)
+            .contains("Connection refused")
+            && finished.stderr.contains("; "),
         "{finished:?}"
     );
 }

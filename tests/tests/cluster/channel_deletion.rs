@@ -7,7 +7,7 @@ use serde_json::json;
 fn deletion_reaches_suspended_server_and_is_permanent() {
     let cluster = Cluster::joined(3);
     let mut bob = cluster.client(0, Encoding::Json);
-    bob.call("create plans what is to be done").ok();
+    bob.call("create plans future work").ok();
     bob.call("create plans.more").ok();
     let channels = |index: usize| {
         cluster

@@ -12,26 +12,26 @@ fn concurrent_history_requests_do_not_displace_messages() {
     let mut writer = cluster.client(1, Encoding::Json);
     let payload = "x".repeat(2_500);
     for _ in 0..100 {
-        writer.call(&format!("publish long {payload}")).ok();
+        writer.call(&format!("publish large {payload}")).ok();
     }
     let mut reader = cluster.client(0, Encoding::Json);
-    reader.call("subscribe calm").ok();
+    reader.call("subscribe small").ok();
 
     // Together, the 480 responses of 280 kB each are twice the size of the link's queue.
     let mut requesters: Vec<Client> = (0..30).map(|_| cluster.client(0, Encoding::Json)).collect();
     for round in 0..2 {
         for requester in &mut requesters {
             for _ in 0..16 {
-                requester.send("history long");
+                requester.send("history large");
             }
         }
         for n in 1..=200 {
-            writer.call(&format!("publish calm {n}")).ok();
+            writer.call(&format!("publish small {n}")).ok();
             assert_eq!(reader.event().get("seq"), round * 200 + n);
         }
         for requester in &mut requesters {
             for _ in 0..16 {
-                requester.reply("history long").ok();
+                requester.reply("history large").ok();
             }
         }
     }

@@ -41,8 +41,8 @@ fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
     );
     ann.call("msg carl@gamma you").ok();
     assert_eq!(carls[1].line(), "<ann> you");
-    bob.call("msg carl the one of this server").ok();
-    assert_eq!(carls[0].line(), "<bob> the one of this server");
+    bob.call("msg carl the local one").ok();
+    assert_eq!(carls[0].line(), "<bob> the local one");
 
     for unknown in ["dora", "dora@beta", "ann@beta", "bob@nowhere"] {
         assert_eq!(
@@ -203,7 +203,7 @@ fn normalized_rows(reply: &Value, key: &str) -> Vec<Value> {
 fn every_server_returns_same_results() {
     let cluster = Cluster::joined(3);
     let mut observers: Vec<Client> = (0..3)
-        .map(|index| cluster.named(index, Encoding::Json, &format!("asker{index}")))
+        .map(|index| cluster.named(index, Encoding::Json, &format!("tester{index}")))
         .collect();
     let mut ann = cluster.client(0, Encoding::Json);
     ann.call_json(json!({"op": "hello", "name": "ann", "client": "editor/1"}))
@@ -212,7 +212,7 @@ fn every_server_returns_same_results() {
     ann.call("subscribe ops.> chat").ok();
     let mut bob = cluster.named(1, Encoding::Text, "bob");
     bob.call("subscribe ops.deploy").ok();
-    bob.call("create plans what is to be done").ok();
+    bob.call("create plans future work").ok();
     let mut eve = cluster.named(2, Encoding::Frame, "eve");
     eve.call("subscribe chat group=g").ok();
     eve.call("topic chat about everything").ok();
@@ -226,9 +226,9 @@ fn every_server_returns_same_results() {
         "ann@alpha",
         "bob@beta",
         "eve@gamma",
-        "asker0@alpha",
-        "asker1@beta",
-        "asker2@gamma",
+        "tester0@alpha",
+        "tester1@beta",
+        "tester2@gamma",
     ] {
         wait_resolvable(&cluster, name);
     }
@@ -261,7 +261,7 @@ fn every_server_returns_same_results() {
     let clients = query_all("clients", "clients");
     assert_eq!(
         names(&clients),
-        ["ann", "asker0", "asker1", "asker2", "bob", "eve"]
+        ["ann", "bob", "eve", "tester0", "tester1", "tester2"]
     );
     let row = clients.iter().find(|row| row["name"] == "ann").unwrap();
     assert_eq!(
@@ -270,7 +270,7 @@ fn every_server_returns_same_results() {
     );
     assert_eq!(
         names(&query_all("clients *e*", "clients")),
-        ["asker0", "asker1", "asker2", "eve"]
+        ["eve", "tester0", "tester1", "tester2"]
     );
     assert_eq!(
         names(&query_all("who ops.deploy", "clients")),
@@ -298,10 +298,7 @@ fn every_server_returns_same_results() {
             "about everything"
         );
         assert_eq!(observer.call("topic chat").json()["set_by"], "eve");
-        assert_eq!(
-            observer.call("topic plans").json()["topic"],
-            "what is to be done"
-        );
+        assert_eq!(observer.call("topic plans").json()["topic"], "future work");
         let local = observer.call_json(json!({"op": "clients", "scope": "server"}));
         assert_eq!(
             normalized_rows(local.json(), "clients").len(),

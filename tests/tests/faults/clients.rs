@@ -170,7 +170,7 @@ impl Clients {
     /// Starts logging all traffic and faults to `path`.
     pub(crate) fn open_debug_log(&mut self, path: &Path) {
         self.debug_log = Box::new(BufWriter::new(
-            File::create(path).expect("failed to create the transcript"),
+            File::create(path).expect("failed to create the debug log"),
         ));
     }
 

@@ -499,14 +499,17 @@ fn check_subscribers(
                 uptime(&ack.origin),
             )
         };
+        // The publisher's server may not have registered a subscription that was confirmed by
+        // timeout.
+        let subscription_may_be_unknown = *confirmed_by_timeout
+            && message.server != client.server
+            && message.sent_at < since + CONVERGENCE_TIME;
         if client.closed.is_some() {
             if must_have_been_queued(client, ack) {
                 violations.push(CLOSING_SENT, ack.at, describe());
             }
-        } else if !(history.may_lose(message.server, client.server, message.sent_at, since)
-            || *confirmed_by_timeout
-                && message.server != client.server
-                && message.sent_at < since + CONVERGENCE_TIME)
+        } else if !history.may_lose(message.server, client.server, message.sent_at, since)
+            && !subscription_may_be_unknown
         {
             violations.push(CLUSTER_DELIVERY, ack.at, describe());
         } else if inbox.can_detect_loss(message, ack) {

@@ -110,7 +110,7 @@ fn guarantees_hold_under_faults() {
             has_violations = true;
             let _ = writeln!(
                 summary,
-                "{report}\nthe transcript is in {}\n",
+                "{report}\nthe debug log is in {}\n",
                 log_path.display()
             );
             println!("{steps:?}\n{report}");

@@ -117,12 +117,12 @@ fn request_flood_is_rejected_at_limit() {
     let hub = hub::builder().args(["--max-queue", "1MiB"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut provider = hub.client(Encoding::Json);
-        provider.call("serve pit").ok();
+        provider.call("serve unresponsive").ok();
         let mut caller = hub.client(Encoding::Json);
         let payload = "x".repeat(1000);
         for _ in 0..3_000 {
             caller.send_json(
-                json!({"op": "request", "service": "pit", "data": payload, "timeout_ms": 600_000}),
+                json!({"op": "request", "service": "unresponsive", "data": payload, "timeout_ms": 600_000}),
             );
         }
         let rejected = std::iter::repeat_with(|| caller.reply("request")).take(1_900);

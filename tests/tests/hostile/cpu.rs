@@ -21,7 +21,7 @@ fn light_requests_overtake_running_heavy_request() {
 
         // If light requests had to wait for the single worker, a heavy request would complete
         // during every iteration.
-        wait::until("a round in which no heavy request completes", || {
+        wait::until("an iteration in which no heavy request completes", || {
             let open = hub.stat("requests_open");
             light_client.call("publish ops hi").ok();
             light_client.event();

@@ -46,7 +46,7 @@ fn password_guessing_is_throttled_without_affecting_others() {
         "failed logins must not flood the log"
     );
     // The account can still log in from another address.
-    if let Some(mut remote) = hub.remote_client(Encoding::Text, "elsewhere") {
+    if let Some(mut remote) = hub.remote_client(Encoding::Text, "remote") {
         remote.call(login).ok();
     }
 }

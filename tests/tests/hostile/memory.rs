@@ -88,12 +88,12 @@ fn send_incomplete_frames(hub: &Hub, _: usize) -> (Vec<Client>, usize) {
 
 fn hoard_pending_requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut provider = hub.client(Encoding::Json);
-    provider.call(&format!("serve pit{round}")).ok();
+    provider.call(&format!("serve unresponsive{round}")).ok();
     let mut stream = provider.socket().stream().try_clone().unwrap();
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     let mut rejections = 0;
     let mut attackers: Vec<Client> = (0..20).map(|_| hub.client(Encoding::Json)).collect();
-    let (service, payload) = (format!("pit{round}"), "x".repeat(100_000));
+    let (service, payload) = (format!("unresponsive{round}"), "x".repeat(100_000));
     let request =
         json!({"op": "request", "service": service, "data": payload, "timeout_ms": 600_000});
     for attacker in &mut attackers {
@@ -164,7 +164,7 @@ fn combined_load_respects_memory_limit_and_is_released() {
     // A client with modest needs is still served.
     let mut other = hub.client(Encoding::Json);
     other.call("subscribe a.b c.> d").ok();
-    other.call("create kept by somebody").ok();
+    other.call("create news a small channel").ok();
     println!("{:?}", canary.assert_healthy());
 
     drop(attackers);

@@ -155,7 +155,7 @@ fn pipelined_large_replies_do_not_delay_others() {
     // therefore never reached, and the stall timeout disconnects the client.
     let hub = hub::builder().args(["--stall-timeout", "2s"]).start();
     let _clients: Vec<_> = (0..900)
-        .map(|n| hub.named(Encoding::Json, &format!("somebody-{n}")))
+        .map(|n| hub.named(Encoding::Json, &format!("listener-{n}")))
         .collect();
     // 72 KB of commands, about 350 MB of replies.
     run_attack(&hub, MEMORY_SLACK, |hub| {
@@ -174,7 +174,7 @@ fn client_ignoring_replies_is_disconnected() {
         .start();
     let mut others = Vec::new();
     for n in 0..100 {
-        others.push(hub.named(Encoding::Json, &format!("somebody-{n}")));
+        others.push(hub.named(Encoding::Json, &format!("listener-{n}")));
     }
     run_attack(&hub, MEMORY_SLACK, |hub| {
         for command in ["clients all", "help", "history big", "echo"] {

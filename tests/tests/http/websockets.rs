@@ -10,6 +10,18 @@ const HANDSHAKE: [&str; 4] = [
     "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
 ];
 
+// Opcodes (RFC 6455 §5.2).
+const CONTINUATION: u8 = 0;
+const TEXT: u8 = 1;
+const BINARY: u8 = 2;
+const CLOSE: u8 = 8;
+const PING: u8 = 9;
+const PONG: u8 = 10;
+
+// Close codes (RFC 6455 §7.4.1).
+const NORMAL_CLOSURE: u16 = 1000;
+const INVALID_PAYLOAD: u16 = 1007;
+
 /// Encodes a client frame with an all-zero mask.
 fn frame(opcode: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
     let payload = payload.as_ref();
@@ -52,7 +64,7 @@ fn read_close_frame(socket: &mut Socket) -> (u16, String) {
 
 fn read_json(socket: &mut Socket) -> Value {
     let (opcode, text) = read_frame(socket);
-    assert_eq!(opcode, 1, "{text}");
+    assert_eq!(opcode, TEXT, "{text}");
     serde_json::from_str(&text).expect("JSON")
 }
 
@@ -63,9 +75,9 @@ fn ntfy_websocket_sends_one_message_per_frame() {
     assert_eq!(read_json(&mut socket)["event"], "open");
     hub.http("PUT /ops", &[], "x".repeat(300)).ok();
     assert_eq!(read_json(&mut socket)["message"], "x".repeat(300));
-    socket.send(frame(9, "there?"));
-    assert_eq!(read_frame(&mut socket), (10, "there?".into()));
-    socket.send(frame(8, 4000_u16.to_be_bytes()));
+    socket.send(frame(PING, "there?"));
+    assert_eq!(read_frame(&mut socket), (PONG, "there?".into()));
+    socket.send(frame(CLOSE, 4000_u16.to_be_bytes()));
     assert_eq!(read_close_frame(&mut socket), (4000, String::new()));
 }
 
@@ -74,7 +86,7 @@ fn native_commands_work_over_websocket() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     let mut request = |command: Value| {
-        socket.send(frame(1, command.to_string()));
+        socket.send(frame(TEXT, command.to_string()));
         read_json(&mut socket)
     };
     assert_eq!(
@@ -93,13 +105,13 @@ fn native_commands_work_over_websocket() {
         request(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"],
         1
     );
-    socket.send(frame(1, "ping"));
+    socket.send(frame(TEXT, "ping"));
     assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
 
     // A fragmented message with newlines between its JSON tokens.
-    let mut first = frame(1, "{\n\"op\":\"ping\",");
-    first[0] = 1;
-    socket.send([first, frame(0, "\n\"id\":4}")].concat());
+    let mut first = frame(TEXT, "{\n\"op\":\"ping\",");
+    first[0] = TEXT; // Clear the FIN bit.
+    socket.send([first, frame(CONTINUATION, "\n\"id\":4}")].concat());
     assert_eq!(read_json(&mut socket)["re"], 4);
 
     hub.client(Encoding::Text).call("publish ops hi").ok();
@@ -124,29 +136,29 @@ fn pipelined_frames_get_replies_in_order() {
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     let publish = |id| {
         frame(
-            1,
+            TEXT,
             json!({"op": "publish", "channel": "ops", "data": "x", "id": id}).to_string(),
         )
     };
     let frames = [
         publish(1),
         publish(2),
-        frame(9, "?"),
+        frame(PING, "?"),
         publish(3),
-        frame(1, "x"),
+        frame(TEXT, "x"),
         publish(4),
-        frame(8, ""),
+        frame(CLOSE, ""),
     ];
     socket.send(frames.concat());
     assert_eq!(
         [1, 2].map(|_| read_json(&mut socket)["ok"]["seq"].clone()),
         [1, 2]
     );
-    assert_eq!(read_frame(&mut socket), (10, "?".into()));
+    assert_eq!(read_frame(&mut socket), (PONG, "?".into()));
     assert_eq!(read_json(&mut socket)["re"], 3);
     assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
     assert_eq!(read_json(&mut socket)["re"], 4);
-    assert_eq!(read_frame(&mut socket).0, 8);
+    assert_eq!(read_frame(&mut socket).0, CLOSE);
 }
 
 #[test]
@@ -155,9 +167,9 @@ fn blank_message_is_ignored() {
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
     socket.send(
         [
-            frame(1, ""),
-            frame(1, " \r\n"),
-            frame(1, r#"{"op":"ping","id":1}"#),
+            frame(TEXT, ""),
+            frame(TEXT, " \r\n"),
+            frame(TEXT, r#"{"op":"ping","id":1}"#),
         ]
         .concat(),
     );
@@ -178,14 +190,20 @@ fn shutdown_sends_no_close_frame_to_ntfy_clients() {
 fn invalid_utf8_closes_websocket_after_earlier_commands() {
     let hub = Hub::start();
     let mut native = hub.stream("/v1/connect", &HANDSHAKE);
-    native.send([frame(1, r#"{"op":"ping","id":1}"#), frame(1, b"\xc0 ")].concat());
+    native.send(
+        [
+            frame(TEXT, r#"{"op":"ping","id":1}"#),
+            frame(TEXT, b"\xc0 "),
+        ]
+        .concat(),
+    );
     assert_eq!(read_json(&mut native)["re"], 1);
-    assert_eq!(read_close_frame(&mut native).0, 1007);
+    assert_eq!(read_close_frame(&mut native).0, INVALID_PAYLOAD);
 
     let mut ntfy = hub.stream("/ops/ws", &HANDSHAKE);
     assert_eq!(read_json(&mut ntfy)["event"], "open");
-    ntfy.send(frame(1, b"\xc0 "));
-    assert_eq!(read_close_frame(&mut ntfy).0, 1007);
+    ntfy.send(frame(TEXT, b"\xc0 "));
+    assert_eq!(read_close_frame(&mut ntfy).0, INVALID_PAYLOAD);
 }
 
 #[test]
@@ -194,7 +212,7 @@ fn server_closes_websocket_with_close_frame() {
     let connect = |name: &str| {
         let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
         socket.send(frame(
-            1,
+            TEXT,
             json!({"op": "hello", "name": name, "id": 1}).to_string(),
         ));
         assert_eq!(read_json(&mut socket)["ok"]["name"], name);
@@ -202,20 +220,20 @@ fn server_closes_websocket_with_close_frame() {
     };
 
     let mut closed_by_client = connect("ann");
-    closed_by_client.send(frame(1, r#"{"op":"close","id":2}"#));
+    closed_by_client.send(frame(TEXT, r#"{"op":"close","id":2}"#));
     assert_eq!(read_json(&mut closed_by_client)["re"], 2);
     assert_eq!(
         read_close_frame(&mut closed_by_client),
-        (1000, String::new())
+        (NORMAL_CLOSURE, String::new())
     );
 
     // With `poll=1`, the server closes the connection after sending the stored messages.
     let mut poll = hub.stream("/ops/ws?poll=1", &HANDSHAKE);
-    assert_eq!(read_close_frame(&mut poll).0, 1000);
+    assert_eq!(read_close_frame(&mut poll).0, NORMAL_CLOSURE);
 
     // The server closes an MQTT connection whose first packet is a PINGREQ instead of a CONNECT.
     let mut mqtt = hub.stream("/mqtt", &HANDSHAKE);
-    mqtt.send(frame(2, [0xc0, 0]));
+    mqtt.send(frame(BINARY, [0xc0, 0]));
     read_close_frame(&mut mqtt);
 
     let mut closed_by_server = connect("bob");

@@ -1,5 +1,6 @@
 //! Legacy clients cannot log in, so the ACL for `everyone` applies to them.
 
+use hubbub_shared::legacy::points::RESPONSE_LEN;
 use hubbub_tests::client::codec::frame;
 
 #[test]
@@ -49,7 +50,7 @@ fn legacy_clients_have_anonymous_permissions() {
     assert_eq!(admin.drain_events(), []);
 
     admin.call("allow everyone > read-write").ok();
-    assert_eq!((blob().trim(), points()), ("[3, 5, 5]", 81));
+    assert_eq!((blob().trim(), points()), ("[3, 5, 5]", RESPONSE_LEN));
     assert!(persistent().contains("uuid-res"));
     assert!(fleet().unwrap().starts_with("set_cid:"));
     assert_eq!(

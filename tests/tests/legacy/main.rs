@@ -12,6 +12,13 @@ mod python;
 
 use hubbub_tests::Hub;
 
+// The exit codes of `hubbub`.
+const EXIT_REJECTED: i32 = 1;
+const EXIT_USAGE: i32 = 2;
+const EXIT_NO_CONNECTION: i32 = 3;
+const EXIT_SIGINT: i32 = 130;
+const EXIT_SIGTERM: i32 = 143;
+
 /// Starts a hub with a listener for the legacy `protocol` on a free port.
 fn with_legacy(protocol: &str) -> Hub {
     with_legacy_options(protocol, &[])

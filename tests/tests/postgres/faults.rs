@@ -89,7 +89,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
     };
     let url = server.create_database().replace(
         &server.port().to_string(),
-        &start_faulty_proxy(server, "scissors").to_string(),
+        &start_faulty_proxy(server, "break-connection").to_string(),
     );
     let hub = with_postgres(&url, hub::builder()).start();
     let mut readers = ["logs.shop", "logs.shop group=workers ack=on in_flight=9"]
@@ -104,7 +104,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
     }
 
     let mut publish = keyed_publish("second");
-    publish["headers"] = serde_json::json!({"title": "scissors"});
+    publish["headers"] = serde_json::json!({"title": "break-connection"});
     assert!(
         bob.call_json(publish)
             .error()

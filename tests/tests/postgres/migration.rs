@@ -151,16 +151,16 @@ fn migration_round_trip_preserves_all_data() {
 
     let beta = with_postgres(&url, hub::builder().name("beta")).start();
     assert_eq!(
-        publish_with_retry(&mut hub.client(Encoding::Json), "of alpha"),
+        publish_with_retry(&mut hub.client(Encoding::Json), "from alpha"),
         5_101
     );
     assert_eq!(
-        publish_with_retry(&mut beta.client(Encoding::Json), "of beta"),
+        publish_with_retry(&mut beta.client(Encoding::Json), "from beta"),
         5_102
     );
     let reports = "logs.reports group=mailers ack=on";
     drop(subscriber(&hub, reports));
-    beta.operator().call("publish logs.reports of beta").ok();
+    beta.operator().call("publish logs.reports from beta").ok();
     let before = contents(&hub);
     stop(beta);
     stop(hub);
@@ -183,11 +183,11 @@ fn migration_round_trip_preserves_all_data() {
         "the migration back to SQLite changed the data"
     );
     assert_eq!(
-        publish_with_retry(&mut hub.client(Encoding::Json), "at home"),
+        publish_with_retry(&mut hub.client(Encoding::Json), "on sqlite"),
         5_103
     );
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
-    assert_eq!(subscriber(&hub, reports).event().get("data"), "of beta");
+    assert_eq!(subscriber(&hub, reports).event().get("data"), "from beta");
     hub.client(Encoding::Json).call(&login).ok();
 }
 
@@ -247,7 +247,7 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
 
     let hubs = [unnamed(), unnamed(), explicit()].map(|hub| with_postgres(&url, hub).start());
     assert_eq!(
-        publish_with_retry(&mut hubs[1].client(Encoding::Json), "there"),
+        publish_with_retry(&mut hubs[1].client(Encoding::Json), "on postgres"),
         1
     );
     for hub in hubs {
@@ -258,7 +258,7 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
 
     let hubs = [unnamed(), unnamed()].map(hub::Builder::start);
     assert_eq!(
-        publish_with_retry(&mut hubs[1].client(Encoding::Json), "back"),
+        publish_with_retry(&mut hubs[1].client(Encoding::Json), "on sqlite"),
         2
     );
     assert!(
@@ -276,5 +276,8 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
     // overwrite it.
     assert!(migrate(None).failed(2).contains("may be newer"));
     assert!(migrate(Some(&elsewhere)).ok().contains("nothing copied"));
-    assert_eq!(history(&explicit().start(), "logs.shop"), ["there", "back"]);
+    assert_eq!(
+        history(&explicit().start(), "logs.shop"),
+        ["on postgres", "on sqlite"]
+    );
 }

@@ -47,17 +47,17 @@ fn open_clients_are_listed_with_subscriptions(encoding: Encoding) {
 fn closed_clients_are_listed_with_reason(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "500", "--max-frame", "500"]);
     let mut watcher = hub.named(Encoding::Json, "watcher");
-    let mut graceful = hub.named(encoding, "polite");
+    let mut graceful = hub.named(encoding, "graceful");
     graceful.call("subscribe ops").ok();
     graceful.call("publish ops one").ok();
     graceful.call("publish ops two").ok();
     graceful.call("close").ok();
 
-    let mut oversized = hub.named(encoding, "clumsy");
+    let mut oversized = hub.named(encoding, "oversized");
     let long = format!("reverse {}", "x".repeat(600));
     oversized.send(&long);
     oversized.expect_close("too-large");
-    drop(hub.named(encoding, "sudden"));
+    drop(hub.named(encoding, "dropped"));
 
     let rows = wait::until("three closed clients", || {
         let rows = watcher.call("clients closed").json()["clients"]
@@ -71,18 +71,18 @@ fn closed_clients_are_listed_with_reason(encoding: Encoding) {
             .find(|r| r["name"] == name)
             .unwrap_or_else(|| panic!("{name}: {rows:?}"))
     };
-    assert_eq!(row("polite")["reason"], "closed by client");
-    assert_eq!(row("polite")["messages_in"], 2);
-    assert_eq!(row("polite")["messages_out"], 2);
+    assert_eq!(row("graceful")["reason"], "closed by client");
+    assert_eq!(row("graceful")["messages_in"], 2);
+    assert_eq!(row("graceful")["messages_out"], 2);
     assert!(
-        row("clumsy")["reason"]
+        row("oversized")["reason"]
             .as_str()
             .unwrap()
             .contains("too-large"),
         "{:?}",
-        row("clumsy")
+        row("oversized")
     );
-    assert_eq!(row("sudden")["reason"], "closed by client");
+    assert_eq!(row("dropped")["reason"], "closed by client");
     for row in &rows {
         assert!(
             row["closed_at"].as_str().unwrap() >= row["connected_at"].as_str().unwrap(),
@@ -101,7 +101,7 @@ fn closed_clients_are_listed_with_reason(encoding: Encoding) {
     assert_eq!(closed.len(), 3);
 
     let mut client = hub.client(encoding);
-    let listing = client.call("clients closed polite").rows().join("\n");
+    let listing = client.call("clients closed graceful").rows().join("\n");
     assert!(
         listing.contains("closed=closed by client") && listing.contains("in=2 out=2"),
         "{listing}"
@@ -114,7 +114,7 @@ fn name_filter_is_case_insensitive_glob(encoding: Encoding) {
         .iter()
         .map(|n| hub.named(Encoding::Json, n))
         .collect();
-    let mut client = hub.named(encoding, "asker");
+    let mut client = hub.named(encoding, "caller");
     for (pattern, count) in [
         ("web-*", 3),
         ("*-1", 2),
@@ -209,7 +209,7 @@ fn list_is_truncated_at_limit() {
 fn list_exceeding_outbox_is_truncated_without_disconnect() {
     let hub = Hub::with(["--max-queue", "64KiB"]);
     let _others: Vec<Client> = (0..300)
-        .map(|n| hub.named(Encoding::Json, &format!("somebody-{n}")))
+        .map(|n| hub.named(Encoding::Json, &format!("client-00{n}")))
         .collect();
     let mut client = hub.client(Encoding::Json);
     let truncated = client.call("clients all");

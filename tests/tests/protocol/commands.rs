@@ -33,7 +33,7 @@ fn valid_arguments(command: &str) -> &'static str {
         "schedule" => "ops 1h some text",
         "schedules" => "ops",
         "request" => "reverse abc",
-        "serve" => "echo2 says the same",
+        "serve" => "echo2 repeats its input",
         "reverse" => "abc",
         "welcome" => "hello there",
         "quiet" => "off",

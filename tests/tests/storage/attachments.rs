@@ -7,6 +7,9 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+/// An error code of the ntfy API.
+const BODY_TOO_LARGE: u64 = 41301;
+
 on_every_store!(
     attachment_survives_crash_but_not_channel_deletion,
     expired_and_incomplete_attachments_are_hidden_and_removed,
@@ -143,20 +146,20 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
             "Content-Length: 2000000\r\nExpect: 100-continue"
         ))
         .code(),
-        41301
+        BODY_TOO_LARGE
     );
 
     // The upload completes, and then its message is rejected.
     let message = format!("Message: {}", "x".repeat(10_000));
     assert_eq!(
         hub.http("PUT /new", &["Filename: a", &message], "x").code(),
-        41301
+        BODY_TOO_LARGE
     );
     wait_for_rows(1, 2);
 
     let mut too_large = begin_upload(CHUNKED);
     send_chunk(&mut too_large, &content[..(5 << 18) - 800_000]);
-    assert_eq!(http::read(&mut too_large).code(), 41301);
+    assert_eq!(http::read(&mut too_large).code(), BODY_TOO_LARGE);
     wait_for_rows(1, 2);
 
     let mut denied = begin_upload(CHUNKED);

@@ -35,6 +35,24 @@ const APP: Connect<'_> = Connect {
 const OFFLINE: Connect<'_> = Connect { id: "away", ..APP };
 /// The MQTT 5 reason code for an unspecified error. All lower codes indicate success.
 const UNSPECIFIED_ERROR: u8 = 0x80;
+const SESSION_TAKEN_OVER: u8 = 0x8e;
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+// The first byte of each packet type (MQTT 5.0 §2.1).
+const PUBLISH: u8 = 0x30;
+const PUBACK: u8 = 0x40;
+const PUBREC: u8 = 0x50;
+const PUBREL: u8 = 0x62;
+const PUBCOMP: u8 = 0x70;
+const UNSUBSCRIBE: u8 = 0xa2;
+const UNSUBACK: u8 = 0xb0;
+const DISCONNECT: u8 = 0xe0;
+
+// The flags of a `PUBLISH`.
+const RETAIN: u8 = 0x01;
+const QOS_1: u8 = 0x02;
+const QOS_2: u8 = 0x04;
+const DUP: u8 = 0x08;
 
 fn client(hub: &Hub) -> Mqtt {
     Connect::default().connect(hub)
@@ -43,9 +61,10 @@ fn client(hub: &Hub) -> Mqtt {
 fn retained_messages_are_binary_and_deleted_with_channel(storage: &Storage) {
     let hub = storage.hub().start();
     let mut sensor = client(&hub);
-    sensor
-        .socket
-        .send(packet(0x31, &[&text("a/bytes"), &[0, 0xff, 0, 0xfe]]));
+    sensor.socket.send(packet(
+        PUBLISH | RETAIN,
+        &[&text("a/bytes"), &[0, 0xff, 0, 0xfe]],
+    ));
     for topic in ["a/channel", "a/command"] {
         assert!(sensor.publish(topic, "x", true) < UNSPECIFIED_ERROR);
     }
@@ -70,7 +89,7 @@ fn retained_messages_are_binary_and_deleted_with_channel(storage: &Storage) {
     let check = |hub: &Hub| {
         let mut app = client(hub);
         app.subscribe("a/+", 0);
-        assert!(app.expect(0x31).ends_with(&[0, 0xff, 0, 0xfe]));
+        assert!(app.expect(PUBLISH | RETAIN).ends_with(&[0, 0xff, 0, 0xfe]));
         app.assert_no_packets();
     };
     check(&hub);
@@ -88,14 +107,14 @@ fn expired_retained_messages_free_quota(storage: &Storage) {
         // Packet ID 1, and a Message Expiry Interval of one second.
         let id_and_expiry = [0, 1, 5, 0x02, 0, 0, 0, 1];
         sensor.socket.send(packet(
-            0x33,
+            PUBLISH | QOS_1 | RETAIN,
             &[
                 &text(&format!("old/{n}")),
                 &id_and_expiry,
                 payload.as_bytes(),
             ],
         ));
-        sensor.expect(0x40);
+        sensor.expect(PUBACK);
     }
 
     wait::until("the rows to expire", || {
@@ -151,11 +170,11 @@ fn takeover_resends_only_unacknowledged_messages(storage: &Storage) {
     first.assert_no_packets();
 
     let mut second = APP.connect(cluster.hub(1));
-    assert_eq!(first.expect(0xe0)[0], 0x8e);
+    assert_eq!(first.expect(DISCONNECT)[0], SESSION_TAKEN_OVER);
     let resent = second.message();
     assert_eq!(
         (&*resent.text, resent.flags, resent.packet_id),
-        ("a 2", 8 | 2, unacked.packet_id)
+        ("a 2", DUP | QOS_1, unacked.packet_id)
     );
     second.assert_no_packets();
 }
@@ -164,9 +183,10 @@ fn new_subscription_receives_retained_message_buffered_on_peer(storage: &Storage
     let cluster = start_pair(storage);
     let mut sensor = client(cluster.hub(0));
     for state in ["on", "off"] {
-        sensor
-            .socket
-            .send(packet(0x31, &[&text("state"), &[0], state.as_bytes()]));
+        sensor.socket.send(packet(
+            PUBLISH | RETAIN,
+            &[&text("state"), &[0], state.as_bytes()],
+        ));
         sensor.assert_no_packets();
         let mut app = client(cluster.hub(1));
         app.subscribe("state", 0);
@@ -203,8 +223,9 @@ fn servers_reload_only_changed_subscriptions(storage: &Storage) {
     // if it reloaded subscriptions that the client did not change.
     storage.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
     app.subscribe("lowered", 0);
-    app.socket.send(packet(0xa2, &[&[0, 2, 0], &text("ended")]));
-    app.expect(0xb0);
+    app.socket
+        .send(packet(UNSUBSCRIBE, &[&[0, 2, 0], &text("ended")]));
+    app.expect(UNSUBACK);
     // This subscription reuses the ID of the removed one.
     app.subscribe("new", 1);
     app.disconnect();
@@ -227,18 +248,18 @@ fn qos2_publish_writes_only_packet_id(storage: &Storage) {
     let before = state();
 
     app.socket
-        .send(packet(0x34, &[&text("out"), &[0, 7, 0], b"x"]));
-    app.expect(0x50);
+        .send(packet(PUBLISH | QOS_2, &[&text("out"), &[0, 7, 0], b"x"]));
+    app.expect(PUBREC);
     assert_eq!(state(), [before[0].replace("|0", "|1")]);
-    app.socket.send(packet(0x62, &[&[0, 7]]));
-    app.expect(0x70);
+    app.socket.send(packet(PUBREL, &[&[0, 7]]));
+    app.expect(PUBCOMP);
     assert_eq!(state(), before);
 }
 
 /// Returns a `PUBLISH` with QoS 2 and the packet id 7.
 fn qos2_publish(topic: &str, payload: &str, retain: bool) -> Vec<u8> {
     packet(
-        0x34 | u8::from(retain),
+        PUBLISH | QOS_2 | u8::from(retain),
         &[&text(topic), &[0, 7, 0], payload.as_bytes()],
     )
 }
@@ -289,7 +310,7 @@ fn rejected_publish_leaves_retained_message_unchanged() {
 
         fail_inserts(&storage, table);
         app.socket.send(qos2_publish(topic, payload, true));
-        assert_eq!(app.expect(0x50), [0, 7, UNSPECIFIED_ERROR], "{table}");
+        assert_eq!(app.expect(PUBREC), [0, 7, UNSPECIFIED_ERROR], "{table}");
         storage.sql("DROP TRIGGER outage");
 
         // This publish flushes any buffered retained updates.
@@ -327,7 +348,7 @@ fn packet_id_of_failed_publish_is_never_stored() {
         app.socket
             .send(qos2_publish(topic, "x", table == "mqtt_retained"));
         assert_eq!(
-            app.expect(0x50),
+            app.expect(PUBREC),
             [0, 7, UNSPECIFIED_ERROR],
             "{topic}, {table}"
         );
@@ -349,19 +370,19 @@ fn durable_message_is_not_stored_without_packet_id() {
     };
     fail_inserts(&storage, "mqtt_received");
     app.socket
-        .send([qos2_publish("log", "x", false), vec![0xe0, 0]].concat());
+        .send([qos2_publish("log", "x", false), vec![DISCONNECT, 0]].concat());
     app.socket.read_to_end();
     let mut app = APP.connect(&hub);
     assert_eq!(stored(), ["0"]);
 
     storage.sql("DROP TRIGGER outage");
     app.socket.send(qos2_publish("log", "x", false));
-    app.expect(0x50);
+    app.expect(PUBREC);
     hub.kill();
     let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let mut app = APP.connect(&hub);
     app.socket.send(qos2_publish("log", "x", false));
-    app.expect(0x50);
+    app.expect(PUBREC);
     assert_eq!(stored(), ["1"]);
 }
 
@@ -375,7 +396,7 @@ fn message_is_not_queued_for_session_without_packet_id() {
     let mut app = APP.connect(&hub);
     fail_inserts(&storage, "mqtt_received");
     app.socket
-        .send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
+        .send([qos2_publish("live", "x", false), vec![DISCONNECT, 0]].concat());
     app.socket.read_to_end();
     storage.sql("DROP TRIGGER outage");
 
@@ -383,7 +404,7 @@ fn message_is_not_queued_for_session_without_packet_id() {
     let resend = |hub: &Hub| {
         let mut app = APP.connect(hub);
         app.socket.send(qos2_publish("live", "x", false));
-        assert_eq!(app.expect(0x50), [0, 7]);
+        assert_eq!(app.expect(PUBREC), [0, 7]);
     };
     resend(&hub);
     hub.kill();
@@ -415,7 +436,7 @@ fn packet_id_is_not_stored_if_queueing_for_session_fails() {
     );
 
     app.socket
-        .send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
+        .send([qos2_publish("live", "x", false), vec![DISCONNECT, 0]].concat());
     assert_eq!(online.receive_and_ack(), "live x");
     app.socket.read_to_end();
     assert_eq!(storage.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
@@ -430,11 +451,11 @@ fn early_pubrel_does_not_overtake_packet_id_write(storage: &Storage) {
     let mut app = APP.connect(&hub);
     let messages = [("log", "1"), ("live", "2"), ("log", "3"), ("live", "4")];
     let exchanges = messages
-        .map(|(topic, n)| [qos2_publish(topic, n, false), packet(0x62, &[&[0, 7]])].concat());
+        .map(|(topic, n)| [qos2_publish(topic, n, false), packet(PUBREL, &[&[0, 7]])].concat());
     app.socket.send(exchanges.concat());
     for _ in messages {
-        app.expect(0x50);
-        app.expect(0x70);
+        app.expect(PUBREC);
+        app.expect(PUBCOMP);
     }
     assert_eq!(storage.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
     let mut offline = OFFLINE.connect(&hub);
@@ -543,11 +564,11 @@ fn anonymous_sessions_are_capped_at_connection_limit() {
     }
     let codes = ["a", "b", "c", "d", "a"].map(|id| {
         let mut reader = Connect { id, ..APP }.connect(&hub);
-        reader.socket.send([0xe0, 0]);
+        reader.socket.send([DISCONNECT, 0]);
         reader.socket.read_to_end();
         reader.code
     });
-    assert_eq!(codes, [0, 0, 0, 0x97, 0]);
+    assert_eq!(codes, [0, 0, 0, QUOTA_EXCEEDED, 0]);
     assert_eq!(
         Connect {
             token: &hub.token(),
@@ -582,12 +603,17 @@ fn full_disk_fails_puback_but_delivers_live() {
     assert!(app.receive_and_ack() == format!("state {long}"));
 
     // Of several pipelined messages, only those whose commit failed are rejected.
-    let publish = |id, topic, size| packet(0x32, &[&text(topic), &[0, id, 0], &vec![b'x'; size]]);
+    let publish = |id, topic, size| {
+        packet(
+            PUBLISH | QOS_1,
+            &[&text(topic), &[0, id, 0], &vec![b'x'; size]],
+        )
+    };
     sensor
         .socket
         .send([publish(1, "log", long.len()), publish(2, "live", 1)].concat());
     assert_eq!(
-        [sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == UNSPECIFIED_ERROR),
+        [sensor.expect(PUBACK)[2], sensor.expect(PUBACK)[2]].map(|code| code == UNSPECIFIED_ERROR),
         [true, false]
     );
 
@@ -616,7 +642,7 @@ fn start_with_outage(
     // This write also commits the disconnect of `offline`, and makes both servers refresh their
     // subscription indexes.
     app.subscribe("c", 1);
-    wait::until("the second server's index", || {
+    wait::until("the second server to load the subscriptions", || {
         (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(())
     });
 
@@ -643,7 +669,7 @@ fn connected_sessions_receive_messages_during_database_outage() {
     database.restart();
     let mut sensor = client(cluster.hub(0));
     // `app` no longer acknowledges messages, so a publish can succeed only by being committed.
-    wait::until("a commit instead of the subscriber's PUBACK", || {
+    wait::until("a publish to be committed again", || {
         (sensor.publish("a", "x", false) == 0).then_some(())
     });
 }

@@ -1,8 +1,8 @@
 //! Chat in channels and direct conversations, and the slash commands.
 
 use crate::support::{
-    start_user, text_client, wait_for_conversation, wait_for_header, wait_for_sidebar_entry,
-    wait_for_status,
+    MEMBER_LIST_COLUMN, MESSAGES_COLUMN, MESSAGES_WIDTH, SIDEBAR_WIDTH, start_user, text_client,
+    wait_for_conversation, wait_for_header, wait_for_sidebar_entry, wait_for_status,
 };
 use hubbub_tests::{Encoding, Hub, Terminal, wait};
 
@@ -31,7 +31,7 @@ fn users_and_script_chat_in_channel() {
         for name in ["│ 3 members", "│ ann", "│ bob", "│ build"] {
             terminal.wait_for(name, |screen| {
                 screen
-                    .rows(83, 17)
+                    .rows(MEMBER_LIST_COLUMN, SIDEBAR_WIDTH)
                     .any(|row| row.trim_end() == name)
                     .then_some(())
             });
@@ -89,7 +89,10 @@ fn direct_messages_open_conversations() {
     bob.wait_for_text("! │ no-such-client");
     bob.type_line("/part");
     bob.wait_for("the conversation to leave the sidebar", |screen| {
-        (!screen.rows(0, 17).any(|row| row.contains("nobody-there"))).then_some(())
+        (!screen
+            .rows(0, SIDEBAR_WIDTH)
+            .any(|row| row.contains("nobody-there")))
+        .then_some(())
     });
 }
 
@@ -104,7 +107,7 @@ fn name_and_topic_changes_reach_other_users() {
     ann.wait_for_text("robert │ it is still me");
     ann.wait_for("the new name in the member list", |screen| {
         screen
-            .rows(83, 17)
+            .rows(MEMBER_LIST_COLUMN, SIDEBAR_WIDTH)
             .any(|row| row.trim_end() == "│ robert")
             .then_some(())
     });
@@ -181,7 +184,10 @@ fn command_replies_appear_in_current_conversation() {
     ] {
         bob.type_line("/clear");
         bob.wait_for("an empty conversation", |screen| {
-            (!screen.rows(18, 60).any(|row| row.contains("│ "))).then_some(())
+            (!screen
+                .rows(MESSAGES_COLUMN, MESSAGES_WIDTH)
+                .any(|row| row.contains("│ ")))
+            .then_some(())
         });
         bob.type_line(line);
         bob.wait_for_text(expected);

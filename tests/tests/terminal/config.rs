@@ -1,8 +1,9 @@
 //! The `terminal.toml` configuration file, and state that persists between sessions.
 
+use crate::EXIT_USAGE;
 use crate::support::{
-    BuilderExt, home_with_config, ops_terminal, wait_for_conversation, wait_for_sidebar_entry,
-    wait_for_status, wait_for_subscribers,
+    BuilderExt, ENTER_ALTERNATE_SCREEN, home_with_config, ops_terminal, wait_for_conversation,
+    wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
 };
 use hubbub_tests::{Encoding, Hub, Terminal};
 
@@ -56,7 +57,7 @@ fn config_errors_are_reported_with_location_before_startup() {
         "bel = 'never'\nscrollback = 7\n[keys]\nswitcher = 'ctrl-kk'\nswicher = 'ctrl-g'\n",
     );
     let bob = start_with_home(&hub, &home);
-    assert_eq!(bob.exit_code(), 2);
+    assert_eq!(bob.exit_code(), EXIT_USAGE);
     bob.wait_for("one line per error", |screen| {
         let rows: Vec<String> = screen.rows(0, screen.size().1).collect();
         (rows
@@ -78,7 +79,7 @@ fn config_errors_are_reported_with_location_before_startup() {
 
     let home = home_with_config("[keys]\nswicher = 'ctrl-g'\n");
     let bob = start_with_home(&hub, &home);
-    assert_eq!(bob.exit_code(), 2);
+    assert_eq!(bob.exit_code(), EXIT_USAGE);
     bob.wait_for("the suggestion", |screen| {
         unwrapped_text(screen)
             .contains("did you mean switcher?")
@@ -86,7 +87,7 @@ fn config_errors_are_reported_with_location_before_startup() {
     });
 
     let bob = Terminal::start(&hub, &["--config", "nowhere.toml"]);
-    assert_eq!(bob.exit_code(), 2);
+    assert_eq!(bob.exit_code(), EXIT_USAGE);
     bob.wait_for_text("cannot read nowhere.toml: ");
     assert_ui_never_started(&bob);
 }
@@ -101,7 +102,7 @@ fn unwrapped_text(screen: &vt100::Screen) -> String {
 fn assert_ui_never_started(terminal: &Terminal) {
     let bytes = terminal.raw_output();
     assert!(
-        !String::from_utf8_lossy(&bytes).contains("\x1b[?1049h"),
+        !String::from_utf8_lossy(&bytes).contains(ENTER_ALTERNATE_SCREEN),
         "the alternate screen was entered"
     );
     terminal.assert_restored();

@@ -1,8 +1,8 @@
 //! The UI during server failures: notices, preserved drafts and failover.
 
 use crate::support::{
-    BuilderExt, ops_terminal, status_line, text_client, wait_for_conversation,
-    wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
+    BuilderExt, MESSAGES_COLUMN, MESSAGES_WIDTH, ops_terminal, status_line, text_client,
+    wait_for_conversation, wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
 };
 use hubbub_tests::{Cluster, Encoding, Terminal, hub, wait};
 
@@ -137,7 +137,7 @@ fn missed_messages_are_shown_in_order() {
     eve.call("publish ops five").ok();
     bob.wait_for("all messages in order", |screen| {
         let rows = screen
-            .rows(18, 60)
+            .rows(MESSAGES_COLUMN, MESSAGES_WIDTH)
             .map(|row| row.trim_end().to_owned())
             .collect::<Vec<_>>()
             .join("\n");

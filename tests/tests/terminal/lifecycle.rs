@@ -1,8 +1,10 @@
 //! Startup failures, restoring the terminal on exit, and extreme screen sizes.
 
 use crate::support::{
-    ops_terminal, start_user, text_client, wait_for_conversation, wait_for_status,
+    ENTER_ALTERNATE_SCREEN, ops_terminal, start_user, text_client, wait_for_conversation,
+    wait_for_status,
 };
+use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED};
 use hubbub_tests::{Encoding, Hub, Terminal};
 use rustix::process::Signal;
 
@@ -43,10 +45,10 @@ fn connection_failure_prints_address_without_starting_ui() {
     let hub = Hub::start();
     let (addr, _) = hub.kill();
     let bob = Terminal::builder().server(addr).start();
-    assert_eq!(bob.exit_code(), 3);
+    assert_eq!(bob.exit_code(), EXIT_NO_CONNECTION);
     let line = bob.wait_for_text("hubbub: ");
     assert!(line.contains(&addr.to_string()), "{line}");
-    assert!(!String::from_utf8_lossy(&bob.raw_output()).contains("\x1b[?1049h"));
+    assert!(!String::from_utf8_lossy(&bob.raw_output()).contains(ENTER_ALTERNATE_SCREEN));
     bob.assert_restored();
 }
 
@@ -57,9 +59,9 @@ fn taken_name_fails_without_starting_ui() {
         return;
     };
     let bob = Terminal::start(&hub, &["--name", "eve"]);
-    assert_eq!(bob.exit_code(), 1);
+    assert_eq!(bob.exit_code(), EXIT_REJECTED);
     bob.wait_for_text("hubbub: name-taken: ");
-    assert!(!String::from_utf8_lossy(&bob.raw_output()).contains("\x1b[?1049h"));
+    assert!(!String::from_utf8_lossy(&bob.raw_output()).contains(ENTER_ALTERNATE_SCREEN));
     bob.assert_restored();
 }
 

@@ -13,3 +13,8 @@ mod layout;
 mod lifecycle;
 mod notifications;
 mod support;
+
+// The exit codes of `hubbub`.
+const EXIT_REJECTED: i32 = 1;
+const EXIT_USAGE: i32 = 2;
+const EXIT_NO_CONNECTION: i32 = 3;

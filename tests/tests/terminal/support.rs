@@ -3,6 +3,17 @@
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
 
+// The areas of a screen with 100 columns.
+pub(crate) const SIDEBAR_WIDTH: u16 = 17;
+pub(crate) const MESSAGES_COLUMN: u16 = 18;
+pub(crate) const MEMBER_LIST_COLUMN: u16 = 83;
+
+/// The number of columns of the message area that tests inspect.
+pub(crate) const MESSAGES_WIDTH: u16 = 60;
+
+/// The escape sequence with which the UI switches to the alternate screen.
+pub(crate) const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h";
+
 /// Starts a terminal of 24 rows and 100 columns, and waits until it shows `#ops`.
 pub(crate) fn start_user(hub: &Hub, name: &str) -> Terminal {
     ops_terminal(hub, name).start_in_ops()

@@ -47,7 +47,7 @@ fn self_signed_certificate(hub: &Hub) -> PathBuf {
 fn fingerprint(hub: &Hub) -> String {
     let log = hub.wait_for_log("SHA256:");
     let start = log.rfind("SHA256:").unwrap();
-    log[start..start + 71].to_owned()
+    log[start..start + "SHA256:".len() + 64].to_owned()
 }
 
 /// Creates a client session that trusts the certificates in `trusted`. `identity` is a client

@@ -89,8 +89,8 @@ fn plaintext_and_tls_clients_share_port() {
     let hub = self_signed_hub([]);
     let mut plain = hub.client(Encoding::Text);
     plain.call("subscribe ops").ok();
-    exchange_text(&hub, "publish ops from an encrypted one\nclose\n");
-    assert!(plain.event().line.ends_with("from an encrypted one"));
+    exchange_text(&hub, "publish ops sent over TLS\nclose\n");
+    assert!(plain.event().line.ends_with("sent over TLS"));
 
     // Long enough to span several TLS records in each direction.
     let long = "x".repeat(60_000);

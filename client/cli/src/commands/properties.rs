@@ -130,7 +130,7 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
     let mut params = with_text(
         json!({ "channel": args.channel }),
         "topic",
-        &args.topic[keep.iter().len()..],
+        &args.topic[usize::from(keep.is_some())..],
     );
     if let Some(keep) = keep {
         params["keep"] = json!(keep);

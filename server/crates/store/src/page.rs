@@ -73,7 +73,8 @@ impl Page {
             hlc: record.hlc,
             server: row.get(3)?,
         };
-        if row.get(1)? {
+        let is_live: bool = row.get(1)?;
+        if is_live {
             self.rows.push((id, row));
         } else {
             self.expired.push((channel.to_owned(), id));

@@ -319,7 +319,7 @@ fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
                 if !std::mem::replace(&mut has_warned, true) {
                     log::warn!("{error}; retrying for {} seconds", OPEN_TIMEOUT.as_secs());
                 }
-                std::thread::sleep(OPEN_TIMEOUT / 120);
+                std::thread::sleep(Duration::from_millis(250));
             }
             opened => return opened,
         }

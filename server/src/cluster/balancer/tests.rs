@@ -77,7 +77,7 @@ fn overloaded_server_redirects_to_least_loaded() {
     );
     assert!(
         place_once(load(100), &peers_with(&[300, 500])).is_empty(),
-        "it is below its share"
+        "a server below its fair share keeps the client"
     );
 }
 
@@ -133,7 +133,7 @@ fn cpu_and_queued_bytes_raise_score() {
             &peers_with(&[100])
         )
         .is_empty(),
-        "slow readers alone"
+        "queued bytes alone do not cause a redirect"
     );
     assert!(
         place_once(
@@ -144,7 +144,7 @@ fn cpu_and_queued_bytes_raise_score() {
             &peers_with(&[2])
         )
         .is_empty(),
-        "too few to matter"
+        "CPU usage does not matter with so few clients"
     );
     let peers = [
         candidate(
@@ -159,7 +159,7 @@ fn cpu_and_queued_bytes_raise_score() {
     assert_eq!(
         place_once(load(300), &peers),
         [2, 1],
-        "fewer clients, but more work"
+        "server 1 has fewer clients but ranks lower because of its CPU usage"
     );
 }
 

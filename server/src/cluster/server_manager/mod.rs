@@ -260,13 +260,11 @@ impl ServerManager {
                 .iter()
                 .any(|peer| peer.member.id == id && peer.is_confirmed())
         };
-        self.started_without_all_links.load(Ordering::Relaxed)
-            && now.since(self.started) < DISCOVERY_GRACE
-            || self
-                .members
-                .lock()
-                .iter()
-                .any(|status| status.state != State::Left && !is_synced(status.member.id))
+        let may_have_undiscovered_peers = self.started_without_all_links.load(Ordering::Relaxed)
+            && now.since(self.started) < DISCOVERY_GRACE;
+        let is_unsynced =
+            |status: &MemberStatus| status.state != State::Left && !is_synced(status.member.id);
+        may_have_undiscovered_peers || self.members.lock().iter().any(is_unsynced)
     }
 
     /// Returns the names of the linked peers that are not draining.

@@ -266,15 +266,8 @@ impl WriteOp for EnqueueJobs {
             .filter(|(index, _)| !is_duplicate[*index]);
         let jobs = new_messages.map(|(index, (_, record))| {
             let record = to_stored_record(first.first_seq + index as u64, origin, &record);
-            let MessageId { hlc: place, server } = self.first_id.after(index);
-            GroupJob::new(
-                &self.channel,
-                &store::Record {
-                    hlc: place,
-                    ..record
-                },
-                server,
-            )
+            let MessageId { hlc, server } = self.first_id.after(index);
+            GroupJob::new(&self.channel, &store::Record { hlc, ..record }, server)
         });
         GroupJob::enqueue(transaction, &self.groups, &jobs.collect::<Vec<_>>())
     }

@@ -39,15 +39,11 @@ impl Server {
         let Some(key) = key else {
             return Ok(None);
         };
-        let IdempotencyKeys {
-            prefix: stem,
-            number,
-            ..
-        } = IdempotencyKeys::new(key, 0)?;
+        let IdempotencyKeys { prefix, number, .. } = IdempotencyKeys::new(key, 0)?;
         Ok(Some(format!(
             "{}\t{}-{number}",
             self.key_scope(caller),
-            digest(&[target, &stem])
+            digest(&[target, &prefix])
         )))
     }
 }

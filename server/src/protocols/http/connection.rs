@@ -192,7 +192,8 @@ impl Driver {
             if !self.client.outbox.is_open() {
                 Pin::new(&mut self.http).graceful_shutdown();
             }
-            match self.poll(context, true) {
+            let enforce_idle_timeout = true;
+            match self.poll(context, enforce_idle_timeout) {
                 Poll::Pending if matches!(*successor.lock(), Some(Successor::Body(_))) => {
                     Poll::Ready(None)
                 }
@@ -209,7 +210,8 @@ impl Driver {
                 // task.
                 rt::spawn(async move {
                     let result = supervisor::isolate_task(poll_fn(|context| {
-                        self.poll(context, false).map(Some)
+                        let enforce_idle_timeout = false;
+                        self.poll(context, enforce_idle_timeout).map(Some)
                     }))
                     .await;
                     self.close(result.unwrap_or(Err("internal error")));

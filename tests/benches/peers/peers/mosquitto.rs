@@ -36,9 +36,13 @@ fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> i
 
 struct Mqtt;
 
+const CONNECT: u8 = 0x10;
 const PUBLISH: u8 = 0x30;
 const PUBLISH_QOS_1: u8 = 0x32;
 const PUBACK: u8 = 0x40;
+const SUBSCRIBE: u8 = 0x82;
+const PINGREQ: u8 = 0xc0;
+const PINGRESP: u8 = 0xd0;
 const CLEAN_SESSION: u8 = 0x02;
 
 impl Protocol for Mqtt {
@@ -56,7 +60,7 @@ impl Protocol for Mqtt {
             },
             &mut body,
         );
-        push_packet(0x10, &[&body], out);
+        push_packet(CONNECT, &[&body], out);
     }
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
@@ -65,7 +69,7 @@ impl Protocol for Mqtt {
             push_string(channel, &mut body);
             body.push(0);
         }
-        push_packet(0x82, &[&body], out);
+        push_packet(SUBSCRIBE, &[&body], out);
     }
 
     fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
@@ -76,11 +80,11 @@ impl Protocol for Mqtt {
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
-        push_packet(0xc0, &[], out);
+        push_packet(PINGREQ, &[], out);
     }
 
     fn is_barrier(&self, unit: &[u8]) -> bool {
-        unit == [0xd0, 0]
+        unit == [PINGRESP, 0]
     }
 
     fn unit_len(&self, unread: &[u8]) -> Option<usize> {
@@ -135,7 +139,7 @@ impl PersistentSession for Mqtt {
     fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>) {
         let mut filter = Vec::new();
         push_string(&format!("{}#", prefix.replace('.', "/")), &mut filter);
-        push_packet(0x82, &[&[0, 1], &filter, &[1]], out);
+        push_packet(SUBSCRIBE, &[&[0, 1], &filter, &[1]], out);
     }
 
     fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One probe channel for each direction.
-const PROBE_CHANNELS: [&str; 2] = ["probe-there", "probe-back"];
+const PROBE_CHANNELS: [&str; 2] = ["probe-forward", "probe-reverse"];
 
 impl Bench<'_> {
     /// Waits until a probe reaches a new subscriber on the other server. Does nothing for a single

@@ -89,18 +89,18 @@ impl Bench<'_> {
             if config.channels > 1 { lap } else { 0 },
         )?;
 
-        let before = (state.received, state.issued());
+        let (received_before, issued_before) = (state.received, state.issued());
         let measurement = Measurement::start(self.deployment)?;
         self.pump(config, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
         let operations = match state.fan_out {
-            0 => state.issued() - before.1,
-            _ => state.received - before.0,
+            0 => state.issued() - issued_before,
+            _ => state.received - received_before,
         };
         // In a cluster, CPU time is reported per message instead of per delivery.
         let (wall, sample) = measurement.finish(
             self.deployment,
             if self.deployment.is_pair() {
-                state.issued() - before.1
+                state.issued() - issued_before
             } else {
                 operations
             },
@@ -201,7 +201,8 @@ impl Bench<'_> {
         let min_issued = state.issued() + min_messages;
         let mut barrier_sent = false;
         state.barriers = 0;
-        let mut progress = (Instant::now(), 0);
+        let mut last_progress_at = Instant::now();
+        let mut last_total = 0;
 
         loop {
             let elapsed = start.elapsed();
@@ -225,12 +226,13 @@ impl Bench<'_> {
                 }
             }
 
-            let seen = state.received + state.acks + state.issued();
-            if seen > progress.1 {
-                progress = (Instant::now(), seen);
+            let total = state.received + state.acks + state.issued();
+            if total > last_total {
+                last_progress_at = Instant::now();
+                last_total = total;
             }
             ensure!(
-                progress.0.elapsed() < TIMEOUT,
+                last_progress_at.elapsed() < TIMEOUT,
                 "received {} of {} deliveries, then no progress for {} s; last unexpected input: \
                  {:?}",
                 state.received,

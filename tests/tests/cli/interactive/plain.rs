@@ -1,9 +1,14 @@
 //! The line mode (`hubbub --plain`) in a real pseudo-terminal.
 
+use crate::EXIT_USAGE;
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{Encoding, Hub, Program, Terminal, hub, wait};
 use serde_json::json;
 use std::path::Path;
+
+const CTRL_C: &str = "\x03";
+const CTRL_D: &str = "\x04";
+const ARROW_UP: &str = "\x1b[A";
 
 /// Starts `hubbub --plain` in a terminal.
 fn start_plain(hub: &Hub, args: &[&str]) -> Terminal {
@@ -53,7 +58,7 @@ fn user_joins_sends_receives_and_quits() {
     terminal.type_line("/nonsense");
     terminal.wait_for_text("bad-command");
 
-    terminal.type_text("\x04");
+    terminal.type_text(CTRL_D);
     assert_eq!(terminal.exit_code(), 0);
     wait::until("bob to disconnect", || {
         (eve.call("who ops").rows().len() == 1).then_some(())
@@ -160,16 +165,16 @@ fn first_ctrl_c_warns_and_second_quits() {
     let hub = Hub::start();
     let terminal = start_plain(&hub, &["--name", "bob"]);
     terminal.wait_for_text("/help");
-    terminal.type_text("not to be sent\x03");
+    terminal.type_text(&format!("not to be sent{CTRL_C}"));
     terminal.wait_for_text("Ctrl-C again to quit");
-    terminal.type_text("\x03");
+    terminal.type_text(CTRL_C);
     assert_eq!(terminal.exit_code(), 0);
 }
 
 #[test]
 fn terminal_is_restored_on_exit() {
     let hub = Hub::start();
-    for quit in ["/quit\r", "\x04", "\x03\x03"] {
+    for quit in ["/quit\r", CTRL_D, &CTRL_C.repeat(2)] {
         let terminal = start_plain(&hub, &[]);
         terminal.wait_for_text("/help");
         terminal.type_text(quit);
@@ -195,7 +200,7 @@ fn input_history_persists_without_secrets() {
     terminal.type_line(&format!("/operator {}", hub.token()));
     terminal.type_line("/ping");
     terminal.wait_for_text("pong");
-    terminal.type_text("\x04");
+    terminal.type_text(CTRL_D);
     assert_eq!(terminal.exit_code(), 0);
 
     let token = hub.token();
@@ -210,9 +215,9 @@ fn input_history_persists_without_secrets() {
 
     let restarted = start_plain_with_home(&hub, &[], home.path());
     restarted.wait_for_text("/help");
-    restarted.type_text("\x1b[A");
+    restarted.type_text(ARROW_UP);
     restarted.wait_for_text("/ping");
-    restarted.type_text("\x1b[A");
+    restarted.type_text(ARROW_UP);
     restarted.wait_for_text("/topic ops a memorable line");
 }
 
@@ -282,7 +287,7 @@ fn input_stays_responsive_during_flood() {
             .then_some(())
     });
     terminal.wait_for_text("eve: message number 4999");
-    terminal.type_text("\x04");
+    terminal.type_text(CTRL_D);
     assert_eq!(terminal.exit_code(), 0);
 }
 
@@ -295,5 +300,8 @@ fn plain_is_ignored_with_pipes_and_rejected_with_subcommand() {
         assert!(script.finish().ok().contains("bob"), "{args:?}");
     }
     let rejected = hubbub_tests::hubbub(&hub, ["--plain", "ping"]);
-    assert!(rejected.failed(2).contains("--plain"), "{rejected:?}");
+    assert!(
+        rejected.failed(EXIT_USAGE).contains("--plain"),
+        "{rejected:?}"
+    );
 }

@@ -1,5 +1,6 @@
 //! Interactive commands piped into `hubbub` from a script.
 
+use crate::EXIT_REJECTED;
 use hubbub_tests::{Encoding, Hub, Program};
 
 #[test]
@@ -20,6 +21,6 @@ fn rejected_command_exits_1() {
     let mut program = Program::hubbub(&hub, ["--name", "bob"]);
     program.feed("/whois nobody\n");
     let finished = program.finish();
-    assert_eq!(finished.code, Some(1), "{finished:?}");
+    assert_eq!(finished.code, Some(EXIT_REJECTED), "{finished:?}");
     assert!(format!("{}{}", finished.stdout, finished.stderr).contains("no-such-client"));
 }

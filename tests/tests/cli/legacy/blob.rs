@@ -1,5 +1,6 @@
 //! `hubbub legacy blob`: the client for the blob protocol, and starting and stopping its server.
 
+use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::process::{Process, binaries};
 use hubbub_tests::{Finished, Hub, Program, hub, wait};
@@ -36,11 +37,14 @@ fn requests_work_with_and_without_length_prefix() {
         assert_eq!(blob(&hub, &format!("palindrome été{bare}")).ok(), "true\n");
         assert_eq!(blob(&hub, &format!("fibonacci 12{bare}")).ok(), "144\n");
         assert_eq!(
-            blob(&hub, &format!("fibonacci -1{bare}")).failed(1),
+            blob(&hub, &format!("fibonacci -1{bare}")).failed(EXIT_REJECTED),
             "hubbub: invalid request\n"
         );
         let huge = blob(&hub, &format!("fibonacci 99999999999999{bare}"));
-        assert_eq!(huge.failed(1), "hubbub: value too large to process\n");
+        assert_eq!(
+            huge.failed(EXIT_REJECTED),
+            "hubbub: value too large to process\n"
+        );
     }
     assert_eq!(blob(&hub, "fibonacci 121212").ok().len(), 25_333);
 }
@@ -80,7 +84,7 @@ fn address_may_precede_or_follow_subcommand() {
     run(&["legacy", "blob", "--at", &addr, "demo"]).ok();
     assert!(
         run(&["legacy", "blob", "--at", "nowhere", "start"])
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("such as 127.0.0.1:9500")
     );
 }
@@ -175,14 +179,14 @@ impl Drop for ServerGuard {
 #[test]
 fn server_start_status_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
-    assert_eq!(blob_in(dir.path(), &["status"]).code, Some(1));
+    assert_eq!(blob_in(dir.path(), &["status"]).code, Some(EXIT_REJECTED));
     assert_eq!(
         blob_in(dir.path(), &["status"]).stdout,
         "blob server not running\n"
     );
     assert!(
         blob_in(dir.path(), &["shutdown"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("is not running")
     );
 
@@ -222,7 +226,7 @@ fn server_start_status_and_shutdown() {
     );
     let second_start = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0"]);
     assert_eq!(
-        second_start.failed(1),
+        second_start.failed(EXIT_REJECTED),
         format!("hubbub: already running: pid {pid}, {addr}\n")
     );
     let mut command = hubbub_command();
@@ -232,12 +236,15 @@ fn server_start_status_and_shutdown() {
     let wrong_addr = blob_in(dir.path(), &["--at", "127.0.0.1:1", "status"]);
     assert_eq!(
         (wrong_addr.code, &*wrong_addr.stdout),
-        (Some(1), "blob server not running at 127.0.0.1:1\n")
+        (
+            Some(EXIT_REJECTED),
+            "blob server not running at 127.0.0.1:1\n"
+        )
     );
     let wrong_addr = blob_in(dir.path(), &["shutdown", "--at", "127.0.0.2"]);
     assert!(
         wrong_addr
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("is not running at 127.0.0.2:9500"),
         "{wrong_addr:?}"
     );
@@ -284,7 +291,7 @@ fn server_start_status_and_shutdown() {
     // The killed server leaves its files behind. They are ignored once its last thread has exited
     // and released the file lock.
     wait::until("the status to report no server", || {
-        (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(())
+        (blob_in(dir.path(), &["status"]).code == Some(EXIT_REJECTED)).then_some(())
     });
     assert!(dir.path().join("data/hubbubd.log.old").exists());
 }
@@ -388,7 +395,7 @@ fn only_one_concurrent_start_succeeds() {
     for loser in results.iter().filter(|finished| finished.code != Some(0)) {
         assert!(
             loser
-                .failed(1)
+                .failed(EXIT_REJECTED)
                 .contains(&format!("already running: pid {}", server.0.0)),
             "{loser:?}"
         );
@@ -405,7 +412,7 @@ fn failed_start_prints_end_of_log() {
     let finished = blob_in(dir.path(), &["start", "--at", &addr]);
     assert!(
         finished
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains(&format!("cannot listen for legacy blob clients on {addr}")),
         "{finished:?}"
     );
@@ -418,7 +425,9 @@ fn failed_start_prints_end_of_log() {
     assert!(finished.stderr.contains("data/hubbubd.log"), "{finished:?}");
     let finished = blob_in(dir.path(), &["start", "--hubbubd", "/bin/false"]);
     assert!(
-        finished.failed(1).contains("nothing was logged to"),
+        finished
+            .failed(EXIT_REJECTED)
+            .contains("nothing was logged to"),
         "{finished:?}"
     );
 }
@@ -441,13 +450,13 @@ fn shutdown_does_not_stop_hub_that_also_serves_blob() {
     );
     let finished = blob_in(dir.path(), &["start"]);
     assert_eq!(
-        finished.failed(1),
+        finished.failed(EXIT_REJECTED),
         format!("hubbub: already running: pid {pid}, {addr} (the hub alpha)\n")
     );
     let finished = blob_in(dir.path(), &["shutdown"]);
     assert!(
         finished
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("`hubbubd shutdown --name alpha --cluster hubbub`"),
         "{finished:?}"
     );

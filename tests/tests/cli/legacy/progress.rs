@@ -1,5 +1,6 @@
 //! Redrawing of progress bars in narrow terminals and after a resize.
 
+use crate::EXIT_SIGINT;
 use hubbub_tests::process::binaries;
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{Terminal, hub, wait};
@@ -109,6 +110,6 @@ fn multiple_progress_bars_leave_no_stale_rows() {
             .then_some(())
     });
     terminal.press("ctrl-c");
-    assert_eq!(terminal.exit_code(), 130, "{}", terminal.screen());
+    assert_eq!(terminal.exit_code(), EXIT_SIGINT, "{}", terminal.screen());
     assert_eq!(terminal.with_screen(count_bars), 0, "{}", terminal.screen());
 }

@@ -252,7 +252,7 @@ fn rolling_restart_causes_no_unreported_loss() {
     let origins: std::collections::BTreeSet<&str> =
         acked.keys().map(|(origin, _)| origin.as_str()).collect();
     println!(
-        "{} messages from {} incarnations were acknowledged",
+        "{} messages from {} server processes were acknowledged",
         acked.len(),
         origins.len()
     );

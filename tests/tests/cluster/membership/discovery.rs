@@ -135,7 +135,7 @@ fn differently_named_clusters_stay_separate() {
     // Even an explicit `--join` does not cross clusters.
     let join = cluster.hub(0).peer_addr().to_string();
     let outsider = hub::builder()
-        .name("stray")
+        .name("outsider")
         .args(["--cluster", "red", "--join", &join])
         .start();
 

@@ -42,7 +42,7 @@ fn unauthenticated_peer_connections_get_no_response() {
         ),
         ("zeros", vec![0; 1 << 16]),
         ("noise", noise(6, 1 << 16)),
-        ("a request of HTTP", b"an HTTP request".to_vec()),
+        ("plain text", b"an HTTP request".to_vec()),
         ("a command", b"clients\nquit\n".to_vec()),
         (
             "a frame",
@@ -154,7 +154,10 @@ fn replayed_datagrams_do_not_revive_dead_server() {
         .set_read_timeout(Some(wait::DEFAULT_TIMEOUT))
         .unwrap();
     let join = capture_socket.local_addr().unwrap().to_string();
-    let mut victim = hub::builder().name("ghost").args(["--join", &join]).start();
+    let mut victim = hub::builder()
+        .name("victim")
+        .args(["--join", &join])
+        .start();
     let mut packets: Vec<Vec<u8>> = Vec::new();
     let mut buffer = [0; 2_000];
     while packets.len() < 3 {
@@ -173,13 +176,13 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     }
     // The first replayed datagram may be accepted, so the killed server may appear alive until
     // failure detection marks it down.
-    wait::until("the ghost to be down or unlisted", || {
+    wait::until("the killed server to be down or unlisted", || {
         let servers = cluster.client(1, Encoding::Json).call("servers").json()["servers"].clone();
         servers
             .as_array()
             .unwrap()
             .iter()
-            .all(|server| server["name"] != "ghost" || server["state"] == "down")
+            .all(|server| server["name"] != "victim" || server["state"] == "down")
             .then_some(())
     });
     for packet in packets.iter().cycle().take(300) {
@@ -196,11 +199,11 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     let events = sys_events(&mut watcher);
     let joined = events
         .iter()
-        .filter(|event| *event == "$sys.server.joined ghost")
+        .filter(|event| *event == "$sys.server.joined victim")
         .count();
     let down = events
         .iter()
-        .filter(|event| *event == "$sys.server.down ghost")
+        .filter(|event| *event == "$sys.server.down victim")
         .count();
     assert!(joined <= 1 && down == joined, "{events:?}");
 }

@@ -56,7 +56,7 @@ fn clients_are_redirected_to_less_loaded_server() {
         "alpha"
     );
     for n in 0..10 {
-        let mut text_client = cluster.named(0, Encoding::Text, &format!("person{n}"));
+        let mut text_client = cluster.named(0, Encoding::Text, &format!("text{n}"));
         assert_eq!(text_client.call("ping").ok(), "pong");
     }
 

@@ -33,13 +33,13 @@ fn request_is_served_by_remote_provider(encoding: Encoding) {
         let mut client = cluster.named(
             1,
             caller_encoding,
-            &format!("asker-{}", caller_encoding.as_str()),
+            &format!("caller-{}", caller_encoding.as_str()),
         );
         client.send("request shout hello  there");
         let line = respond(&mut provider, "shout", "HELLO  THERE");
         assert!(
             line.ends_with(&format!(
-                " shout asker-{}: hello  there",
+                " shout caller-{}: hello  there",
                 caller_encoding.as_str()
             )),
             "{line}"
@@ -81,11 +81,11 @@ fn json_and_errors_are_relayed_unchanged() {
     client.send("request sum x");
     let id = provider.event().get("request_id").clone();
     provider
-        .call_json(json!({"op": "respond", "request_id": id, "error": "x is no number"}))
+        .call_json(json!({"op": "respond", "request_id": id, "error": "x is not a number"}))
         .ok();
     let (code, message) = client.reply("request").error();
     assert!(
-        code == "internal" && message.contains("x is no number"),
+        code == "internal" && message.contains("x is not a number"),
         "{code}: {message}"
     );
 }

@@ -136,7 +136,7 @@ fn run(store: Backend) {
             }
             rig.save_logs(&recorder);
             let failure = format!(
-                "round {round}: {plan:?}\n{}the transcript is in {}\n\n",
+                "round {round}: {plan:?}\n{}the debug log is in {}\n\n",
                 violations.report(),
                 path.display()
             );

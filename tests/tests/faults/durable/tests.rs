@@ -17,7 +17,7 @@ const INVALID: &[(Promise, &str)] = &[
     (ledger::JOB_AT_LEAST_ONCE, "Job 1, delivered 1 1"),
     (
         ledger::ACK_IS_FINAL,
-        "Job 1, delivered 1 1, processed 1, acked 1 1, settle, delivered 1 2",
+        "Job 1, delivered 1 1, processed 1, acked 1 1, end-round, delivered 1 2",
     ),
     (
         ledger::ACK_IS_FINAL,
@@ -30,7 +30,7 @@ const INVALID: &[(Promise, &str)] = &[
     (ledger::SCHEDULE_ONCE, "Schedule 1"),
     (
         ledger::SCHEDULE_ONCE,
-        "Schedule 1, fired 1 7, settle, fired 1 9",
+        "Schedule 1, fired 1 7, end-round, fired 1 9",
     ),
     (ledger::CANCELED, "Cancellation 1, fired 1 7"),
     (ledger::CANCELED, "fired 1 7, Cancellation 1"),
@@ -42,7 +42,7 @@ const INVALID: &[(Promise, &str)] = &[
     ),
     (
         ledger::ATTACHMENT,
-        "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify",
+        "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, end-round, reset-confirmations",
     ),
     // A revoked token is accepted by the server that revoked it.
     (
@@ -62,12 +62,12 @@ const INVALID: &[(Promise, &str)] = &[
     // It is accepted again after all servers have rejected it.
     (
         ledger::REVOKED,
-        "revoked 1 s0, rejected-by-all 1, settle, accepted 1 2 s2",
+        "revoked 1 s0, rejected-by-all 1, end-round, accepted 1 2 s2",
     ),
 ];
 
 const VALID: &[&str] = &[
-    "received 1 0, Message 1, received 1 1, received 1 2, received 2 0, settle",
+    "received 1 0, Message 1, received 1 1, received 1 2, received 2 0, end-round",
     "Job 1, delivered 1 2, processed 1, acked 1 2, delivered 1 1",
     "Schedule 1, fired 1 7, fired 1 7, Cancellation 2",
     "mqtt-received 1, Mqtt 1, mqtt-received 1",
@@ -143,11 +143,11 @@ fn violated_by(history: &str) -> BTreeSet<Promise> {
     let mut checker = DurabilityChecker::default();
     let now = Time::ZERO;
     for step in
-        format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, settle").split(", ")
+        format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, end-round").split(", ")
     {
         match step {
-            "settle" => checker.finish_round(now),
-            "reverify" => checker.reset_confirmations(),
+            "end-round" => checker.finish_round(now),
+            "reset-confirmations" => checker.reset_confirmations(),
             _ => parse_observations(step)
                 .iter()
                 .for_each(|observation| checker.observe(now, observation)),

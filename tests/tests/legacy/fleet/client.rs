@@ -5,6 +5,7 @@
 
 use super::coordinator::Watcher;
 use crate::with_legacy;
+use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_SIGTERM, EXIT_USAGE};
 use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::Process;
@@ -178,7 +179,7 @@ fn client_writes_files_and_passes() {
     assert_eq!(hubbub(&hub, ["fleet", "runs", "--json"]).json().len(), 1);
     assert!(
         hubbub(&hub, ["fleet", "report", "nope"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("no report for run nope")
     );
 }
@@ -188,7 +189,7 @@ fn report_fails_without_finished_run() {
     let hub = with_legacy("fleet");
     assert!(
         hubbub(&hub, ["fleet", "report"])
-            .failed(1)
+            .failed(EXIT_REJECTED)
             .contains("this hub has no reports of finished fleet runs")
     );
     assert_eq!(hubbub(&hub, ["fleet", "runs"]).ok(), "");
@@ -282,7 +283,7 @@ fn invalid_options_are_rejected_before_connecting() {
             .args(extra_args);
         let finished = Program::start(command).finish();
         assert!(
-            finished.failed(2).contains(message),
+            finished.failed(EXIT_USAGE).contains(message),
             "{extra_args:?}: {finished:?}"
         );
         scratch.wait_until_empty();
@@ -304,7 +305,7 @@ fn invalid_options_are_rejected_before_connecting() {
     assert!(
         Program::start(command)
             .finish()
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("cannot write in")
     );
 }
@@ -314,7 +315,9 @@ fn unreachable_coordinator_leaves_no_files() {
     let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
     let finished = Program::start(client_command(closed_port.addr(), scratch.path(), 60)).finish();
     assert!(
-        finished.failed(3).contains("hubbubd --legacy fleet"),
+        finished
+            .failed(EXIT_NO_CONNECTION)
+            .contains("hubbubd --legacy fleet"),
         "{finished:?}"
     );
     scratch.wait_until_empty();
@@ -343,13 +346,17 @@ fn at_option_may_precede_subcommand_and_is_client_only() {
     ]);
     assert!(
         client
-            .failed(3)
+            .failed(EXIT_NO_CONNECTION)
             .contains(&format!("no coordinator at {addr}")),
         "{client:?}"
     );
-    assert!(run(&["demo"]).failed(2).contains("its own coordinator"));
-    assert!(run(&["report"]).failed(2).contains("use --server"));
-    assert!(run(&["runs"]).failed(2).contains("use --server"));
+    assert!(
+        run(&["demo"])
+            .failed(EXIT_USAGE)
+            .contains("its own coordinator")
+    );
+    assert!(run(&["report"]).failed(EXIT_USAGE).contains("use --server"));
+    assert!(run(&["runs"]).failed(EXIT_USAGE).contains("use --server"));
 }
 
 #[test]
@@ -369,7 +376,7 @@ fn killed_client_is_aborted_and_writer_cleans_up() {
 fn client_cleans_up_on_sigterm_and_sigint() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
-    for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
+    for (signal, code) in [(Signal::TERM, EXIT_SIGTERM), (Signal::INT, EXIT_SIGINT)] {
         let mut program = start_client(&hub, &scratch, 60);
         program.wait_for_stderr("started");
         let writer = writer_of(program.process());
@@ -394,7 +401,9 @@ fn client_stops_writing_when_coordinator_is_killed() {
     hub.kill();
     let finished = program.finish();
     assert!(
-        finished.failed(3).contains("the coordinator disconnected"),
+        finished
+            .failed(EXIT_NO_CONNECTION)
+            .contains("the coordinator disconnected"),
         "{finished:?}"
     );
     assert!(!writer.is_alive());
@@ -498,7 +507,7 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
     let writer = writer_of(program.process());
     writer.pause();
     let finished = program.finish();
-    let stderr = finished.failed(2);
+    let stderr = finished.failed(EXIT_USAGE);
     assert!(
         stderr.contains("the writer did not stop within 10 s after its run time ended"),
         "{stderr}"
@@ -560,7 +569,7 @@ fn failures_before_first_write_are_reported_accurately() {
     assert_eq!(coordinator.line(), "get_cid\n");
     drop(coordinator);
     let finished = disconnected.finish();
-    let stderr = finished.failed(3);
+    let stderr = finished.failed(EXIT_NO_CONNECTION);
     assert!(
         stderr.contains("nothing was written: it is not a coordinator")
             && !stderr.contains("stopped"),
@@ -572,7 +581,9 @@ fn failures_before_first_write_are_reported_accurately() {
     coordinator.send("SSH-2.0-OpenSSH\n");
     let finished = wrong_protocol.finish();
     assert!(
-        finished.failed(3).contains("no coordinator at")
+        finished
+            .failed(EXIT_NO_CONNECTION)
+            .contains("no coordinator at")
             && finished.stderr.contains("unexpected response SSH-2.0")
     );
 
@@ -582,7 +593,9 @@ fn failures_before_first_write_are_reported_accurately() {
     drop(coordinator);
     let finished = waiting.finish();
     assert!(
-        finished.failed(3).contains("while this client was queued"),
+        finished
+            .failed(EXIT_NO_CONNECTION)
+            .contains("while this client was queued"),
         "{finished:?}"
     );
     scratch.wait_until_empty();
@@ -598,7 +611,7 @@ fn killed_writer_fails_client() {
     let finished = program.finish();
     assert!(
         finished
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("terminated unexpectedly with signal 9"),
         "{finished:?}"
     );
@@ -620,7 +633,7 @@ fn full_disk_error_reports_free_and_needed_space() {
     let finished = Program::start(command).finish();
     assert!(
         finished
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("two files need 20.0 MB, and 17.4 MB are free"),
         "{finished:?}"
     );
@@ -637,7 +650,7 @@ fn full_disk_error_reports_free_and_needed_space() {
     }
     drop(ballast_file);
     let finished = program.finish();
-    let stderr = finished.failed(2);
+    let stderr = finished.failed(EXIT_USAGE);
     assert!(
         stderr.contains("the disk is full: file") && stderr.contains("were free in"),
         "{stderr}"
@@ -658,7 +671,9 @@ fn writer_rejects_non_empty_directory() {
         .args(["10", "20", "1000000"]);
     let finished = Program::start(command).finish();
     assert!(
-        finished.failed(2).contains("requires an empty directory"),
+        finished
+            .failed(EXIT_USAGE)
+            .contains("requires an empty directory"),
         "{finished:?}"
     );
     assert_eq!(

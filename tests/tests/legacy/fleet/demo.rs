@@ -2,6 +2,7 @@
 //! process behind.
 
 use super::client::{ScratchDir, children_of};
+use crate::{EXIT_SIGINT, EXIT_USAGE};
 use hubbub_shared::legacy::fleet::Report;
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Program, wait};
@@ -61,7 +62,7 @@ fn demo_runs_three_clients_and_cleans_up() {
     // The children are the server and the three clients.
     let children = children_of(stopped.process(), 4);
     stopped.process().signal(Signal::INT);
-    stopped.finish().failed(130);
+    stopped.finish().failed(EXIT_SIGINT);
     for child in &children {
         assert!(!child.is_alive(), "{child:?} is still running");
     }
@@ -88,7 +89,7 @@ fn demo_accepts_relative_directory() {
         let mut program = Program::start(command);
         program.wait_for_stderr("coordinator listening on");
         program.process().signal(Signal::INT);
-        program.finish().failed(130);
+        program.finish().failed(EXIT_SIGINT);
     }
     std::fs::remove_dir(scratch.path().join("demo")).unwrap();
     scratch.wait_until_empty();
@@ -98,7 +99,7 @@ fn demo_accepts_relative_directory() {
 fn demo_reports_server_exit_status() {
     let scratch = ScratchDir::new();
     let finished = demo_with("/bin/false".as_ref(), &scratch, &[]).finish();
-    let stderr = finished.failed(2);
+    let stderr = finished.failed(EXIT_USAGE);
     assert!(
         stderr.contains("/bin/false exited during startup with exit code 1; its log is empty"),
         "{stderr}"
@@ -128,7 +129,7 @@ fn demo_reports_missing_server_binary() {
     assert!(
         Program::start(command)
             .finish()
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("/nowhere/hubbubd is not an executable file")
     );
     scratch.wait_until_empty();

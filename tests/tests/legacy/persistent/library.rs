@@ -2,6 +2,7 @@
 //! hub.
 
 use super::{Connection, FORMATS, Format};
+use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED};
 use futures::executor::block_on;
 use hubbub_client::legacy::persistent::{Error, Options};
 use hubbub_tests::{Hub, hubbub};
@@ -109,10 +110,10 @@ fn cli_works_in_both_formats() {
         assert!(bench.ok().contains("took 40 ms or more"), "{bench:?}");
         assert!(
             run(&["bench", "--service", "nonsense"])
-                .failed(1)
+                .failed(EXIT_REJECTED)
                 .contains("no such service: nonsense")
         );
-        assert!(run(&["shutdown"]).failed(1).contains("(403)"));
+        assert!(run(&["shutdown"]).failed(EXIT_REJECTED).contains("(403)"));
     }
     let unreachable = hubbub(
         &hub,
@@ -125,7 +126,7 @@ fn cli_works_in_both_formats() {
             "2s",
         ],
     );
-    unreachable.failed(3);
+    unreachable.failed(EXIT_NO_CONNECTION);
 }
 
 #[test]

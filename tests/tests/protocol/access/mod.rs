@@ -25,7 +25,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "publish" => ("team.x hi", "writer admin"),
         "help" | "name" | "whoami" | "ip" | "connected" | "ping" | "quiet" | "close" | "hello"
         | "password" => session_command_permissions(command),
-        "login" => ("of-a-guess", "nobody"),
+        "login" => ("wrong-token", "nobody"),
         "whois" => ("target", "reader admin"),
         "clients" | "servers" | "channels" | "groups" | "schedules" | "services" | "stats"
         | "welcome" => ("", "reader writer admin"),
@@ -171,7 +171,7 @@ fn http_api_enforces_same_permissions() {
             name => to_object(format!("{name} {example}").trim()),
         };
         command.as_object_mut().unwrap().remove("op");
-        let anonymous = ("anonymous", "X-Nobody: 1".to_owned());
+        let anonymous = ("anonymous", "X-Placeholder: 1".to_owned());
         for (role, header) in roles.iter().chain([&anonymous]) {
             let request_line = format!("POST /v1/{}", spec.name);
             let response = hub.http(&request_line, &[header], command.to_string());
@@ -507,7 +507,7 @@ fn password_throttling_does_not_block_token_login() {
         assert!(["not-allowed", "rate-limited"].contains(&code), "{code}");
         code == "rate-limited"
     });
-    assert!(is_throttled, "eleven wrong passwords were verified");
+    assert!(is_throttled, "not throttled after eleven wrong passwords");
 
     // Tokens cannot be guessed, so they are exempt from throttling.
     logged_in(&hub, Encoding::Json, "ann").call("ping").ok();
@@ -574,7 +574,7 @@ fn token_scope_is_evaluated_like_acl_rules() {
     assert_eq!(
         admin.call("token create root can= label").code(),
         "bad-argument",
-        "an empty scope, as from an unset shell variable, is rejected"
+        "an empty scope, which an unset shell variable would produce, must be rejected"
     );
 
     let token = admin

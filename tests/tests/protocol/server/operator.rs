@@ -34,11 +34,11 @@ fn operator_token_is_private_and_grants_access() {
 fn operator_token_is_never_logged() {
     let hub = hub::builder().args(["--log-level", "trace"]).start();
     let mut operator = hub.operator();
-    operator.call("operator of-a-guess").code();
+    operator.call("operator wrong-token").code();
     operator.call("clients all").ok();
     let log = hub.log();
     assert!(
-        !log.contains(&hub.token()) && !log.contains("of-a-guess"),
+        !log.contains(&hub.token()) && !log.contains("wrong-token"),
         "{log}"
     );
 }

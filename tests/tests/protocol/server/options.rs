@@ -123,18 +123,18 @@ fn flag_overrides_env_overrides_file() {
     let mut file = std::fs::File::create(&path).unwrap();
     writeln!(
         file,
-        "name = \"of-file\"\nmax-subscriptions = 11\nmax-line = \"1KiB\"\nmax-frame = 2048"
+        "name = \"from-file\"\nmax-subscriptions = 11\nmax-line = \"1KiB\"\nmax-frame = 2048"
     )
     .unwrap();
     let config = path.to_str().unwrap();
     let hub = hub::builder()
         .env("HUBBUB_CONFIG", config)
-        .env("HUBBUB_NAME", "of-env")
+        .env("HUBBUB_NAME", "from-env")
         .env("HUBBUB_MAX_SUBSCRIPTIONS", "12")
-        .args(["--name", "of-flag"])
+        .args(["--name", "from-flag"])
         .start();
 
-    assert_eq!(hub.ready()["name"], "of-flag");
+    assert_eq!(hub.ready()["name"], "from-flag");
     let hello = hub
         .client(Encoding::Json)
         .call_json(serde_json::json!({"op": "hello"}));

@@ -64,7 +64,7 @@ fn provider_serves_requesters_in_any_encoding(encoding: Encoding) {
     for requester_encoding in Encoding::ALL {
         let mut client = hub.named(
             requester_encoding,
-            &format!("asker-{}", requester_encoding.as_str()),
+            &format!("caller-{}", requester_encoding.as_str()),
         );
         client.send("request shout hello there");
         let request = provider.event();
@@ -72,7 +72,7 @@ fn provider_serves_requesters_in_any_encoding(encoding: Encoding) {
         assert_eq!(
             request.line,
             format!(
-                "request {id} shout asker-{}: hello there",
+                "request {id} shout caller-{}: hello there",
                 requester_encoding.as_str()
             )
         );
@@ -431,11 +431,11 @@ fn half_closed_requester_receives_responses() {
 #[test]
 fn client_can_call_own_service() {
     let hub = Hub::start();
-    let mut client = hub.named(Encoding::Json, "hermit");
+    let mut client = hub.named(Encoding::Json, "bob");
     client.call("serve think").ok();
     client.send("request think deeply");
     let event = client.event();
-    assert_eq!(event.get("from"), "hermit");
+    assert_eq!(event.get("from"), "bob");
     client.send_json(json!({"op": "respond", "request_id": event.get("request_id"), "data": "42"}));
     let mut replies = vec![
         client.reply("request or respond").lines().to_vec(),

@@ -193,7 +193,7 @@ fn scoped_tokens_do_not_receive_direct_messages() {
         scoped_client
             .call_json(json!({"op": "hello", "direct": true}))
             .ok();
-        wait::until("presence", || {
+        wait::until("the client to be visible to the operator", || {
             operator
                 .call(&format!("whois {name}"))
                 .raw_json()

@@ -10,6 +10,13 @@ use hubbub_tests::{Encoding, Hub, wait};
 use serde_json::json;
 use std::time::Duration;
 
+// Error codes of the ntfy API.
+const INVALID_ACTIONS: u64 = 40018;
+const TEMPLATE_OUTPUT_TOO_LARGE: u64 = 40041;
+const TEMPLATE_FAILED: u64 = 40045;
+const BODY_TOO_LARGE: u64 = 41301;
+const JSON_TOO_LARGE: u64 = 41303;
+
 #[test]
 fn forbidden_publish_is_rejected_before_body_is_read() {
     let hub = Hub::start();
@@ -50,13 +57,16 @@ fn templates_and_json_bodies_use_bounded_memory() {
             &[],
             body.to_string(),
         );
-        assert_eq!(response.code(), 40041);
+        assert_eq!(response.code(), TEMPLATE_OUTPUT_TOO_LARGE);
         let copies = format!("POST /ops?tpl=1&m={{{{print{}}}}}", "+.".repeat(4000));
-        assert_eq!(hub.http(&copies, &[], body.to_string()).code(), 40045);
+        assert_eq!(
+            hub.http(&copies, &[], body.to_string()).code(),
+            TEMPLATE_FAILED
+        );
     }
     let objects = format!("[{}0]", r#"{"":0},"#.repeat(140_000));
     for request_line in ["POST /ops?tpl=github", "POST /_matrix/push/v1/notify"] {
-        assert_eq!(hub.http(request_line, &[], &objects).code(), 41303);
+        assert_eq!(hub.http(request_line, &[], &objects).code(), JSON_TOO_LARGE);
     }
     assert!(hub.process().peak_rss() < before + (48 << 20));
 }
@@ -68,7 +78,7 @@ fn only_attachments_may_exceed_frame_limit() {
     for header in ["Up: 1", "Content-Encoding: aes128gcm", "Template: 1"] {
         assert_eq!(
             hub.http("POST /ops", &[header], &body).code(),
-            41301,
+            BODY_TOO_LARGE,
             "{header}"
         );
     }
@@ -241,7 +251,7 @@ fn parsing_time_is_linear_in_request_size() {
     for _ in 0..200 {
         assert_eq!(
             http::request_on(&mut socket, "POST /ops", &[&actions], "").code(),
-            40018
+            INVALID_ACTIONS
         );
     }
     let used = hub.process().cpu_time() - before;

@@ -62,7 +62,7 @@ fn connection_quota_defaults_to_half_of_limit() {
         );
         assert!(login(&hub, &bob).is_some());
         connections.pop();
-        wait::until("the lease to be released", || login(&hub, &eve));
+        wait::until("a free connection slot", || login(&hub, &eve));
     }
 }
 
@@ -138,7 +138,7 @@ fn proxied_clients_have_separate_quotas() {
     assert_eq!(
         connections.len(),
         2,
-        "forged entries and addresses in one /64 share a quota"
+        "all addresses in one /64 share a quota, and the forged first entry is ignored"
     );
 
     // Idle connections in the proxy's pool are not charged to any client.

@@ -77,7 +77,7 @@ fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
     .unwrap();
     transaction.commit().unwrap();
 
-    wait::until("the poll", || {
+    wait::until("the server to notice the change", || {
         (client.call("topic ops").raw_json()["ok"]["topic"] == "").then_some(())
     });
     wait::until("the history to be dropped", || {

@@ -113,7 +113,7 @@ fn ids_follow_fastest_clock_but_time_filters_use_timestamps(storage: &Storage) {
             .json()["id"],
     );
     assert!(ahead.hlc > now.hlc + YEAR);
-    wait::until("the id clock to follow", || {
+    wait::until("the slow server's message IDs to catch up", || {
         (parse_id(&bob.call("publish other x").json()["id"]) > ahead).then_some(())
     });
     bob.call("publish k.b.durable third").ok();

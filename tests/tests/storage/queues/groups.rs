@@ -129,7 +129,7 @@ fn deleting_group_removes_jobs_and_subscriptions(storage: &Storage) {
         (json!([]), 0)
     );
     assert_eq!(
-        operator.call("publish jobs unheard").json()["subscribers"],
+        operator.call("publish jobs dropped").json()["subscribers"],
         0
     );
     assert_eq!(

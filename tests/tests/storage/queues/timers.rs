@@ -95,7 +95,7 @@ fn schedule_keys_are_scoped_to_account_and_channel(storage: &Storage) {
     eve.call("subscribe ops").ok();
     bob.call("schedule ops key=backup 1ms third").ok();
     assert_eq!(eve.event().line, "[ops] bob: third");
-    wait::until("the timer to be deleted", || {
+    wait::until("the schedule to be deleted", || {
         (list_schedules(&mut bob, "data") == ["other channel"]).then_some(())
     });
 }
@@ -144,7 +144,7 @@ fn sequence_id_postpones_and_cancels_delayed_notification(storage: &Storage) {
         [&message["sequence_id"], &message["message"]],
         [&id, &json!("fifth")]
     );
-    wait::until("the timers to be deleted", || {
+    wait::until("the schedules to be deleted", || {
         list_schedules(&mut operator, "id").is_empty().then_some(())
     });
 }
@@ -212,7 +212,7 @@ fn check_schedules_are_published_once(cluster: &Cluster) {
             .ok();
     }
 
-    wait::until("all timers to fire", || {
+    wait::until("all schedules to be published", || {
         (history_texts(&mut bob, "ops").len() >= expected.len()).then_some(())
     });
     assert!(list_schedules(&mut bob, "id").is_empty());

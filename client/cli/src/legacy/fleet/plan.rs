@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(plan.check_feasible(Duration::ZERO), Ok(()));
         let error = plan
             .check_feasible(Duration::from_secs(2))
-            .expect_err("20 s");
+            .expect_err("two files would take 20 s");
         assert!(
             error.contains("do not fit into 10s") && error.contains("they would take 20.0 s"),
             "{error}"

@@ -250,7 +250,8 @@ impl App {
                 if let Mode::Search(search) = &mut self.mode {
                     search.text = rest.to_owned();
                 }
-                self.find_next(true);
+                let older = true;
+                self.find_next(older);
             }
             LocalOp::Keys => self.mode = Mode::Help(0),
         }

@@ -255,7 +255,8 @@ impl App {
         if search.text.is_empty() {
             self.active_mut().scroll = saved_scroll;
         }
-        self.find_next(true);
+        let older = true;
+        self.find_next(older);
     }
 }
 

@@ -506,7 +506,7 @@ mod tests {
     fn save_failure_is_reported_once() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
-        std::fs::write(&file, "no folder").unwrap();
+        std::fs::write(&file, "not a directory").unwrap();
         let (mut store, loaded) = open(&file, "alpha");
         assert_eq!(loaded, SavedState::default());
         let reason = store.save(&sample_state(&["a"], &[])).unwrap_err();

@@ -161,7 +161,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
         let text = sanitize_line(&search.text).into_owned();
         let end = area
             .x
-            .saturating_add(u16::try_from(8 + width(&text)).unwrap_or(0));
+            .saturating_add(u16::try_from("search: ".len() + width(&text)).unwrap_or(0));
         let segments = [
             ("search: ".to_owned(), app.theme.dim),
             (text, app.theme.text),

@@ -602,7 +602,7 @@ impl ChannelManager {
 
     /// Attaches a consumer group to its channel or pattern, so that publishes match it.
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>, now: Now) -> Result<(), ProtocolError> {
-        let pattern = &group.key.0;
+        let pattern = group.pattern();
         if pattern.has_wildcards() {
             self.matcher.attach_group(group);
             return Ok(());
@@ -617,9 +617,9 @@ impl ChannelManager {
 
     /// Reverts [`ChannelManager::attach_group`].
     pub fn detach_group(&self, group: &ConsumerGroup) {
-        if group.key.0.has_wildcards() {
+        if group.pattern().has_wildcards() {
             self.matcher.detach_group(group);
-        } else if let Some(channel) = self.find(group.key.0.as_str()) {
+        } else if let Some(channel) = self.find(group.pattern().as_str()) {
             channel.detach_group(group);
             self.update_idle(&channel);
         }

@@ -126,7 +126,7 @@ impl Deliveries {
     pub fn deliver(&self, job: LeasedJob, message: &MessageRef<'_>, turn: &mut TurnContext) {
         turn.consume_budget(DELIVERY_COST);
         let mut state = self.state.lock();
-        let (group, pattern) = (job.group.id, &job.group.key.0);
+        let (group, pattern) = (job.group.id, job.group.pattern());
         let member = job
             .group
             .next_member(|client, config| state.capacity(group, client, config).jobs > 0);

@@ -75,6 +75,15 @@ impl ConsumerGroup {
         }
     }
 
+    /// Returns the channel or pattern whose messages become the group's jobs.
+    pub fn pattern(&self) -> &Pattern {
+        &self.key.0
+    }
+
+    pub fn name(&self) -> &Arc<str> {
+        &self.key.1
+    }
+
     /// Returns the stored owner. Its account may have been deleted since.
     pub fn owner(&self) -> Option<Principal> {
         self.owner.lock().clone()
@@ -82,7 +91,7 @@ impl ConsumerGroup {
 
     /// Returns the group's definition, as cached by this server.
     pub fn definition(&self) -> GroupDefinition {
-        let (pattern, name) = (self.key.0.to_string(), self.key.1.to_string());
+        let (pattern, name) = (self.pattern().to_string(), self.name().to_string());
         GroupDefinition {
             id: self.id,
             pattern,

@@ -89,7 +89,7 @@ impl Groups {
         let groups = cache
             .by_key
             .values()
-            .filter(|group| group.key.0.matches(channel));
+            .filter(|group| group.pattern().matches(channel));
         (groups.map(|group| group.id).collect(), cache.version)
     }
 
@@ -218,7 +218,7 @@ impl Groups {
         cache.by_key.remove(&group.key);
         drop(cache);
 
-        let pattern = &group.key.0;
+        let pattern = group.pattern();
         for client in group.members() {
             channels.unsubscribe(&client, pattern);
             turn.write(&client, 0, |out| {

@@ -97,7 +97,7 @@ fn busy_channels_do_not_evict_quiet_channels() {
     let channels = channel_manager(100, 256 << 10, TOTAL);
     publish(&channels, "quiet", &["one".into(), "two".into()]);
     channels.set_metadata(
-        "created",
+        "permanent",
         crate::Metadata {
             is_permanent: true,
             ..Default::default()
@@ -107,7 +107,7 @@ fn busy_channels_do_not_evict_quiet_channels() {
     );
     publish(
         &channels,
-        "created",
+        "permanent",
         &(0..50).map(|n| n.to_string()).collect::<Vec<_>>(),
     );
     for n in 0..100_000 {
@@ -126,7 +126,7 @@ fn busy_channels_do_not_evict_quiet_channels() {
         texts(&read(&channels, "quiet", Since::Start, 9)),
         ["one", "two"]
     );
-    assert_eq!(read(&channels, "created", Since::Start, 100).len(), 50);
+    assert_eq!(read(&channels, "permanent", Since::Start, 100).len(), 50);
     let busy = read(&channels, "busy.0", Since::Start, 100);
     assert_eq!(
         busy.last().map(|(seq, text)| (*seq, text.as_str())),

@@ -40,12 +40,18 @@ const TEMPLATE_MESSAGE_BYTES: usize = 32 << 10;
 
 /// The fields that all messages of a batch have in common, and the subscription number to encode.
 #[derive(Clone, Copy)]
-struct BatchHeader<'a>(MessageRef<'a>, u64);
+struct BatchHeader<'a> {
+    common: MessageRef<'a>,
+    number: u64,
+}
 
 impl<'a> BatchHeader<'a> {
     /// Returns the header for one subscription. `via` is the wildcard pattern that matched, if any.
     fn for_subscription(self, via: Option<&'a str>, number: u64) -> BatchHeader<'a> {
-        BatchHeader(MessageRef { via, ..self.0 }, number)
+        BatchHeader {
+            common: MessageRef { via, ..self.common },
+            number,
+        }
     }
 
     /// Returns the message at index `n`.
@@ -53,8 +59,8 @@ impl<'a> BatchHeader<'a> {
     fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
         item.in_batch(
             &MessageRef {
-                id: self.0.id.filter(|_| format.has_ids),
-                ..self.0
+                id: self.common.id.filter(|_| format.has_ids),
+                ..self.common
             },
             n,
         )
@@ -77,7 +83,7 @@ impl<'a> BatchHeader<'a> {
                 );
             }
             _ => range.for_each(|n| {
-                (format.encode_message)(&self.message(n, &items[n], format), self.1, out)
+                (format.encode_message)(&self.message(n, &items[n], format), self.number, out)
             }),
         }
     }
@@ -141,8 +147,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
         audience: Option<Audience<'a>>,
         turn: &'b mut TurnContext,
     ) -> Self {
-        let header = BatchHeader(
-            MessageRef {
+        let header = BatchHeader {
+            common: MessageRef {
                 channel: batch.channel,
                 from: batch.from,
                 seq: batch.first_seq,
@@ -154,8 +160,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 headers: None,
                 reply: None,
             },
-            0,
-        );
+            number: 0,
+        };
         FanOut {
             header,
             items: batch.items,
@@ -251,13 +257,13 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 Some((zero_copy, payload, shared)) => {
                     let offset = (zero_copy.encode_envelope)(
                         &message,
-                        header.1,
+                        header.number,
                         payload.len(),
                         block.buffer_mut(),
                     );
                     block.insert(offset, shared.bytes);
                 }
-                None => (key.format.encode_message)(&message, header.1, block.buffer_mut()),
+                None => (key.format.encode_message)(&message, header.number, block.buffer_mut()),
             }
         }
         self.turn.consume_budget(block.buffer_mut().len());
@@ -385,7 +391,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             self.turn.consume_budget(SKIP_COST);
             if handler
                 .filter()
-                .is_some_and(|filter| !filter.passes(header.0.channel, self.turn))
+                .is_some_and(|filter| !filter.passes(header.common.channel, self.turn))
             {
                 return false;
             }
@@ -395,7 +401,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 return is_queued;
             }
             let with_id = |n| MessageRef {
-                id: header.0.id.map(|first| first.after(n)),
+                id: header.common.id.map(|first| first.after(n)),
                 ..message(n)
             };
             match handler.on_messages(&mut range.clone().map(with_id), publisher, self.turn) {
@@ -610,7 +616,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     let skip = self.is_suppressed_echo(client)
                         || !client.outbox.is_open()
                         || is_unavailable()
-                        || acl.is_some_and(|acl| !acl.passes(self.header.0.channel, self.turn));
+                        || acl
+                            .is_some_and(|acl| !acl.passes(self.header.common.channel, self.turn));
                     skipped.set(skipped.get() + usize::from(skip));
                     skip
                 };

@@ -91,7 +91,7 @@ impl Matcher {
 
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) {
         let mut tree = self.tree.write();
-        self.get_or_insert(&mut tree, &group.key.0)
+        self.get_or_insert(&mut tree, group.pattern())
             .subscribers
             .write()
             .attach_group(group);
@@ -100,7 +100,7 @@ impl Matcher {
 
     pub fn detach_group(&self, group: &ConsumerGroup) {
         let mut tree = self.tree.write();
-        if let Some(node) = tree.find(&group.key.0) {
+        if let Some(node) = tree.find(group.pattern()) {
             node.subscribers.write().detach_group(group);
             self.prune(&mut tree, &node);
         }

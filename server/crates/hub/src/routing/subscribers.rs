@@ -166,7 +166,7 @@ impl Subscribers {
 
     pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
         self.groups.push(Group::new(
-            &consumer_group.key.1,
+            consumer_group.name(),
             Some(consumer_group.clone()),
         ));
     }

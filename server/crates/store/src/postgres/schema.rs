@@ -56,7 +56,8 @@ fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
     for step in &steps[version..] {
         connection.execute_batch(step)?;
         if migrations::needs_name_conversion(step) {
-            name_migration::run(connection, true)?;
+            let has_incoming_table = true;
+            name_migration::run(connection, has_incoming_table)?;
         }
     }
     if version < steps.len() {

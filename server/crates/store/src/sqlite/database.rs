@@ -172,7 +172,8 @@ impl Sqlite {
                 .optional()
                 .map_err(|error| files.convert_error(error))?;
             if let Some((server, origin, last_hlc)) = row {
-                let writer = WriterState::new(files, server, slot == 0, last_hlc);
+                let stores_counts = slot == 0;
+                let writer = WriterState::new(files, server, stores_counts, last_hlc);
                 return Ok(Sqlite {
                     connection,
                     writer,

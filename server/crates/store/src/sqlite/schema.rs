@@ -45,7 +45,8 @@ pub(super) fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), E
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;
         if needs_name_conversion(step) {
-            name_migration::run(&mut MigrationSql(connection), false)?;
+            let has_incoming_table = false;
+            name_migration::run(&mut MigrationSql(connection), has_incoming_table)?;
         }
         transaction.pragma_update(None, "user_version", version as u32 + 1)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;

@@ -213,7 +213,7 @@ impl<'a> SqliteTransaction<'a> {
 
             cached.last_seq = cached.last_seq.max(seq);
             cached.last_hlc = cached.last_hlc.max(record.hlc);
-            if server != 0 {
+            if server != MessageId::DURABLE {
                 cached.write_behind_hlc = cached.write_behind_hlc.max(record.hlc);
             }
             if cached

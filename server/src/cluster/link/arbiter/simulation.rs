@@ -425,7 +425,7 @@ impl World {
                     let end = usize::from(self.links[link].ends[1] == (server, run_id));
                     assert!(
                         run_id < self.links[link].ends[1 - end].1,
-                        "the higher id adopted a link"
+                        "the server with the higher ID adopted a link"
                     );
                     self.send(link, 1 - end, Event::Adopted { link, end: 1 - end });
                 }
@@ -459,7 +459,7 @@ impl World {
                     assert!(state.active.remove(&peer).is_some(), "no link was in use")
                 }
                 Action::Dead { peer } => {
-                    assert!(state.reported.insert((peer, "gone")), "reported twice")
+                    assert!(state.reported.insert((peer, "dead")), "reported twice")
                 }
                 Action::Suspect { peer } => {
                     assert!(state.reported.insert((peer, "suspect")), "reported twice")

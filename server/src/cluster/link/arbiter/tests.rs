@@ -5,6 +5,9 @@
 
 use super::*;
 
+const OUTBOUND: bool = true;
+const INBOUND: bool = false;
+
 struct Fixture {
     start: Instant,
     arbiter: LinkArbiter,
@@ -88,7 +91,9 @@ impl Fixture {
             fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(3))),
             [dial(3)]
         );
-        let adopted = fixture.at(0, |arbiter, now| arbiter.on_handshake(now, 1, id(3), true));
+        let adopted = fixture.at(0, |arbiter, now| {
+            arbiter.on_handshake(now, 1, id(3), OUTBOUND)
+        });
         assert_eq!(adopted, [Action::Adopt { link: 1 }, activate(1, 3)]);
         fixture
     }
@@ -122,7 +127,7 @@ fn higher_id_waits_for_dial_and_adoption() {
             now,
             1,
             id(1),
-            false
+            INBOUND
         )),
         []
     );
@@ -152,7 +157,7 @@ fn higher_id_dials_after_fallback_delay() {
             now,
             1,
             id(1),
-            true
+            OUTBOUND
         )),
         []
     );
@@ -174,7 +179,7 @@ fn higher_id_switches_to_newly_adopted_link() {
                 now,
                 link,
                 id(1),
-                false
+                INBOUND
             )),
             []
         );
@@ -193,7 +198,7 @@ fn higher_id_switches_to_newly_adopted_link() {
         "already closed"
     );
     fixture.at(40, |arbiter, now| {
-        arbiter.on_handshake(now, 4, id(1), false)
+        arbiter.on_handshake(now, 4, id(1), INBOUND)
     });
     assert_eq!(
         fixture.at(50, |arbiter, now| arbiter.on_adopted(now, 4)),
@@ -209,12 +214,12 @@ fn simultaneous_dial_keeps_first_link() {
             now,
             2,
             id(3),
-            false
+            INBOUND
         )),
         [close(2, LinkCloseReason::Redundant)]
     );
     let actions = fixture.at(2_000, |arbiter, now| {
-        arbiter.on_handshake(now, 3, id(3), false)
+        arbiter.on_handshake(now, 3, id(3), INBOUND)
     });
     assert_eq!(
         actions,
@@ -235,14 +240,14 @@ fn late_outbound_link_is_closed_as_redundant() {
         [dial(3)]
     );
     fixture.at(10, |arbiter, now| {
-        arbiter.on_handshake(now, 1, id(3), false)
+        arbiter.on_handshake(now, 1, id(3), INBOUND)
     });
     assert_eq!(
         fixture.at(2_900, |arbiter, now| arbiter.on_handshake(
             now,
             2,
             id(3),
-            true
+            OUTBOUND
         )),
         [close(2, LinkCloseReason::Redundant)]
     );
@@ -256,7 +261,7 @@ fn only_stable_link_is_redialed_without_backoff() {
         [lost(3), suspect(3), dial(3)]
     );
     fixture.at(10_000, |arbiter, now| {
-        arbiter.on_handshake(now, 2, id(3), true)
+        arbiter.on_handshake(now, 2, id(3), OUTBOUND)
     });
     assert_eq!(
         fixture.at(19_999, |arbiter, now| arbiter.on_link_lost(now, 2)),
@@ -319,7 +324,7 @@ fn dead_process_is_reported_once_per_outage() {
         );
         assert_eq!(fixture.at(ms + 200, refused), []);
         fixture.at(ms + 300, |arbiter, now| {
-            arbiter.on_handshake(now, link + 1, id(3), false)
+            arbiter.on_handshake(now, link + 1, id(3), INBOUND)
         });
     }
 }
@@ -368,7 +373,12 @@ fn removing_peer_closes_links_without_duplicating_dials() {
     let actions = fixture.at(5, |arbiter, _| arbiter.remove_peer(id(3)));
     assert_eq!(actions, [lost(3), close(1, LinkCloseReason::NotMember)]);
     assert_eq!(
-        fixture.at(6, |arbiter, now| arbiter.on_handshake(now, 2, id(3), false)),
+        fixture.at(6, |arbiter, now| arbiter.on_handshake(
+            now,
+            2,
+            id(3),
+            INBOUND
+        )),
         [close(2, LinkCloseReason::NotMember)]
     );
     assert_eq!(
@@ -381,7 +391,9 @@ fn removing_peer_closes_links_without_duplicating_dials() {
         [],
         "a dial is in progress"
     );
-    let adopted = fixture.at(10, |arbiter, now| arbiter.on_handshake(now, 3, id(3), true));
+    let adopted = fixture.at(10, |arbiter, now| {
+        arbiter.on_handshake(now, 3, id(3), OUTBOUND)
+    });
     assert_eq!(adopted, [Action::Adopt { link: 3 }, activate(3, 3)]);
 }
 
@@ -403,7 +415,7 @@ fn unexpected_adopt_and_excess_links_are_closed() {
                 now,
                 link,
                 id(1),
-                false
+                INBOUND
             )),
             []
         );
@@ -413,7 +425,7 @@ fn unexpected_adopt_and_excess_links_are_closed() {
             now,
             99,
             id(1),
-            false
+            INBOUND
         )),
         [close(10, LinkCloseReason::NotAdopted)]
     );

@@ -292,10 +292,10 @@ fn protocol_version_ranges_must_overlap() {
 fn unknown_fields_and_codes_are_tolerated() {
     let (a, b) = pair();
     let mut hello = serde_json::to_value(Hello::new(a.config(), b.me.id)).expect("JSON");
-    hello["mood"] = "fine".into();
+    hello["future_field"] = "value".into();
     serde_json::from_value::<Hello>(hello).expect("unknown fields are ignored");
     let code: RejectCode =
-        serde_json::from_str("\"full-moon\"").expect("unknown codes are accepted");
+        serde_json::from_str("\"future-code\"").expect("unknown codes are accepted");
     assert_eq!(code, RejectCode::Unknown);
 }
 

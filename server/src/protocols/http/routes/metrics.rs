@@ -35,80 +35,110 @@ const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Label = [(&'static str, &'static str); 1];
 
-/// A metric derived from [`StatsReply`]: name, whether it is a counter, help text and accessor.
-type StatsMetric = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
+#[derive(PartialEq)]
+enum Kind {
+    Counter,
+    Gauge,
+}
+
+/// A metric derived from [`StatsReply`]: its name, kind, help text and accessor.
+type StatsMetric = (&'static str, Kind, &'static str, fn(&StatsReply) -> f64);
 
 const STATS_METRICS: &[StatsMetric] = &[
     (
         "uptime_seconds",
-        false,
+        Kind::Gauge,
         "Seconds since the server started.",
         |s| s.uptime_s,
     ),
-    ("clients", false, "Connected clients.", |s| s.clients as f64),
-    ("connections", true, "Connections accepted.", |s| {
+    ("clients", Kind::Gauge, "Connected clients.", |s| {
+        s.clients as f64
+    }),
+    ("connections", Kind::Counter, "Connections accepted.", |s| {
         s.clients_total as f64
     }),
     (
         "clients_refused",
-        true,
+        Kind::Counter,
         "Connections rejected because the server was full.",
         |s| s.clients_refused as f64,
     ),
-    ("channels", false, "Current number of channels.", |s| {
-        s.channels as f64
-    }),
+    (
+        "channels",
+        Kind::Gauge,
+        "Current number of channels.",
+        |s| s.channels as f64,
+    ),
     (
         "subscriptions",
-        false,
+        Kind::Gauge,
         "Current number of subscriptions.",
         |s| s.subscriptions as f64,
     ),
     (
         "messages_received",
-        true,
+        Kind::Counter,
         "Messages published by clients.",
         |s| s.messages_in as f64,
     ),
-    ("messages_sent", true, "Messages queued to clients.", |s| {
-        s.messages_out as f64
+    (
+        "messages_sent",
+        Kind::Counter,
+        "Messages queued to clients.",
+        |s| s.messages_out as f64,
+    ),
+    ("received_bytes", Kind::Counter, "Bytes read.", |s| {
+        s.bytes_in as f64
     }),
-    ("received_bytes", true, "Bytes read.", |s| s.bytes_in as f64),
-    ("sent_bytes", true, "Bytes written.", |s| s.bytes_out as f64),
+    ("sent_bytes", Kind::Counter, "Bytes written.", |s| {
+        s.bytes_out as f64
+    }),
     (
         "slow_consumers",
-        true,
+        Kind::Counter,
         "Clients disconnected for reading too slowly.",
         |s| s.slow_consumers as f64,
     ),
-    ("refusals", true, "Commands rejected.", |s| {
+    ("refusals", Kind::Counter, "Commands rejected.", |s| {
         s.refusals as f64
     }),
-    ("services", false, "Registered services.", |s| {
+    ("services", Kind::Gauge, "Registered services.", |s| {
         s.services as f64
     }),
-    ("requests_open", false, "Requests awaiting a reply.", |s| {
-        s.requests_open as f64
-    }),
-    ("requests", true, "Requests to services.", |s| {
+    (
+        "requests_open",
+        Kind::Gauge,
+        "Requests awaiting a reply.",
+        |s| s.requests_open as f64,
+    ),
+    ("requests", Kind::Counter, "Requests to services.", |s| {
         s.requests_total as f64
     }),
     (
         "history_bytes",
-        false,
+        Kind::Gauge,
         "Size of the history cache in bytes.",
         |s| s.history_bytes as f64,
     ),
-    ("memory_bytes", false, "Allocated memory in bytes.", |s| {
-        s.memory_bytes as f64
-    }),
-    ("peers", false, "Linked peers.", |s| s.peers as f64),
-    ("link_received_bytes", true, "Bytes read from peers.", |s| {
-        s.link_bytes_in as f64
-    }),
-    ("link_sent_bytes", true, "Bytes written to peers.", |s| {
-        s.link_bytes_out as f64
-    }),
+    (
+        "memory_bytes",
+        Kind::Gauge,
+        "Allocated memory in bytes.",
+        |s| s.memory_bytes as f64,
+    ),
+    ("peers", Kind::Gauge, "Linked peers.", |s| s.peers as f64),
+    (
+        "link_received_bytes",
+        Kind::Counter,
+        "Bytes read from peers.",
+        |s| s.link_bytes_in as f64,
+    ),
+    (
+        "link_sent_bytes",
+        Kind::Counter,
+        "Bytes written to peers.",
+        |s| s.link_bytes_out as f64,
+    ),
 ];
 
 /// State retained between scrapes.
@@ -123,10 +153,10 @@ impl Metrics {
     /// Encodes all metrics. The database query is charged to `tenant`.
     pub(crate) async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
         let mut registry = Registry::with_prefix("hubbub");
-        for (name, is_counter, help, value) in STATS_METRICS {
+        for (name, kind, help, value) in STATS_METRICS {
             // The registry appends the period.
             let help = help.trim_end_matches('.');
-            if *is_counter {
+            if *kind == Kind::Counter {
                 registry.register(*name, help, ConstCounter::new(value(stats) as u64));
             } else if value(stats).fract() == 0.0 {
                 registry.register(*name, help, ConstGauge::new(value(stats) as i64));

@@ -23,7 +23,7 @@ use tungstenite::handshake::derive_accept_key;
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
 macro_rules! json_format {
-    ($has_ids:literal, $with_ids:expr) => {
+    (has_ids: $has_ids:literal, with_ids: $with_ids:expr) => {
         Format {
             name: "websocket",
             encode_message: |message, _, out| {
@@ -47,9 +47,9 @@ macro_rules! json_format {
 }
 
 /// The output format of native clients on a WebSocket, without message ids.
-pub(crate) static JSON: Format = json_format!(false, Some(&WITH_IDS));
+pub(crate) static JSON: Format = json_format!(has_ids: false, with_ids: Some(&WITH_IDS));
 /// The same format with message ids.
-static WITH_IDS: Format = json_format!(true, None);
+static WITH_IDS: Format = json_format!(has_ids: true, with_ids: None);
 
 /// Calls `write` and removes the trailing newline, since the frame already delimits the object.
 fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {

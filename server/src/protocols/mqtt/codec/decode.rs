@@ -304,11 +304,19 @@ impl<'a> Reader<'a> {
             "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5",
         )?;
 
+        // The bit positions of the connect flags (MQTT 5.0, section 3.1.2.3).
+        const RESERVED: u8 = 0;
+        const CLEAN_START: u8 = 1;
+        const WILL: u8 = 2;
+        const WILL_RETAIN: u8 = 5;
+        const PASSWORD: u8 = 6;
+        const USER_NAME: u8 = 7;
+
         let (flags, keep_alive_s) = (self.read_u8()?, self.read_u16()?);
         let flag = |bit: u8| flags & 1 << bit != 0;
         let qos = flags >> 3 & 3;
         ensure(
-            !flag(0) && qos < 3 && (flag(2) || qos == 0 && !flag(5)),
+            !flag(RESERVED) && qos < 3 && (flag(WILL) || qos == 0 && !flag(WILL_RETAIN)),
             MALFORMED,
             "invalid CONNECT flags",
         )?;
@@ -329,14 +337,14 @@ impl<'a> Reader<'a> {
             "authentication data requires an authentication method",
         )?;
         ensure(
-            self.is_v5() || flag(7) || !flag(6),
+            self.is_v5() || flag(USER_NAME) || !flag(PASSWORD),
             MALFORMED,
             "before MQTT 5, a password requires a user name",
         )?;
 
         let client_id = self.read_string()?;
         let mut will = None;
-        if flag(2) {
+        if flag(WILL) {
             let (properties, topic, payload) = (
                 self.message_properties(WILL_DELAY)?,
                 self.read_utf8()?,
@@ -345,18 +353,26 @@ impl<'a> Reader<'a> {
             will = Some(ApplicationMessage {
                 topic,
                 qos,
-                retain: flag(5),
+                retain: flag(WILL_RETAIN),
                 properties,
                 payload,
             });
         }
-        let user = if flag(7) { self.read_string()? } else { "" };
-        let password = if flag(6) { self.read_binary()? } else { &[] };
+        let user = if flag(USER_NAME) {
+            self.read_string()?
+        } else {
+            ""
+        };
+        let password = if flag(PASSWORD) {
+            self.read_binary()?
+        } else {
+            &[]
+        };
 
         Ok(Connect {
             version: self.version,
             is_bridge: level > 0x80,
-            clean_start: flag(1),
+            clean_start: flag(CLEAN_START),
             keep_alive_s,
             properties,
             client_id,

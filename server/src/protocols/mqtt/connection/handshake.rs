@@ -180,7 +180,8 @@ impl Handshake {
             will,
             replaced: None,
         };
-        if !self.mqtt.prepare_open(&mut request, turn)? {
+        let needs_database = self.mqtt.prepare_open(&mut request, turn)?;
+        if !needs_database {
             return Ok(Some(self.mqtt.open_in_memory(request, turn)));
         }
 

@@ -187,7 +187,8 @@ impl Connection {
         batch.session = PacketIds::from_receipt(receipt)
             .filter(|_| batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn))
             .map(PacketIds::claim);
-        let published = batch.publish(true, receipt, &self.caller, server, turn);
+        let echo = true;
+        let published = batch.publish(echo, receipt, &self.caller, server, turn);
         if let (Err(error), Some(receipt)) = (&published, receipt) {
             receipt.fail(error);
         }

@@ -28,12 +28,10 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("mustRegexFind", find),
     ("regexFindAll", find_all),
     ("mustRegexFindAll", find_all),
-    ("regexReplaceAll", |args| replace_all(args, true)),
-    ("mustRegexReplaceAll", |args| replace_all(args, true)),
-    ("regexReplaceAllLiteral", |args| replace_all(args, false)),
-    ("mustRegexReplaceAllLiteral", |args| {
-        replace_all(args, false)
-    }),
+    ("regexReplaceAll", replace_all_expanding),
+    ("mustRegexReplaceAll", replace_all_expanding),
+    ("regexReplaceAllLiteral", replace_all_literal),
+    ("mustRegexReplaceAllLiteral", replace_all_literal),
     ("regexSplit", split),
     ("mustRegexSplit", split),
     ("regexQuoteMeta", |args| {
@@ -131,6 +129,14 @@ fn split(args: &[Value]) -> Result {
     }
     parts.push(list_item(&haystack[start..])?);
     Ok(Value::Array(parts))
+}
+
+fn replace_all_expanding(args: &[Value]) -> Result {
+    replace_all(args, true)
+}
+
+fn replace_all_literal(args: &[Value]) -> Result {
+    replace_all(args, false)
 }
 
 /// Replaces all matches. If `expand_groups` is set, `$1` and `${name}` in the replacement refer to

@@ -174,7 +174,7 @@ fn flood_of_senders_does_not_evict_opened_conversation() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "boss", "beta-1234ab", "call me");
     app.activate_target(&Target::User("boss@beta".into()));
-    type_text(&mut app, "half a sen");
+    type_text(&mut app, "unfinished draft");
     press(&mut app, "alt-2");
     for n in 0..600 {
         receive_direct(&mut app, &format!("p{n}"), "beta-1234ab", "buy");
@@ -182,7 +182,7 @@ fn flood_of_senders_does_not_evict_opened_conversation() {
     // The hub conversation and two channels, plus the limit on direct conversations.
     assert_eq!(app.conversations.len(), 3 + 500);
     let boss = app.find_direct("boss@beta").unwrap();
-    assert_eq!(app.conversations[boss].draft.text(), "half a sen");
+    assert_eq!(app.conversations[boss].draft.text(), "unfinished draft");
     assert!(
         app.conversations[0].mentions >= 100,
         "the overflow goes to the hub conversation"
@@ -190,7 +190,7 @@ fn flood_of_senders_does_not_evict_opened_conversation() {
     assert_eq!(
         app.saved_state().users,
         ["boss@beta"],
-        "only pinned conversations are saved"
+        "only conversations that the user opened are saved"
     );
 }
 

@@ -168,7 +168,7 @@ fn draft_and_scroll_position_are_per_conversation() {
     for n in 0..100 {
         receive(&mut app, "ops", "eve", json!(format!("line {n}")));
     }
-    type_text(&mut app, "half a sen");
+    type_text(&mut app, "unfinished draft");
     press(&mut app, "page-up");
     let position = app.active().scroll;
     assert!(!position.is_following());
@@ -177,7 +177,7 @@ fn draft_and_scroll_position_are_per_conversation() {
     press(&mut app, "alt-up");
     assert_eq!(
         (app.active().draft.text().as_str(), app.active().scroll),
-        ("half a sen", position)
+        ("unfinished draft", position)
     );
     receive(&mut app, "ops", "eve", json!("one more"));
     assert_eq!(

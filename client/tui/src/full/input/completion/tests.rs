@@ -148,10 +148,7 @@ fn candidates_are_ranked_and_limited() {
 fn completed_word_gets_exactly_one_space() {
     assert_eq!(after_tab("@Evan|"), "@Evan |");
     assert_eq!(after_tab("see #lobby|"), "see #lobby |");
-    assert_eq!(
-        after_tab("/whois Evan| x"),
-        "/whois Evan | x".replace(" | ", " |")
-    );
+    assert_eq!(after_tab("/whois Evan| x"), "/whois Evan |x");
     assert_eq!(after_tab("ev| hello"), "eve: |hello");
     assert_eq!(after_tab("Evan:|"), "Evan: |");
 }

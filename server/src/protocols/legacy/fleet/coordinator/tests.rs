@@ -303,7 +303,7 @@ fn queued_clients_start_next_run_after_full_run() {
     assert_eq!(
         fleet.send(5000, "get_cid"),
         [],
-        "the run is full, though only one is active"
+        "the run has used all of its ids, although only one client is active"
     );
     let effects = fleet.disconnect(0);
     assert_eq!(
