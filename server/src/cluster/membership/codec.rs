@@ -121,6 +121,7 @@ pub(super) struct Codec {
 const V6_PEER: u8 = 1;
 const V6_CLIENT: u8 = 2;
 const SAME_IP: u8 = 4;
+
 /// The state byte of a member that left gracefully. It extends foca's three states, 0 to 2.
 const STATE_LEFT: u8 = 3;
 
