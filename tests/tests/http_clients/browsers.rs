@@ -27,8 +27,8 @@ fn collect_lines(mut program: Program) -> Vec<String> {
 /// Runs the attack page against a hub started with `args`, and returns the page's output and the
 /// payloads that it published.
 ///
-/// The page attacks from three origins: another site (`stranger`), another port of localhost
-/// (`neighbour`), and a DNS rebinding host (`rebinder`). It prints the name of each, followed by
+/// The page attacks from three origins: another site (`other-site`), another port of localhost
+/// (`other-port`), and a DNS rebinding host (`rebinder`). It prints the name of each, followed by
 /// one line for each method that read a message.
 fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
     let hub = Hub::with(args);
