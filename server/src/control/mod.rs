@@ -7,7 +7,7 @@ mod database;
 mod find;
 mod migrate;
 mod pid_file;
-mod port_holder;
+mod port_owner;
 mod shutdown;
 mod status;
 
@@ -15,7 +15,7 @@ pub use database::{backup, check_database, rotate_secret};
 pub use hubbub_shared::run_file::ReadyInfo;
 pub use migrate::{merge, migrate_from, migrate_to};
 pub use pid_file::PidFile;
-pub use port_holder::describe_port_owner;
+pub use port_owner::describe_port_owner;
 pub use shutdown::shutdown;
 pub use status::status;
 

@@ -338,7 +338,7 @@ fn diverging_lists_are_detected() {
 #[test]
 fn quotations_match_documentation() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    for promise in guarantees::ALL.iter().chain(crate::durable::ledger::ALL) {
+    for promise in guarantees::ALL.iter().chain(crate::durable::checker::ALL) {
         let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(

@@ -4,17 +4,17 @@
 //! Each round runs the [`Workload`] while the [`Rig`] injects faults. It then heals the faults and
 //! waits until clients have observed everything that the hub acknowledged.
 
-pub(crate) mod ledger;
+pub(crate) mod checker;
+mod raw_clients;
 mod rig;
 mod tests;
-mod wire;
 mod workload;
 
 use crate::env_number;
+use checker::{DurabilityChecker, KINDS, Observation};
 use fastrand::Rng;
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::wait;
-use ledger::{DurabilityChecker, KINDS, Observation};
 use rig::{Plan, Rig};
 use std::fmt::Arguments;
 use std::fs::File;
@@ -86,7 +86,7 @@ fn run(store: Backend) {
         .as_str()
         .unwrap()
         .to_owned();
-    for slot in 0..ledger::SERVERS {
+    for slot in 0..checker::SERVERS {
         let login = || {
             rig.hub(slot)
                 .client(hubbub_tests::Encoding::Json)
@@ -172,7 +172,7 @@ fn wait_for_recovery(workload: &Workload<'_>, recorder: &Recorder) {
     if recovered.is_none() && checker.outstanding().is_empty() {
         let details = format!("jobs or schedules are stuck in the database: {audit:?}");
         checker.violations.push(
-            ledger::JOB_AT_LEAST_ONCE,
+            checker::JOB_AT_LEAST_ONCE,
             recorder.started.elapsed(),
             details,
         );

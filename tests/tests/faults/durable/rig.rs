@@ -1,7 +1,7 @@
 //! Three disposable servers on one database, and the faults that are injected into them.
 
 use super::Recorder;
-use super::ledger::{Observation, SERVERS};
+use super::checker::{Observation, SERVERS};
 use fastrand::Rng;
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::environment::postgres::Postgres;

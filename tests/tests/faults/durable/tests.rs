@@ -1,7 +1,7 @@
 //! Tests of the durability checker: it must detect every kind of violation in handwritten
 //! histories, and none in valid ones.
 
-use super::ledger::{self, DurabilityChecker, KINDS, Kind, Observation, RETAINED_ROUNDS};
+use super::checker::{self, DurabilityChecker, KINDS, Kind, Observation, RETAINED_ROUNDS};
 use crate::guarantees::Promise;
 use crate::history::Time;
 use std::collections::BTreeSet;
@@ -11,57 +11,57 @@ use std::collections::BTreeSet;
 /// The servers are `s0`, `s1` and `s2`, and the first number in a step is the item's id. A step
 /// that starts with a [`Kind`] is an acknowledgment by the hub.
 const INVALID: &[(Promise, &str)] = &[
-    (ledger::CURSOR, "Message 1, received 1 0, received 1 2"),
-    (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
-    (ledger::ORDER, "received 2 0, received 1 0"),
-    (ledger::JOB_AT_LEAST_ONCE, "Job 1, delivered 1 1"),
+    (checker::CURSOR, "Message 1, received 1 0, received 1 2"),
+    (checker::DELIVERED_ONCE, "received 1 0, received 1 0"),
+    (checker::ORDER, "received 2 0, received 1 0"),
+    (checker::JOB_AT_LEAST_ONCE, "Job 1, delivered 1 1"),
     (
-        ledger::ACK_IS_FINAL,
+        checker::ACK_IS_FINAL,
         "Job 1, delivered 1 1, processed 1, acked 1 1, end-round, delivered 1 2",
     ),
     (
-        ledger::ACK_IS_FINAL,
+        checker::ACK_IS_FINAL,
         "delivered 1 1, delivered 1 2, acked 1 1",
     ),
     (
-        ledger::ACK_IS_FINAL,
+        checker::ACK_IS_FINAL,
         "delivered 1 1, acked 1 1, delivered 1 1, acked 1 1",
     ),
-    (ledger::SCHEDULE_ONCE, "Schedule 1"),
+    (checker::SCHEDULE_ONCE, "Schedule 1"),
     (
-        ledger::SCHEDULE_ONCE,
+        checker::SCHEDULE_ONCE,
         "Schedule 1, fired 1 7, end-round, fired 1 9",
     ),
-    (ledger::CANCELED, "Cancellation 1, fired 1 7"),
-    (ledger::CANCELED, "fired 1 7, Cancellation 1"),
-    (ledger::SESSION, "Mqtt 1"),
-    (ledger::SESSION, "session-lost"),
+    (checker::CANCELED, "Cancellation 1, fired 1 7"),
+    (checker::CANCELED, "fired 1 7, Cancellation 1"),
+    (checker::SESSION, "Mqtt 1"),
+    (checker::SESSION, "session-lost"),
     (
-        ledger::ATTACHMENT,
+        checker::ATTACHMENT,
         "uploaded 1, downloaded 1 0, downloaded 1 1, damaged 1 2",
     ),
     (
-        ledger::ATTACHMENT,
+        checker::ATTACHMENT,
         "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, end-round, reset-confirmations",
     ),
     // A revoked token is accepted by the server that revoked it.
     (
-        ledger::REVOKED,
+        checker::REVOKED,
         "revoked 1 s0, accepted 1 0 s0, rejected-by-all 1",
     ),
     // It is accepted by a server that started after the revocation.
     (
-        ledger::REVOKED,
+        checker::REVOKED,
         "revoked 1 s0, starting 1 s3, accepted 1 1 s3, rejected-by-all 1",
     ),
     // It is never rejected by one of the servers.
     (
-        ledger::REVOKED,
+        checker::REVOKED,
         "revoked 1 s0, rejected 1 0 s0, rejected 1 1 s1, accepted 1 2 s2",
     ),
     // It is accepted again after all servers have rejected it.
     (
-        ledger::REVOKED,
+        checker::REVOKED,
         "revoked 1 s0, rejected-by-all 1, end-round, accepted 1 2 s2",
     ),
 ];
@@ -170,7 +170,7 @@ fn every_violation_is_detected() {
             "{history}"
         );
     }
-    for promise in ledger::ALL {
+    for promise in checker::ALL {
         assert!(
             INVALID.iter().any(|(violated, _)| violated == promise),
             "no history violates {promise:?}"

@@ -4,8 +4,8 @@
 //! A failed operation may or may not have taken effect, so it is not recorded.
 
 use super::Recorder;
-use super::ledger::{Kind, Observation, Outstanding, SERVERS};
-use super::wire::{self, Mqtt};
+use super::checker::{Kind, Observation, Outstanding, SERVERS};
+use super::raw_clients::{self, Mqtt};
 use fastrand::Rng;
 use futures::executor::{block_on, block_on_stream};
 use futures::{FutureExt, StreamExt};
@@ -184,7 +184,7 @@ impl<'a> Workload<'a> {
             .token(&self.token)
             .follow_redirects(false);
         let options = options
-            .idle_timeout(wire::TIMEOUT)
+            .idle_timeout(raw_clients::TIMEOUT)
             .command_timeout(wait::DEFAULT_TIMEOUT);
         let options = options.backoff(Backoff {
             max: Duration::from_secs(1),
@@ -201,8 +201,8 @@ impl<'a> Workload<'a> {
             .follow_redirects(false);
         block_on(
             options
-                .connect_timeout(wire::TIMEOUT)
-                .command_timeout(wire::TIMEOUT)
+                .connect_timeout(raw_clients::TIMEOUT)
+                .command_timeout(raw_clients::TIMEOUT)
                 .connect(),
         )
     }
@@ -396,7 +396,7 @@ impl<'a> Workload<'a> {
 
     fn upload(&self, rng: &mut Rng) {
         let (id, addr) = (self.next_id(), self.addrs[rng.usize(..SERVERS)]);
-        if let Ok((200, body)) = wire::http(
+        if let Ok((200, body)) = raw_clients::http(
             addr,
             "PUT /photos?filename=a.bin",
             &self.token,
@@ -488,7 +488,7 @@ impl<'a> Workload<'a> {
             match kind {
                 Kind::Revocation => self.try_login(id, &path_or_secret, slot),
                 Kind::Attachment => {
-                    match wire::http(
+                    match raw_clients::http(
                         self.addrs[slot],
                         &format!("GET {path_or_secret}"),
                         &self.token,
