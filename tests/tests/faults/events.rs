@@ -49,12 +49,12 @@ impl EventChecker {
                 let channel = object["channel"].as_str().unwrap_or_default();
                 if let Some(event) = channel.strip_prefix("$sys.") {
                     let server = history.conns[conn].server;
-                    if let Some((promise, reason)) = watcher.apply(event, &object["data"]) {
+                    if let Some((guarantee, reason)) = watcher.apply(event, &object["data"]) {
                         let details = format!(
                             "watcher {conn} of server {server}: {reason}: {event} {}",
                             object["data"]
                         );
-                        violations.push(promise, at, details);
+                        violations.push(guarantee, at, details);
                     }
                 }
             }
@@ -138,7 +138,7 @@ impl Watcher {
         &mut self,
         event: &str,
         data: &Value,
-    ) -> Option<(crate::guarantees::Promise, &'static str)> {
+    ) -> Option<(crate::guarantees::Guarantee, &'static str)> {
         let id = |key: &str| data[key].as_str().unwrap_or_default().to_owned();
         match event {
             "client.opened" => (self.clients.insert(id("client_id"), true) == Some(true))

@@ -10,21 +10,21 @@ use std::time::Duration;
 
 /// A guarantee quoted from the documentation.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
-pub(crate) struct Promise {
+pub(crate) struct Guarantee {
     pub document: &'static str,
     pub quote: &'static str,
 }
 
-macro_rules! promises {
+macro_rules! define_guarantees {
     ($($document:literal: $($name:ident $quote:literal,)*)*) => {
-        $($(pub(crate) const $name: Promise = Promise { document: $document, quote: $quote };)*)*
+        $($(pub(crate) const $name: Guarantee = Guarantee { document: $document, quote: $quote };)*)*
         /// All guarantees declared in this module.
-        pub(crate) const ALL: &[Promise] = &[$($($name,)*)*];
+        pub(crate) const ALL: &[Guarantee] = &[$($($name,)*)*];
     };
 }
-pub(crate) use promises;
+pub(crate) use define_guarantees;
 
-promises! {
+define_guarantees! {
     "reference/protocol.md":
     ONE_REPLY "A command with an `id` receives exactly one reply, whose first field is `re`.",
     ORDER
@@ -68,7 +68,7 @@ const MAX_BURSTS: usize = 8;
 /// A violation of a guarantee.
 #[derive(Debug)]
 pub(crate) struct Violation {
-    pub promise: Promise,
+    pub guarantee: Guarantee,
     pub at: Time,
     pub details: String,
 }
@@ -78,9 +78,9 @@ pub(crate) struct Violation {
 pub(crate) struct Violations(pub Vec<Violation>);
 
 impl Violations {
-    pub(crate) fn push(&mut self, promise: Promise, at: Time, details: String) {
+    pub(crate) fn push(&mut self, guarantee: Guarantee, at: Time, details: String) {
         self.0.push(Violation {
-            promise,
+            guarantee,
             at,
             details,
         });
@@ -88,21 +88,21 @@ impl Violations {
 
     /// Formats the number of violations of each guarantee, and the first violation of each burst.
     pub(crate) fn report(&self) -> String {
-        let mut by_promise: BTreeMap<Promise, Vec<&Violation>> = BTreeMap::new();
+        let mut by_guarantee: BTreeMap<Guarantee, Vec<&Violation>> = BTreeMap::new();
         for violation in &self.0 {
-            by_promise
-                .entry(violation.promise)
+            by_guarantee
+                .entry(violation.guarantee)
                 .or_default()
                 .push(violation);
         }
         let mut out = String::new();
-        for (promise, mut violations) in by_promise {
+        for (guarantee, mut violations) in by_guarantee {
             violations.sort_by_key(|violation| violation.at);
             out += &format!(
                 "\n{} times: docs/{}: \"{}\"\n",
                 violations.len(),
-                promise.document,
-                promise.quote
+                guarantee.document,
+                guarantee.quote
             );
             let bursts = violations.chunk_by(|a, b| b.at < a.at + BURST_GAP);
             for burst in bursts.take(MAX_BURSTS) {

@@ -4,7 +4,7 @@
 use crate::delivery::DeliveryChecker;
 use crate::guarantees::{
     CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_SENT, CLOSING_TRY,
-    DRAIN_COMPLETES_REQUESTS, LIST_DEADLINE, ONE_REPLY, Promise, REQUEST_DEADLINE,
+    DRAIN_COMPLETES_REQUESTS, Guarantee, LIST_DEADLINE, ONE_REPLY, REQUEST_DEADLINE,
     REQUEST_FAILOVER, SUBSCRIBE_DEADLINE, Violations,
 };
 use crate::history::{Conn, Entry, Fault, History, Time};
@@ -132,7 +132,7 @@ impl ReplyChecker {
             _ => {}
         }
 
-        let time_limit: Option<(Promise, Duration)> = match op {
+        let time_limit: Option<(Guarantee, Duration)> = match op {
             "subscribe" => Some((SUBSCRIBE_DEADLINE, Duration::from_millis(250))),
             "request" => {
                 let limit = pending.command["timeout_ms"].as_u64().unwrap_or(5000);
@@ -143,11 +143,11 @@ impl ReplyChecker {
         };
         let elapsed = at - pending.sent_at;
         let was_paused = history.had_fault(server, &[Fault::Pause, Fault::Hang], pending.sent_at);
-        if let Some((promise, _)) =
+        if let Some((guarantee, _)) =
             time_limit.filter(|(_, limit)| elapsed > *limit + SLACK && !was_paused)
         {
             violations.push(
-                promise,
+                guarantee,
                 at,
                 format!(
                     "client {conn} waited {elapsed:?} for the reply to {}",
@@ -296,9 +296,9 @@ fn check_closing(
     violations: &mut Violations,
 ) {
     let server = client.server;
-    let mut report = |promise, reason: &str| {
+    let mut report = |guarantee, reason: &str| {
         violations.push(
-            promise,
+            guarantee,
             at,
             format!("a client of server {server} received {closing}: {reason}"),
         );

@@ -1,7 +1,7 @@
 //! Tests of the checker: it must detect every kind of violation in handwritten histories, and none
 //! in valid ones.
 
-use crate::guarantees::{self, Checker, Promise};
+use crate::guarantees::{self, Checker, Guarantee};
 use crate::history::{Entry, Fault, Time};
 use crate::lists::{View, differences};
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ open 2 1
 /// - `system C EVENT SEQ ID`: client C receives a `$sys` event about a server or client.
 /// - `fault KIND S`, `exited S`, `healed S` or `converged`: the corresponding [`Entry`].
 /// - `wait T`: T seconds pass.
-const INVALID: &[(Promise, &str)] = &[
+const INVALID: &[(Guarantee, &str)] = &[
     (guarantees::ONE_REPLY, r#"1 > {"op":"ping","id":9}"#),
     (
         guarantees::ONE_REPLY,
@@ -265,25 +265,25 @@ fn check(lines: &str) -> Checker {
 #[test]
 fn every_violation_is_detected() {
     let mut covered = BTreeSet::new();
-    for (promise, lines) in INVALID {
+    for (guarantee, lines) in INVALID {
         let checker = check(lines);
         let is_detected = checker
             .violations
             .0
             .iter()
-            .any(|violation| violation.promise == *promise);
+            .any(|violation| violation.guarantee == *guarantee);
         assert!(
             is_detected,
-            "expected a violation of {promise:?} in\n{lines}\nbut found {:?}",
+            "expected a violation of {guarantee:?} in\n{lines}\nbut found {:?}",
             checker.violations
         );
-        covered.insert(*promise);
+        covered.insert(*guarantee);
     }
     // Covered by `diverging_lists_are_detected`.
     covered.insert(guarantees::CONVERGENCE);
-    let uncovered: Vec<&Promise> = guarantees::ALL
+    let uncovered: Vec<&Guarantee> = guarantees::ALL
         .iter()
-        .filter(|promise| !covered.contains(promise))
+        .filter(|guarantee| !covered.contains(guarantee))
         .collect();
     assert!(uncovered.is_empty(), "no history violates {uncovered:?}");
 }
@@ -338,14 +338,14 @@ fn diverging_lists_are_detected() {
 #[test]
 fn quotations_match_documentation() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    for promise in guarantees::ALL.iter().chain(crate::durable::checker::ALL) {
-        let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
+    for guarantee in guarantees::ALL.iter().chain(crate::durable::checker::ALL) {
+        let text = std::fs::read_to_string(docs.join(guarantee.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(
-            text.contains(promise.quote),
+            text.contains(guarantee.quote),
             "docs/{} does not contain {:?}",
-            promise.document,
-            promise.quote
+            guarantee.document,
+            guarantee.quote
         );
     }
 }

@@ -4,11 +4,11 @@
 //! client may observe an item before the hub acknowledges it. To bound memory, items are dropped
 //! after [`RETAINED_ROUNDS`] rounds.
 
-use crate::guarantees::{Promise, Violations, promises};
+use crate::guarantees::{Guarantee, Violations, define_guarantees};
 use crate::history::Time;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-promises! {
+define_guarantees! {
     "guides/retention.md":
     CURSOR "what you missed comes first, then everything new, without a gap",
     "reference/rust-client.md":
@@ -172,13 +172,13 @@ pub(crate) struct DurabilityChecker {
 impl DurabilityChecker {
     /// Records an observation, and any violation that it reveals.
     pub(crate) fn observe(&mut self, at: Time, observation: &Observation) {
-        if let Some(promise) = self.apply(observation) {
+        if let Some(guarantee) = self.apply(observation) {
             self.violations
-                .push(promise, at, format!("{observation:?}"));
+                .push(guarantee, at, format!("{observation:?}"));
         }
     }
 
-    fn apply(&mut self, observation: &Observation) -> Option<Promise> {
+    fn apply(&mut self, observation: &Observation) -> Option<Guarantee> {
         match observation {
             Observation::Starting { slot, server } => self.servers[*slot].clone_from(server),
             Observation::Acknowledged(kind, id) => {
@@ -343,7 +343,7 @@ impl DurabilityChecker {
             kind, id, observer, ..
         } in self.outstanding()
         {
-            let promise = match kind {
+            let guarantee = match kind {
                 Kind::Message => CURSOR,
                 Kind::Job => JOB_AT_LEAST_ONCE,
                 Kind::Schedule | Kind::Cancellation => SCHEDULE_ONCE,
@@ -352,7 +352,7 @@ impl DurabilityChecker {
                 Kind::Revocation => REVOKED,
             };
             self.violations.push(
-                promise,
+                guarantee,
                 at,
                 format!("{kind:?} {id} was never confirmed by observer {observer}"),
             );

@@ -2,7 +2,7 @@
 //! histories, and none in valid ones.
 
 use super::checker::{self, DurabilityChecker, KINDS, Kind, Observation, RETAINED_ROUNDS};
-use crate::guarantees::Promise;
+use crate::guarantees::Guarantee;
 use crate::history::Time;
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 ///
 /// The servers are `s0`, `s1` and `s2`, and the first number in a step is the item's id. A step
 /// that starts with a [`Kind`] is an acknowledgment by the hub.
-const INVALID: &[(Promise, &str)] = &[
+const INVALID: &[(Guarantee, &str)] = &[
     (checker::CURSOR, "Message 1, received 1 0, received 1 2"),
     (checker::DELIVERED_ONCE, "received 1 0, received 1 0"),
     (checker::ORDER, "received 2 0, received 1 0"),
@@ -139,7 +139,7 @@ fn parse_observations(step: &str) -> Vec<Observation> {
     }]
 }
 
-fn violated_by(history: &str) -> BTreeSet<Promise> {
+fn violated_by(history: &str) -> BTreeSet<Guarantee> {
     let mut checker = DurabilityChecker::default();
     let now = Time::ZERO;
     for step in
@@ -157,23 +157,23 @@ fn violated_by(history: &str) -> BTreeSet<Promise> {
         .violations
         .0
         .iter()
-        .map(|violation| violation.promise)
+        .map(|violation| violation.guarantee)
         .collect()
 }
 
 #[test]
 fn every_violation_is_detected() {
-    for (promise, history) in INVALID {
+    for (guarantee, history) in INVALID {
         assert_eq!(
             violated_by(history),
-            BTreeSet::from([*promise]),
+            BTreeSet::from([*guarantee]),
             "{history}"
         );
     }
-    for promise in checker::ALL {
+    for guarantee in checker::ALL {
         assert!(
-            INVALID.iter().any(|(violated, _)| violated == promise),
-            "no history violates {promise:?}"
+            INVALID.iter().any(|(violated, _)| violated == guarantee),
+            "no history violates {guarantee:?}"
         );
     }
 }
