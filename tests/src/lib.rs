@@ -10,6 +10,7 @@ pub mod canary;
 pub mod client;
 pub mod cluster;
 pub mod environment;
+pub mod exit;
 pub mod hub;
 mod noise;
 pub mod process;

@@ -17,9 +17,6 @@ mod serve;
 mod subscribe;
 mod usage;
 
-// The exit codes of `hubbub`.
-const EXIT_REJECTED: i32 = 1;
-const EXIT_USAGE: i32 = 2;
-const EXIT_NO_CONNECTION: i32 = 3;
-const EXIT_TIMEOUT: i32 = 4;
-const EXIT_SIGINT: i32 = 130;
+use hubbub_tests::exit::{
+    EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_TIMEOUT, EXIT_USAGE,
+};

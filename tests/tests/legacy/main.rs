@@ -11,13 +11,9 @@ mod points;
 mod python;
 
 use hubbub_tests::Hub;
-
-// The exit codes of `hubbub`.
-const EXIT_REJECTED: i32 = 1;
-const EXIT_USAGE: i32 = 2;
-const EXIT_NO_CONNECTION: i32 = 3;
-const EXIT_SIGINT: i32 = 130;
-const EXIT_SIGTERM: i32 = 143;
+use hubbub_tests::exit::{
+    EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_SIGTERM, EXIT_USAGE,
+};
 
 /// Starts a hub with a listener for the legacy `protocol` on a free port.
 fn with_legacy(protocol: &str) -> Hub {

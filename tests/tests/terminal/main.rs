@@ -14,7 +14,4 @@ mod lifecycle;
 mod notifications;
 mod support;
 
-// The exit codes of `hubbub`.
-const EXIT_REJECTED: i32 = 1;
-const EXIT_USAGE: i32 = 2;
-const EXIT_NO_CONNECTION: i32 = 3;
+use hubbub_tests::exit::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
