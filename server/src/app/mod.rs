@@ -419,7 +419,7 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
             return;
         }
         if rt::timeout_at(deadline, closed).await.is_none() {
-            log::warn!(left = sockets.count(); "drain deadline exceeded with connections still open");
+            log::warn!(connections = sockets.count(); "drain deadline exceeded with connections still open");
             return;
         }
     }

@@ -126,7 +126,7 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
 fn log_failure(schedule: &Schedule, error: &ProtocolError) {
     let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
-        channel = schedule.channel(), from = schedule.value.from.as_str(), again = will_retry;
+        channel = schedule.channel(), from = schedule.value.from.as_str(), will_retry;
         "cannot publish scheduled message: {error}"
     );
 }

@@ -134,7 +134,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     let message = text.unwrap_or("non-string payload");
     let thread = thread::current().name().unwrap_or("unnamed").to_owned();
     if log::log_enabled!(log::Level::Error) {
-        log::error!(place = location, thread = thread; "panic: {message}");
+        log::error!(location, thread = thread; "panic: {message}");
     } else {
         let _ = writeln!(
             io::stderr(),

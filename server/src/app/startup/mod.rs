@@ -311,7 +311,7 @@ fn choose_name(
         .find(|name| Vec::is_empty(&servers_named(name)))
         .expect("the range is unbounded");
     log::info!(
-        name = name.as_str(), taken = preferred.value.as_str(), by = other.ready.pid;
+        name = name.as_str(), preferred = preferred.value.as_str(), used_by_pid = other.ready.pid;
         "default name is in use by another server; appended a number"
     );
     Ok(name)
@@ -357,11 +357,11 @@ fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], runnin
     };
     match running.iter().find(uses_port) {
         Some(server) => log::info!(
-            addr:% = addr, usual = default_port, by = server.ready.name.as_str(), pid = server.ready.pid;
+            addr:% = addr, default_port, used_by = server.ready.name.as_str(), pid = server.ready.pid;
             "default port for {purpose} is in use by another server; using port {}", addr.port()
         ),
         None => log::info!(
-            addr:% = addr, usual = default_port;
+            addr:% = addr, default_port;
             "default port for {purpose} is in use by another program; using port {}", addr.port()
         ),
     }
