@@ -123,11 +123,11 @@ pub struct Message {
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
-    /// The delivery id to pass to `ack`, in a consumer group with acknowledgements.
+    /// The delivery id to pass to `ack`, in a consumer group with acknowledgments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
     /// How many times the message has been delivered to the consumer group, including this time. It
-    /// is 0 unless the group uses acknowledgements.
+    /// is 0 unless the group uses acknowledgments.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempt: u32,
 }

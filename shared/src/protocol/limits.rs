@@ -81,10 +81,10 @@ pub const MAX_PENDING_COMMANDS: u32 = 16;
 /// Maximum number of groups per channel or pattern (`too-many`). Every message requires selecting a
 /// member of each group.
 pub const MAX_GROUPS_PER_CHANNEL: usize = 256;
-/// Maximum number of consumer groups with acknowledgements per hub (`too-many`). Every server
+/// Maximum number of consumer groups with acknowledgments per hub (`too-many`). Every server
 /// caches all of them. If the hub has accounts, the last tenth is reserved for admins.
 pub const MAX_CONSUMER_GROUPS: usize = 1_000;
-/// Maximum number of consumer groups with acknowledgements per account. Admins are exempt.
+/// Maximum number of consumer groups with acknowledgments per account. Admins are exempt.
 pub const MAX_CONSUMER_GROUPS_PER_ACCOUNT: usize = MAX_CONSUMER_GROUPS / 10;
 /// Maximum number of active tokens per account (`too-many`).
 pub const MAX_TOKENS: usize = 200;
@@ -97,7 +97,7 @@ pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// Maximum length of a chain of tokens, each created with the previous one. Bounds the cost of
 /// validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
-/// How long a consumer group with acknowledgements is retained without members.
+/// How long a consumer group with acknowledgments is retained without members.
 pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum size of a group's dead letters (jobs that are no longer retried). The oldest are deleted
 /// first. Dead letters are retained for [`CONSUMER_GROUP_TTL`] unless a `--keep` rule applies.

@@ -538,7 +538,7 @@ pub struct ServicesReply {
     pub missing: Vec<String>,
 }
 
-/// A consumer group with acknowledgements.
+/// A consumer group with acknowledgments.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupInfo {

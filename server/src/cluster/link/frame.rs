@@ -122,7 +122,7 @@ pub enum Control {
         /// The digests of the sender's replicated tables, in the order interest, services, clients.
         /// They cover all updates sent so far.
         digests: [u64; 3],
-        /// The sender's clock, in microseconds. Echoed in the acknowledgement.
+        /// The sender's clock, in microseconds. Echoed in the acknowledgment.
         sent_us: u64,
         /// The hybrid logical clock from which the sender generates message IDs. The receiver
         /// advances its own clock to at least this value.

@@ -522,7 +522,7 @@ impl Peers {
             Frame::Control(Control::HeartbeatAck { sent_us, is_new }) => {
                 let rtt_us = self.clock_us(turn.now).saturating_sub(sent_us);
                 let rtt_us = u32::try_from(rtt_us).unwrap_or(u32::MAX);
-                // `u32::MAX` means that this is the first acknowledgement.
+                // `u32::MAX` means that this is the first acknowledgment.
                 if peer.rtt_us.swap(rtt_us, Ordering::Relaxed) == u32::MAX {
                     self.changed.notify(usize::MAX);
                 }

@@ -23,7 +23,7 @@ const MAX_SORTED: usize = 1_000;
 pub struct Snapshot {
     stage: Stage,
     /// The timestamp of the peer's latest heartbeat, which has not been acknowledged yet. The peer
-    /// treats an acknowledgement as proof that it has all of this server's subscriptions, so none
+    /// treats an acknowledgment as proof that it has all of this server's subscriptions, so none
     /// is sent until the snapshot ends.
     pub pending_heartbeat: Option<u64>,
 }
