@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 define_guarantees! {
     "guides/retention.md":
-    CURSOR "what you missed comes first, then everything new, without a gap",
+    CURSOR "receives the missed messages and then the new ones, without a gap",
     "reference/rust-client.md":
     DELIVERED_ONCE "no message is delivered twice",
     ORDER "Messages to durable channels stay in order and are stored exactly once.",
