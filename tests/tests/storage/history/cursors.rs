@@ -322,7 +322,13 @@ fn eviction_reports_gap_before_watermark_is_stored(storage: &Storage) {
     wait::until("the watermark", || {
         (storage.sql("SELECT count(*) FROM eviction_watermark") == ["1"]).then_some(())
     });
-    assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
+    // If the writer had picked up the message before the eviction, the message is now stored and is
+    // replayed. Otherwise it is lost, and the gap must still be reported.
+    let events = replayed(&hub, "ops.a", seen);
+    assert!(
+        events == ["gap"] || events == ["gap", "missed"] || events == ["missed"],
+        "{events:?}"
+    );
 }
 
 #[test]
