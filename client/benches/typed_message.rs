@@ -42,7 +42,7 @@ struct Record {
 #[serde(rename_all = "lowercase")]
 enum Kind {
     Person,
-    Organisation,
+    Organization,
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -61,7 +61,7 @@ fn batch() -> Batch {
         kind: if n.is_multiple_of(3) {
             Kind::Person
         } else {
-            Kind::Organisation
+            Kind::Organization
         },
         aliases: vec![format!("Mueller und Soehne {n}"), format!("MÜLLER {n}")],
         score: n as f64 / 8.0,
@@ -95,7 +95,7 @@ fn value() -> Value {
     serde_json::to_value(batch()).expect("the batch serializes")
 }
 
-fn dump_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
+fn encode_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
     out.clear();
     push_request(dialect, DEFAULT_MODULE_PREFIX, "normalize", out, |out| {
         serde_json::to_writer(out, batch)
@@ -103,20 +103,20 @@ fn dump_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
     .expect("the batch serializes");
 }
 
-fn dump_plain(value: &Value, out: &mut Vec<u8>) {
+fn encode_untyped(value: &Value, out: &mut Vec<u8>) {
     out.clear();
     serde_json::to_writer(out, value).expect("the value serializes");
 }
 
 /// Decodes a response the way the client library does.
-fn load_typed(dialect: Dialect, frame: &[u8]) -> Batch {
+fn decode_typed(dialect: Dialect, frame: &[u8]) -> Batch {
     let text = std::str::from_utf8(&frame[4..]).expect("frames are UTF-8");
     let message = Message::parse_canonical(text, dialect).expect("a canonical response");
     assert!(message.error().is_none());
     serde_json::from_str(&message.payload()).expect("the payload deserializes")
 }
 
-fn load_plain(json: &[u8]) -> Value {
+fn decode_untyped(json: &[u8]) -> Value {
     serde_json::from_slice(json).expect("JSON")
 }
 
@@ -138,48 +138,48 @@ fn response_frame(dialect: Dialect) -> Vec<u8> {
         &mut frame,
     );
     assert!(
-        load_typed(dialect, &frame) == batch(),
+        decode_typed(dialect, &frame) == batch(),
         "the batch round-trips"
     );
     frame
 }
 
-fn plain_json() -> Vec<u8> {
+fn untyped_json() -> Vec<u8> {
     serde_json::to_vec(&value()).expect("the value serializes")
 }
 
 const DIALECTS: [Dialect; 2] = [Dialect::Plain, Dialect::Pickle];
 
 #[divan::bench(args = DIALECTS)]
-fn dump_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
+fn encode_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
     let (batch, mut out) = (batch(), Vec::new());
     bencher
         .counter(BytesCount::new(SIZE))
-        .bench_local(|| dump_typed(dialect, black_box(&batch), &mut out));
+        .bench_local(|| encode_typed(dialect, black_box(&batch), &mut out));
 }
 
 #[divan::bench]
-fn dump_plain_value(bencher: Bencher<'_, '_>) {
+fn encode_untyped_value(bencher: Bencher<'_, '_>) {
     let (value, mut out) = (value(), Vec::new());
     bencher
         .counter(BytesCount::new(SIZE))
-        .bench_local(|| dump_plain(black_box(&value), &mut out));
+        .bench_local(|| encode_untyped(black_box(&value), &mut out));
 }
 
 #[divan::bench(args = DIALECTS)]
-fn load_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
+fn decode_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
     let frame = response_frame(dialect);
     bencher
         .counter(BytesCount::new(SIZE))
-        .bench_local(|| load_typed(dialect, black_box(&frame)));
+        .bench_local(|| decode_typed(dialect, black_box(&frame)));
 }
 
 #[divan::bench]
-fn load_plain_value(bencher: Bencher<'_, '_>) {
-    let json = plain_json();
+fn decode_untyped_value(bencher: Bencher<'_, '_>) {
+    let json = untyped_json();
     bencher
         .counter(BytesCount::new(SIZE))
-        .bench_local(|| load_plain(black_box(&json)));
+        .bench_local(|| decode_untyped(black_box(&json)));
 }
 
 /// Returns the median run times of two closures, interleaved so that noise affects both equally.
@@ -203,7 +203,7 @@ fn medians<A, B>(
 }
 
 fn print_ratios() {
-    let (batch, value, json) = (batch(), value(), plain_json());
+    let (batch, value, json) = (batch(), value(), untyped_json());
     println!(
         "a message of {} records, {} bytes of JSON; median of {ROUNDS}",
         batch.records.len(),
@@ -214,29 +214,29 @@ fn print_ratios() {
         "dialect", "", "typed", "plain", "ratio"
     );
     let mut worst: f64 = 0.0;
-    let mut row = |dialect: Dialect, operation: &str, (typed, plain): (Duration, Duration)| {
-        let ratio = typed.as_secs_f64() / plain.as_secs_f64();
+    let mut row = |dialect: Dialect, operation: &str, (typed, untyped): (Duration, Duration)| {
+        let ratio = typed.as_secs_f64() / untyped.as_secs_f64();
         worst = worst.max(ratio);
         let dialect = format!("{dialect:?}").to_lowercase();
         let us = |time: Duration| format!("{:.0} µs", time.as_secs_f64() * 1e6);
         println!(
             "{dialect:8} {operation:6} {:>10} {:>10} {ratio:>7.2}",
             us(typed),
-            us(plain)
+            us(untyped)
         );
     };
     for dialect in DIALECTS {
         let frame = response_frame(dialect);
-        let (mut typed_out, mut plain_out) = (Vec::new(), Vec::new());
-        let dump = medians(
-            || dump_typed(dialect, &batch, &mut typed_out),
-            || dump_plain(&value, &mut plain_out),
+        let (mut typed_out, mut untyped_out) = (Vec::new(), Vec::new());
+        let encode_times = medians(
+            || encode_typed(dialect, &batch, &mut typed_out),
+            || encode_untyped(&value, &mut untyped_out),
         );
-        row(dialect, "dump", dump);
+        row(dialect, "encode", encode_times);
         row(
             dialect,
             "load",
-            medians(|| load_typed(dialect, &frame), || load_plain(&json)),
+            medians(|| decode_typed(dialect, &frame), || decode_untyped(&json)),
         );
     }
     let verdict = if worst <= MAX_RATIO { "met" } else { "missed" };

@@ -27,7 +27,7 @@ impl QueueItem for Delivery {
     fn cost(&self) -> usize {
         match self {
             Delivery::Message(message) => {
-                let headers = message.headers.bytes();
+                let headers = message.headers.byte_len();
                 // 128 bytes is an estimate of the memory used by the message's other strings.
                 size_of::<Delivery>()
                     + message.data.get().len()

@@ -95,7 +95,7 @@ impl<T: QueueItem> Queue<T> {
         }
         state.bytes += item.cost();
         state.items.push_back(item);
-        wake(state);
+        wake_consumer(state);
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl<T: QueueItem> Queue<T> {
         state.bytes += item.cost();
         state.items.push_back(item);
         let is_full = self.is_full(&state, 0);
-        wake(state);
+        wake_consumer(state);
         is_full
     }
 
@@ -137,7 +137,7 @@ impl<T: QueueItem> Queue<T> {
         let mut state = self.state.lock();
         if !state.ended && !state.receiver_dropped {
             edit(&mut state.items);
-            wake(state);
+            wake_consumer(state);
         }
     }
 
@@ -147,7 +147,7 @@ impl<T: QueueItem> Queue<T> {
         state.ended = true;
         state.error = error.cloned();
         let producer_waker = state.producer_waker.take();
-        wake(state);
+        wake_consumer(state);
         if let Some(waker) = producer_waker {
             waker.wake();
         }
@@ -160,7 +160,7 @@ impl<T: QueueItem> Queue<T> {
 }
 
 /// Releases the lock, then wakes the consumer.
-fn wake<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
+fn wake_consumer<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
     let waker = state.consumer_waker.take();
     drop(state);
     if let Some(waker) = waker {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn lossless_producer_waits_for_capacity() {
+    fn producer_waits_for_capacity_after_force_push() {
         let (queue, mut receiver) = queue::<Vec<u8>>(2, 10);
         assert!(!queue.force_push(vec![1]));
         assert!(queue.wait_for_capacity().now_or_never().is_some());

@@ -291,7 +291,7 @@ fn link() -> (Encryptor, Decryptor) {
 
 /// Encrypts and decrypts link traffic in writes of `size` bytes.
 #[divan::bench(args = [1024, 16 * 1024, 64 * 1024])]
-fn seal_and_open_records(bencher: Bencher, size: usize) {
+fn encrypt_and_decrypt_records(bencher: Bencher, size: usize) {
     let plaintext = vec![7; size];
     let (mut encryptor, mut decryptor) = link();
     let (mut wire, mut decrypted) = (Vec::new(), Vec::new());

@@ -174,7 +174,7 @@ fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow
 fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
     let (selector, out) = (config::load_selector(matches, host)?, &mut Output);
     // Parsed here rather than by clap, whose errors would echo the password.
-    let address = |flag| {
+    let parse_address = |flag| {
         let address = options.get_one::<String>(flag).map(|url| url.parse());
         address
             .transpose()
@@ -186,11 +186,11 @@ fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyho
         .flatten()
         .cloned()
         .collect();
-    if let Some(store) = address("from")? {
+    if let Some(store) = parse_address("from")? {
         return control::migrate_from(&selector, &store, &directories, out).map(|()| 0);
     }
 
-    let store = address("to")?;
+    let store = parse_address("to")?;
     let db_dir = control::merge(&selector, &directories, out)?;
     store
         .map_or(Ok(()), |store| {

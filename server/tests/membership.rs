@@ -38,7 +38,7 @@ fn converged_cluster(seed: u64, servers: usize, conditions: Conditions) -> SimCl
 }
 
 #[test]
-fn cluster_converges_from_single_seed() {
+fn cluster_converges_when_all_join_through_one_server() {
     for (seed, servers) in [(1, 2), (2, 5), (3, 20)] {
         let mut cluster = SimCluster::start(seed, servers, lossy());
         let elapsed = cluster.run_until(secs(10), SimCluster::is_converged);
@@ -96,7 +96,7 @@ fn killed_server_is_detected_within_ten_seconds() {
 }
 
 #[test]
-fn no_false_positives_with_one_percent_loss() {
+fn one_percent_packet_loss_marks_no_server_down() {
     let mut cluster = converged_cluster(11, 5, lossy());
     cluster.run_for(secs(3600));
     assert_eq!(cluster.down_event_count(), 0);
@@ -104,7 +104,7 @@ fn no_false_positives_with_one_percent_loss() {
 }
 
 #[test]
-fn no_false_positives_between_two_servers_with_heavy_loss() {
+fn heavy_packet_loss_between_two_servers_marks_neither_down() {
     let mut cluster = converged_cluster(
         12,
         2,
@@ -143,7 +143,7 @@ fn cluster_converges_within_ten_seconds_after_partition() {
 }
 
 #[test]
-fn isolated_server_rejoins_after_one_hour() {
+fn server_rejoins_after_one_hour_of_isolation() {
     let mut cluster = converged_cluster(7, 3, lossy());
     cluster.network.partition(&[addr(1)], &[addr(0), addr(2)]);
     cluster.run_for(secs(3700));
@@ -163,7 +163,7 @@ fn isolated_server_rejoins_after_one_hour() {
 }
 
 #[test]
-fn one_way_partition_causes_no_false_positives() {
+fn one_way_partition_marks_no_server_down() {
     let mut cluster = converged_cluster(8, 5, Conditions::default());
     cluster.network.cut(addr(1), addr(3));
     cluster.run_for(secs(300));
@@ -189,11 +189,11 @@ fn graceful_leave_is_not_reported_as_failure() {
             let left = |e: &&(Duration, Event)| matches!(&e.1, Event::Down { left: true, .. });
             assert_eq!(cluster.servers[other].events.iter().filter(left).count(), 1);
         }
-        let (traffic, other) = (cluster.membership(3).traffic(), cluster.id(0));
+        let (traffic, peer_id) = (cluster.membership(3).traffic(), cluster.id(0));
         // None of these calls may send a packet.
         cluster.with_membership(3, |m, now| m.set_load(now, Load::default()));
-        cluster.with_membership(3, |m, now| m.suspect(now, other));
-        cluster.with_membership(3, |m, now| m.mark_dead(now, other));
+        cluster.with_membership(3, |m, now| m.suspect(now, peer_id));
+        cluster.with_membership(3, |m, now| m.mark_dead(now, peer_id));
         cluster.with_membership(3, |m, now| m.announce(now, addr(0)));
         cluster.run_for(secs(10));
         assert_eq!(
@@ -206,7 +206,7 @@ fn graceful_leave_is_not_reported_as_failure() {
 }
 
 #[test]
-fn unresponsive_draining_server_is_marked_left() {
+fn server_killed_while_draining_counts_as_having_left() {
     let mut cluster = converged_cluster(9, 5, Conditions::default());
     cluster.with_membership(2, |m, now| {
         m.set_load(
@@ -350,7 +350,7 @@ fn mark_dead_takes_effect_immediately() {
 }
 
 #[test]
-fn clock_jumps_cause_no_false_positives() {
+fn clock_jumps_mark_no_server_down() {
     let mut cluster = converged_cluster(20, 5, lossy());
     cluster.servers[1].clock_skew_ms = 86_400_000;
     cluster.servers[2].clock_skew_ms = -86_400_000;

@@ -106,7 +106,7 @@ impl Drop for ServerProcess {
 }
 
 #[test]
-fn status_and_shutdown_control_running_server() {
+fn status_and_shutdown_commands_reach_running_server() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path();
     assert_eq!(run(data, &["status"]).0, Some(1));
@@ -307,7 +307,7 @@ fn full_stdout_pipe_does_not_block_server() {
 }
 
 #[test]
-fn config_errors_exit_with_2_and_report_line() {
+fn config_errors_report_line_and_exit_with_code_2() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("hub.toml");
     std::fs::write(&file, "threads = 1\n  max-queu = '8MiB'\n").unwrap();
@@ -332,7 +332,7 @@ fn config_errors_exit_with_2_and_report_line() {
 }
 
 #[test]
-fn check_prints_config_without_starting() {
+fn check_command_prints_config_without_starting_server() {
     let dir = tempfile::tempdir().unwrap();
     let (code, text, _) = run(dir.path(), &["check", "--max-queue", "16MiB"]);
     assert_eq!(code, Some(0));
@@ -352,7 +352,7 @@ fn check_prints_config_without_starting() {
 }
 
 #[test]
-fn max_clients_defaults_from_fd_limit() {
+fn default_max_clients_is_derived_from_fd_limit() {
     let dir = tempfile::tempdir().unwrap();
     let script = format!(
         "ulimit -Sn 100 && ulimit -Hn 256 && exec {} check",

@@ -92,13 +92,15 @@ fn parse_delay_words(words: &[&str]) -> Option<Duration> {
     if words == ["half", "an", "hour"] {
         return Some(Duration::minutes(30));
     }
-    let term = |word: &&str| match (*word, NUMBER_WORDS.iter().position(|number| number == word)) {
-        (_, Some(index)) => (index + 1).to_string(),
-        ("a" | "an", _) => "1".to_owned(),
-        ("and", _) => String::new(),
-        (word, _) => word.to_owned(),
-    };
-    Duration::from_std(duration::parse(&words.iter().map(term).collect::<String>()).ok()?).ok()
+    let normalize_word =
+        |word: &&str| match (*word, NUMBER_WORDS.iter().position(|number| number == word)) {
+            (_, Some(index)) => (index + 1).to_string(),
+            ("a" | "an", _) => "1".to_owned(),
+            ("and", _) => String::new(),
+            (word, _) => word.to_owned(),
+        };
+    Duration::from_std(duration::parse(&words.iter().map(normalize_word).collect::<String>()).ok()?)
+        .ok()
 }
 
 /// Parses at most one day and one time of day. Returns `None` if any word is left over.
@@ -150,7 +152,7 @@ fn parse_day_and_time(
         }
         _ => return None,
     };
-    let next = |weekday| {
+    let next_weekday = |weekday| {
         today
             .iter_days()
             .skip(1)
@@ -163,7 +165,7 @@ fn parse_day_and_time(
         }
         _ => time.or(day_part),
     };
-    Some((date.or_else(|| weekday.and_then(next)), time))
+    Some((date.or_else(|| weekday.and_then(next_weekday)), time))
 }
 
 fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
@@ -178,8 +180,8 @@ fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
 
 fn parse_time(word: &str) -> Option<NaiveTime> {
     // chrono requires minutes.
-    let is_hour = word.ends_with('m') && !word.contains(':');
-    let word = if is_hour {
+    let is_hour_only = word.ends_with('m') && !word.contains(':');
+    let word = if is_hour_only {
         word.replace("am", ":00am").replace("pm", ":00pm")
     } else {
         word.to_owned()

@@ -30,10 +30,10 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
     // humantime panics if the sum of several terms overflows, so parse one term at a time.
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {
-        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
-        let end = rest[unit..]
+        let unit_start = rest.find(char::is_alphabetic).unwrap_or(rest.len());
+        let end = rest[unit_start..]
             .find(|c: char| c.is_ascii_digit())
-            .map_or(rest.len(), |at| unit + at);
+            .map_or(rest.len(), |at| unit_start + at);
         let term = humantime::parse_duration(&rest[..end]).map_err(|error| match error {
             humantime::DurationError::NumberOverflow => ParseError::OutOfRange,
             _ => ParseError::Invalid,

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_own_and_openssl_formats() {
+    fn parses_display_and_openssl_formats() {
         let fingerprint = Fingerprint::from_der(b"a certificate");
         let text = fingerprint.to_string();
         assert_eq!((text.len(), text.parse()), (71, Ok(fingerprint)));

@@ -169,7 +169,7 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
         "ms",
         elapsed_ms(start),
     );
-    cluster.wait_linked()?;
+    cluster.wait_for_full_mesh()?;
     table.add(
         format!("{size} servers started together: delivery between all servers"),
         "ms",
@@ -234,7 +234,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
     };
     let mut cluster = BenchCluster::start(FAILURE_CLUSTER_SIZE)?;
     cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
-    cluster.wait_linked()?;
+    cluster.wait_for_full_mesh()?;
     for round in 0..rounds {
         eprintln!("{label}: {} of {rounds}", round + 1);
         let index = round % FAILURE_CLUSTER_SIZE;
@@ -286,7 +286,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
         drop(hub);
         cluster.add(index)?;
         cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
-        cluster.wait_linked()?;
+        cluster.wait_for_full_mesh()?;
     }
     Ok(())
 }
@@ -413,7 +413,7 @@ impl BenchCluster {
     }
 
     /// Waits until a message from every server has reached a subscriber on every server.
-    fn wait_linked(&self) -> Result<()> {
+    fn wait_for_full_mesh(&self) -> Result<()> {
         self.discard_events();
         let mut publishers = Vec::new();
         for (index, hub) in &self.servers {

@@ -36,7 +36,7 @@ impl Canary {
             // Send at least one message, however short the attack was.
             while stalls.is_empty() || !should_stop.load(Ordering::Relaxed) {
                 let started = Instant::now();
-                let stall = process.stall(|| {
+                let stall = process.measure_stall(|| {
                     publisher.call("publish canary.song tweet").ok();
                     assert_eq!(
                         subscriber.event().get("seq"),

@@ -91,7 +91,7 @@ impl Builder {
 
     /// Uses the in-memory store and a fixed cluster secret, for a cluster without a shared
     /// database.
-    pub fn live_only(self) -> Self {
+    pub fn in_memory(self) -> Self {
         self.args(["--store", "memory"])
             .env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster")
     }
@@ -297,7 +297,7 @@ impl Hub {
     }
 
     /// Returns the address of a protocol's dedicated listener.
-    pub fn port(&self, protocol: &str) -> SocketAddr {
+    pub fn protocol_addr(&self, protocol: &str) -> SocketAddr {
         let addr = self.ready["ports"][protocol]
             .as_str()
             .and_then(|addr| addr.parse().ok());

@@ -89,7 +89,7 @@ impl Page {
     ///
     /// Panics unless there are exactly `N`, so that a new block cannot remain untested.
     #[track_caller]
-    fn code<const N: usize>(&self, section: &str, language: &str) -> [&str; N] {
+    fn code_samples<const N: usize>(&self, section: &str, language: &str) -> [&str; N] {
         let sources: Vec<&str> = self
             .code_blocks
             .iter()
@@ -309,12 +309,15 @@ fn assert_delivery(subscribe: Command, publish: Command) {
 
 /// Runs the two shell commands in `section` of [`EXAMPLES_PAGE`].
 fn run_shell_example(section: &str) {
-    let [subscribe, publish] = Page::read(EXAMPLES_PAGE).code(section, "sh").map(|source| {
-        // With `exec`, killing the process at the end of the test leaves no orphan.
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(format!("exec {source}"));
-        shell
-    });
+    let [subscribe, publish] =
+        Page::read(EXAMPLES_PAGE)
+            .code_samples(section, "sh")
+            .map(|source| {
+                // With `exec`, killing the process at the end of the test leaves no orphan.
+                let mut shell = Command::new("sh");
+                shell.arg("-c").arg(format!("exec {source}"));
+                shell
+            });
     assert_delivery(subscribe, publish);
 }
 
@@ -335,7 +338,7 @@ fn run_script_example(section: &str, language: &str, interpreter: &str, extensio
     };
 
     let page = Page::read(EXAMPLES_PAGE);
-    let [subscriber_source, publisher_source] = page.code(section, language);
+    let [subscriber_source, publisher_source] = page.code_samples(section, language);
     subscribe.arg(save("subscribe", subscriber_source));
     publish.arg(save("publish", publisher_source));
     assert_delivery(subscribe, publish);
@@ -368,7 +371,10 @@ fn rust_blocks_match_example_files() {
     let files = ["subscribe.rs", "publish.rs"].map(|name| {
         fs::read_to_string(repository_root().join("client/examples").join(name)).unwrap()
     });
-    assert_eq!(files, Page::read(EXAMPLES_PAGE).code::<2>("rust", "rust"));
+    assert_eq!(
+        files,
+        Page::read(EXAMPLES_PAGE).code_samples::<2>("rust", "rust")
+    );
 }
 
 #[test]
@@ -413,7 +419,7 @@ fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     approver.call("subscribe deploys").ok();
 
     let page = Page::read("docs/guides/recipes.md");
-    let [recipe] = page.code("require-approval-for-a-deployment", "sh");
+    let [recipe] = page.code_samples("require-approval-for-a-deployment", "sh");
     let script = format!("make() {{ echo \"$*\" >>make.log; }}\n{recipe}");
     let mut shell = Command::new("sh");
     shell.args(["-c", &script, "deploy.sh", version]);

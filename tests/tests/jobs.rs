@@ -12,8 +12,8 @@ use std::path::Path;
 const JOBS: usize = 20;
 
 on_every_store!(
-    offline_group_keeps_jobs_across_crash,
-    durable_channel_keeps_jobs_across_immediate_crash,
+    jobs_of_group_without_members_survive_crash,
+    jobs_on_durable_channel_survive_immediate_crash,
     large_backlog_is_stored_while_workers_are_offline,
 );
 
@@ -37,7 +37,7 @@ fn ack(client: &mut Client, job: &Event) {
         .ok();
 }
 
-fn data(job: &Event) -> String {
+fn payload(job: &Event) -> String {
     job.get("data").as_str().unwrap().to_owned()
 }
 
@@ -46,7 +46,7 @@ fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
     while done.len() < JOBS {
         let job = client.message();
         ack(client, &job);
-        assert!(done.insert(data(&job)), "job delivered twice: {job:?}");
+        assert!(done.insert(payload(&job)), "job delivered twice: {job:?}");
     }
 }
 
@@ -81,20 +81,20 @@ fn check_redelivery_after_disconnect(servers: usize) {
     for _ in 0..3 {
         let job = first.message();
         ack(&mut first, &job);
-        done.insert(data(&job));
+        done.insert(payload(&job));
     }
 
     // The member disconnects with one job unacknowledged.
-    let unacked = data(&first.message());
+    let unacked = payload(&first.message());
     drop(first);
 
     let mut redelivery_attempt = 0;
     while done.len() < JOBS {
         let job = second.message();
-        if data(&job) == unacked {
+        if payload(&job) == unacked {
             redelivery_attempt = job.get("attempt").as_u64().unwrap();
         }
-        assert!(done.insert(data(&job)), "job delivered twice: {job:?}");
+        assert!(done.insert(payload(&job)), "job delivered twice: {job:?}");
         ack(&mut second, &job);
     }
     assert_eq!((done, redelivery_attempt), (published, 2));
@@ -178,7 +178,7 @@ fn failed_exec_command_is_retried() {
     wait_idle(&hub);
 }
 
-fn offline_group_keeps_jobs_across_crash(storage: &Storage) {
+fn jobs_of_group_without_members_survive_crash(storage: &Storage) {
     let start = || storage.hub().start();
     let first = start();
     drop(join_group(&first));
@@ -192,7 +192,7 @@ fn offline_group_keeps_jobs_across_crash(storage: &Storage) {
     while done.len() < JOBS / 2 {
         let job = bob.message();
         ack(&mut bob, &job);
-        done.insert(data(&job));
+        done.insert(payload(&job));
     }
 
     // After a graceful shutdown, only unacknowledged jobs are redelivered.
@@ -207,7 +207,7 @@ fn offline_group_keeps_jobs_across_crash(storage: &Storage) {
     bob.assert_no_events();
 }
 
-fn durable_channel_keeps_jobs_across_immediate_crash(storage: &Storage) {
+fn jobs_on_durable_channel_survive_immediate_crash(storage: &Storage) {
     let start = || storage.hub().start();
     let first = start();
     first
@@ -253,13 +253,13 @@ fn jobs_complete_after_publishing_server_restarts() {
     while done.len() < JOBS {
         let job = bob.message();
         ack(&mut bob, &job);
-        done.insert(data(&job));
+        done.insert(payload(&job));
     }
     assert_eq!(done, published);
 }
 
 #[test]
-fn only_leases_of_killed_server_expire() {
+fn killing_server_expires_only_its_own_leases() {
     let mut cluster = Cluster::joined(2);
     let mut publisher = cluster.client(1, Encoding::Json);
     let mut lease_job = |index: usize, data: &str| {
@@ -281,7 +281,7 @@ fn only_leases_of_killed_server_expire() {
     // its job would arrive first, because it is older.
     let job = bob.message();
     assert_eq!(
-        (data(&job).as_str(), job.get("attempt").as_u64()),
+        (payload(&job).as_str(), job.get("attempt").as_u64()),
         ("stranded", Some(2))
     );
     ack(&mut survivor, &slow_job);
@@ -317,7 +317,7 @@ fn large_jobs_do_not_disconnect_member() {
     for _ in 0..JOB_COUNT {
         let job = bob.message();
         assert_eq!(
-            (job.get("attempt").as_u64(), data(&job).len()),
+            (job.get("attempt").as_u64(), payload(&job).len()),
             (Some(1), text.len())
         );
         ack(&mut bob, &job);
@@ -326,7 +326,7 @@ fn large_jobs_do_not_disconnect_member() {
 }
 
 #[test]
-fn first_jobs_of_many_groups_do_not_overflow_outbox() {
+fn joining_many_groups_with_backlog_does_not_overflow_outbox() {
     let hub = Hub::with(["--max-queue", "64KiB"]);
     let channels: Vec<_> = (0..6).map(|n| format!("jobs.{n}")).collect();
     let subscribe = format!("subscribe {} group=workers ack=on", channels.join(" "));

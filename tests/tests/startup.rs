@@ -271,8 +271,11 @@ fn second_server_gets_own_name_ports_and_directory() {
         let mut client = hubbub_tests::Client::connect(server.addr("client_addr"), Encoding::Json);
         let reply = client.call("servers");
         let reply = reply.json();
-        let own = &reply["servers"][0];
-        assert_eq!(own["peer_addr"], server.ready["peer_addr"], "{reply}");
+        let listed_server = &reply["servers"][0];
+        assert_eq!(
+            listed_server["peer_addr"], server.ready["peer_addr"],
+            "{reply}"
+        );
     }
 }
 
@@ -383,7 +386,7 @@ fn name_of_killed_server_is_reused() {
 }
 
 #[test]
-fn single_server_is_found_with_custom_data_directory() {
+fn status_and_shutdown_find_server_with_custom_data_directory() {
     let user = User::new();
     let mut server = user.start_on_free_ports(&["--data-dir", "elsewhere"]);
     let (code, text, _) = user.run(&["status"]);
@@ -462,7 +465,7 @@ fn status_lists_all_servers_and_shutdown_requires_name() {
 }
 
 #[test]
-fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
+fn shutdown_stops_oldest_server_unless_all_is_given() {
     // Without `--name`, `shutdown` stops the server that started first. It does so only in the
     // default runtime directory, so this test must not set `HUBBUB_RUN_DIR`.
     let user = User {
@@ -485,8 +488,8 @@ fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
     );
     assert!(code == Some(0) && text.contains(&remaining), "{text}");
     assert_eq!(servers[0].wait_for_exit(), Some(0));
-    let (code, _, error) = user.run(&["shutdown", "--all"]);
-    assert!(code == Some(2) && error.contains("--cluster"), "{error}");
+    let (code, _, stderr) = user.run(&["shutdown", "--all"]);
+    assert!(code == Some(2) && stderr.contains("--cluster"), "{stderr}");
 
     servers[0] = user.start_on_free_ports(&[]);
     assert_eq!(
@@ -522,7 +525,7 @@ fn world_writable_runtime_directory_is_rejected() {
 }
 
 #[test]
-fn cli_finds_operator_token_of_connected_server() {
+fn cli_finds_operator_token_of_target_server() {
     let cluster = Cluster::start(2);
     for index in [1, 0] {
         let hub = cluster.hub(index);
@@ -593,7 +596,7 @@ fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
         listener.local_addr().unwrap(),
         Arc::<Mutex<Vec<u8>>>::default(),
     );
-    let log = captured.clone();
+    let sink = captured.clone();
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let (mut client, mut hub) = (client.unwrap(), TcpStream::connect(hub).unwrap());
@@ -602,7 +605,7 @@ fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
             std::thread::spawn(move || std::io::copy(&mut from_hub, &mut to_client));
             let mut buffer = [0; 4096];
             while let Ok(count @ 1..) = client.read(&mut buffer) {
-                log.lock().unwrap().extend(&buffer[..count]);
+                sink.lock().unwrap().extend(&buffer[..count]);
                 let _ = hub.write_all(&buffer[..count]);
             }
             let _ = hub.shutdown(Shutdown::Both);

@@ -53,8 +53,8 @@ fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
         {
             let name = entry.file_name().unwrap().to_string_lossy().into_owned();
             if entry.is_dir() {
-                let is_other_crate = entry.join("main.rs").exists() || name == "tests";
-                if !is_other_crate {
+                let is_binary_or_tests = entry.join("main.rs").exists() || name == "tests";
+                if !is_binary_or_tests {
                     pending.push(entry);
                 }
             } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
@@ -125,17 +125,17 @@ fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
             if is_mid_path(offset) {
                 continue;
             }
-            let mut rest = offset + prefix.len();
+            let mut path_start = offset + prefix.len();
             let mut base = match prefix {
                 "crate::" => Vec::new(),
                 "self::" => module.to_vec(),
                 _ => module[..module.len().saturating_sub(1)].to_vec(),
             };
-            while prefix == "super::" && code[rest..].starts_with(prefix) {
+            while prefix == "super::" && code[path_start..].starts_with(prefix) {
                 base.pop();
-                rest += prefix.len();
+                path_start += prefix.len();
             }
-            starts.push((rest, base));
+            starts.push((path_start, base));
         }
     }
     starts
@@ -300,9 +300,9 @@ fn server_modules_follow_layering_rules() {
         assert!(!module_files.is_empty(), "no such module: {module}");
         for (path, file) in module_files {
             for imported in file.paths.iter().filter_map(|path| path.first()) {
-                let is_layered = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported)
+                let is_restricted = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported)
                     || imported == "app";
-                if is_layered && imported != module && !allowed.contains(&imported.as_str()) {
+                if is_restricted && imported != module && !allowed.contains(&imported.as_str()) {
                     let file = path.strip_prefix(workspace_root()).unwrap().display();
                     violations.insert(format!("{file} imports {imported}"));
                 }
@@ -364,14 +364,14 @@ fn publishing_has_single_entry_point() {
 /// and it returns durations that overflow when added to a timestamp.
 #[test]
 fn durations_use_checked_parser() {
-    for entry in [
+    for crate_root in [
         "server/src/lib.rs",
         "client/src/lib.rs",
         "client/cli/src/main.rs",
         "client/console/src/lib.rs",
         "client/tui/src/lib.rs",
     ] {
-        for path in source_files(&workspace_root().join(entry)).into_keys() {
+        for path in source_files(&workspace_root().join(crate_root)).into_keys() {
             let text = std::fs::read_to_string(&path)
                 .unwrap()
                 .replace("humantime::format_", "");
@@ -412,9 +412,9 @@ fn hub_crate_has_no_io_or_runtime() {
             "async fn",
             "SystemTime::now()",
         ] {
-            let is_clock = forbidden == "SystemTime::now()" && path.ends_with("time.rs");
+            let is_clock_module = forbidden == "SystemTime::now()" && path.ends_with("time.rs");
             assert!(
-                !text.contains(forbidden) || is_clock,
+                !text.contains(forbidden) || is_clock_module,
                 "{} uses {forbidden}",
                 path.display()
             );

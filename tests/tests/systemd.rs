@@ -108,7 +108,7 @@ fn socket_activation_accepts_connections_across_restart() {
 }
 
 #[test]
-fn inherited_socket_without_matching_option_is_error() {
+fn startup_fails_if_no_option_matches_inherited_socket() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
     let builder = hub::builder().wrapper(SOCKET_ACTIVATION);
     let mut command = builder.command();
@@ -133,7 +133,7 @@ fn inherited_socket_without_matching_option_is_error() {
 }
 
 #[test]
-fn reload_applies_log_level_and_reports_restart_only_options() {
+fn reload_applies_log_level_and_reports_options_needing_restart() {
     let builder = hub::builder().wrapper(RESET_SIGHUP);
     let config = builder.dir().join("hubbubd.toml");
     let write =

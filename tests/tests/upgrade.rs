@@ -333,7 +333,7 @@ fn postgres_data_survives_upgrade() {
 }
 
 #[test]
-fn merged_file_without_recorded_path_is_recognized() {
+fn migrate_recognizes_file_merged_by_earlier_version() {
     let (fixture, cluster_fixture) = (
         Fixture::with_version("72804867", "sqlite"),
         Fixture::open("cluster"),
@@ -379,7 +379,7 @@ fn check_merged(fixture: &Fixture, [alpha, beta]: &[Hub; 2]) {
 }
 
 #[test]
-fn diverged_files_merge_in_either_direction_and_deletions_win() {
+fn diverged_databases_merge_in_either_direction_and_preserve_deletions() {
     for (target, source) in [("alpha", "beta"), ("beta", "alpha")] {
         let fixture = Fixture::open("cluster");
         fixture.load_sqlite(target);
@@ -420,7 +420,7 @@ fn diverged_files_merge_in_either_direction_and_deletions_win() {
 }
 
 #[test]
-fn diverged_files_are_merged_into_postgres() {
+fn diverged_databases_are_merged_into_postgres() {
     let Some(postgres) = postgres::shared() else {
         return;
     };
@@ -436,7 +436,7 @@ fn diverged_files_are_merged_into_postgres() {
 }
 
 #[test]
-fn named_cluster_does_not_start_while_old_database_owner_is_unknown() {
+fn named_cluster_fails_to_start_if_old_database_is_unclaimed() {
     let fixture = Fixture::open("sqlite");
     let (root, base) = (fixture.root.path(), fixture.root.path().join("hubbub"));
     fixture.load_sqlite("alpha");
@@ -483,7 +483,7 @@ fn named_cluster_does_not_start_while_old_database_owner_is_unknown() {
 }
 
 #[test]
-fn single_default_directory_is_adopted_and_several_require_merge() {
+fn single_old_database_is_adopted_but_several_require_merge() {
     for (name, servers) in [("sqlite", &["alpha"][..]), ("cluster", &["alpha", "beta"])] {
         let fixture = Fixture::open(name);
         let root = fixture.root.path();

@@ -58,7 +58,7 @@ pub(crate) struct StatusLine(Option<ProgressBar>);
 impl StatusLine {
     /// Replaces the text, truncating it to the width of the terminal.
     pub(crate) fn show(&mut self, text: String) {
-        self.0.get_or_insert_with(text_only).set_message(text);
+        self.0.get_or_insert_with(text_only_bar).set_message(text);
     }
 
     /// Erases the line.
@@ -100,7 +100,7 @@ impl Progress {
             Some(fraction) => {
                 set_fraction(self.bar.get_or_insert_with(fraction_bar), fraction, text)
             }
-            None => self.bar.get_or_insert_with(text_only).set_message(text),
+            None => self.bar.get_or_insert_with(text_only_bar).set_message(text),
         }
     }
 
@@ -110,7 +110,7 @@ impl Progress {
     }
 }
 
-fn text_only() -> ProgressBar {
+fn text_only_bar() -> ProgressBar {
     with_template(None, "{wide_msg}")
 }
 

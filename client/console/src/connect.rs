@@ -202,7 +202,7 @@ impl Globals {
     /// Returns the data directory of the connected server, if the current user runs that server on
     /// this machine. `addrs` holds the local and the remote address of the connection.
     fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
-        local_servers::data_dir_of_peer(&self.runtime_dir(), default_data_dir(), addrs)
+        local_servers::data_dir_of_connected_server(&self.runtime_dir(), default_data_dir(), addrs)
     }
 
     /// Returns the `--token` value, or else the token saved for this server.

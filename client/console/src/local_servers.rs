@@ -43,12 +43,12 @@ const PID_FILE: &str = "hubbubd.pid";
 ///
 /// Any program could bind the port and impersonate a server, so this checks in `/proc` which
 /// process owns the remote socket.
-pub fn data_dir_of_peer(
+pub fn data_dir_of_connected_server(
     runtime_dir: &Path,
     default_dir: Option<PathBuf>,
     addrs: (SocketAddr, SocketAddr),
 ) -> Option<PathBuf> {
-    let socket = peer_socket(addrs)?;
+    let socket = remote_socket_name(addrs)?;
     let registered = run_files(runtime_dir)
         .into_iter()
         .map(|run_file| (run_file.data_dir, run_file.pid_file));
@@ -64,7 +64,7 @@ pub fn data_dir_of_peer(
 
 /// Returns the name of the socket at the other end of a local connection, in the form
 /// `socket:[INODE]` that `/proc/PID/fd` uses. Works only on Linux.
-fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
+fn remote_socket_name((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
     // A server that listens on [::] sees IPv4 clients at mapped IPv6 addresses.
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let expected = Some((canonical(peer), canonical(local)));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn data_dir_is_found_by_peer_process() {
+    fn data_dir_is_found_through_owner_of_remote_socket() {
         let dir = tempfile::tempdir().unwrap();
         let pid = std::process::id();
         let _unrelated_servers = [
@@ -244,23 +244,27 @@ mod tests {
             let client = TcpStream::connect((host, port)).unwrap();
             let accepted = listener.accept().unwrap();
             let addrs = (client.local_addr().unwrap(), client.peer_addr().unwrap());
-            let lookup = || data_dir_of_peer(dir.path(), None, addrs);
+            let lookup = || data_dir_of_connected_server(dir.path(), None, addrs);
             assert_eq!(lookup(), None, "another process is registered");
             let lock = register(dir.path(), "3", pid, "/own");
             assert_eq!(lookup(), Some("/own".into()), "{listen}");
             assert_eq!(
-                data_dir_of_peer(&dir.path().join("absent"), None, addrs),
+                data_dir_of_connected_server(&dir.path().join("absent"), None, addrs),
                 None
             );
             fs::rename(dir.path().join("3.pid"), dir.path().join(PID_FILE)).unwrap();
             let default_dir = Some(dir.path().to_owned());
             assert_eq!(
-                data_dir_of_peer(&dir.path().join("absent"), default_dir.clone(), addrs),
+                data_dir_of_connected_server(
+                    &dir.path().join("absent"),
+                    default_dir.clone(),
+                    addrs
+                ),
                 default_dir
             );
             lock.unlock().unwrap();
             assert_eq!(
-                data_dir_of_peer(dir.path(), default_dir, addrs),
+                data_dir_of_connected_server(dir.path(), default_dir, addrs),
                 None,
                 "pid file is unlocked"
             );

@@ -229,11 +229,19 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
                 (Some(at), Some(reason)) => format!("{at} {reason}"),
                 _ => "open".to_owned(),
             };
-            let (sent, received) = (
+            let (messages_in, messages_out) = (
                 format_count(client.messages_in),
                 format_count(client.messages_out),
             );
-            table.add_row([name, address, encoding, duration, sent, received, closed]);
+            table.add_row([
+                name,
+                address,
+                encoding,
+                duration,
+                messages_in,
+                messages_out,
+                closed,
+            ]);
         }
         return table.render(style);
     }

@@ -135,17 +135,17 @@ impl Client {
 
     /// Returns the UUID that the hub assigned to the current connection.
     pub fn client_id(&self) -> String {
-        self.session(|session| session.hello().client_id.clone())
+        self.with_session(|session| session.hello().client_id.clone())
     }
 
     /// Returns the account that the client is logged in to, if any.
     pub fn account(&self) -> Option<String> {
-        self.session(|session| session.hello().account.clone())
+        self.with_session(|session| session.hello().account.clone())
     }
 
     /// Returns the client's current name.
     pub fn name(&self) -> String {
-        self.session(|session| session.hello().name.clone())
+        self.with_session(|session| session.hello().name.clone())
     }
 
     /// Logs in with an account name and password, and stores them for use after a reconnect.
@@ -180,13 +180,13 @@ impl Client {
         let hello: HelloReply = self
             .call("hello", identity.add_to(Line::new("hello")))
             .await?;
-        self.session(|session| session.on_login(hello, login));
+        self.with_session(|session| session.on_login(hello, login));
         Ok(())
     }
 
     /// Returns the hub's latest reply to `hello`, which includes the server's name and limits.
     pub fn server_info(&self) -> HelloReply {
-        self.session(|session| session.hello().clone())
+        self.with_session(|session| session.hello().clone())
     }
 
     /// Returns the address of the current or most recent connection.
@@ -194,12 +194,12 @@ impl Client {
     /// This is either a configured address or, after a redirect or failover, an address advertised
     /// by the hub.
     pub fn addr(&self) -> String {
-        self.session(|session| session.addr().to_owned())
+        self.with_session(|session| session.addr().to_owned())
     }
 
     /// Returns the local and peer socket addresses of the current or most recent connection.
     pub fn socket_addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
-        self.session(|session| session.socket_addrs)
+        self.with_session(|session| session.socket_addrs)
     }
 
     /// Uploads a file to be attached to a message on `channel`.
@@ -282,7 +282,7 @@ impl Client {
         let reply = self.call_raw(op, Line::with_args(op, args)?).await?;
         if known_op == Some(Op::Name) {
             let NameReply { name } = parse_reply(op, &reply)?;
-            self.session(|session| session.rename(name));
+            self.with_session(|session| session.rename(name));
         }
         parse_reply(op, &reply)
     }
@@ -330,7 +330,7 @@ impl Client {
                 "messages may have been lost: {reason}"
             )));
         }
-        match self.session(Session::take_unacked_error) {
+        match self.with_session(Session::take_unacked_error) {
             Some(error) => Err(Error::Rejected(error)),
             None => Ok(()),
         }
@@ -354,7 +354,7 @@ impl Client {
         result.map_err(|error| {
             match (
                 &error,
-                self.session(|session| session.oldest_adopted_error()),
+                self.with_session(|session| session.oldest_adopted_error()),
             ) {
                 (Error::Timeout { .. }, Some(rejection)) => Error::Rejected(rejection),
                 _ => error,
@@ -470,7 +470,7 @@ impl Client {
 
         let options = &self.handle.shared.options;
         let (sender, receiver) = queue(options.queue_capacity, options.queue_bytes);
-        let (id, line) = self.session(|session| {
+        let (id, line) = self.with_session(|session| {
             // The hub allows one subscription per pattern and connection.
             let conflicts = |pattern: &&Pattern| {
                 session
@@ -597,7 +597,7 @@ impl Client {
     /// Returns [`Error::BadArgument`] if the client already provides the service.
     pub async fn serve(&self, service: &str, description: &str) -> Result<Requests, Error> {
         let (sender, receiver) = queue(service::MAX_REQUESTS, service::MAX_BYTES);
-        if !self.session(|session| session.serve(service, description, sender)) {
+        if !self.with_session(|session| session.serve(service, description, sender)) {
             return Err(Error::BadArgument(format!(
                 "this client already offers {service}"
             )));
@@ -636,7 +636,7 @@ impl Client {
     /// The first stream yields all events since the client connected. Later streams yield only new
     /// events.
     pub fn events(&self) -> Events {
-        Events(self.session(Session::event_stream))
+        Events(self.with_session(Session::event_stream))
     }
 
     /// Closes the connection after the hub has processed all previously sent commands.
@@ -649,7 +649,7 @@ impl Client {
     /// regardless.
     pub async fn close(self) -> Result<(), Error> {
         let shared = &self.handle.shared;
-        self.session(|session| session.is_closing = true);
+        self.with_session(|session| session.is_closing = true);
         let result = if shared.send_buffer.is_connected() {
             self.call_raw("close", Line::new("close")).await
         } else {
@@ -699,11 +699,11 @@ impl Client {
         timeout: Duration,
     ) -> ReplyResult {
         let shared = &self.handle.shared;
-        let id = self.session(Session::next_id);
+        let id = self.with_session(Session::next_id);
         let (spec, has_key) = (CommandSpec::find(op), line.has_key());
         let line = Arc::new(line.finish(Some(id)));
         self.check_length(&line)?;
-        check_id_parses(&line, id)?;
+        check_parses_up_to_id(&line, id)?;
 
         let (sender, receiver) = oneshot::channel();
         let mut waiter = Some((sender, kind));
@@ -733,7 +733,7 @@ impl Client {
         };
         let reply = self.with_timeout(timeout, op, round_trip).await;
         reply.map_err(|error| {
-            self.session(|session| session.retry_error(id))
+            self.with_session(|session| session.retry_error(id))
                 .map_or(error, Error::Rejected)
         })
     }
@@ -748,11 +748,11 @@ impl Client {
     ) -> Result<T, Error> {
         pin_mut!(future);
         loop {
-            let replayed_before = self.session(|session| session.router.replayed_count());
+            let replayed_before = self.with_session(|session| session.router.replayed_count());
             if let Some(result) = rt::timeout(timeout, &mut future).await {
                 return result;
             }
-            if self.session(|session| session.router.replayed_count()) == replayed_before {
+            if self.with_session(|session| session.router.replayed_count()) == replayed_before {
                 return Err(Error::Timeout {
                     operation: operation.to_owned(),
                     after: timeout,
@@ -813,7 +813,7 @@ impl Client {
     /// Rejects an oversized line, which would make the hub close the connection.
     fn check_length(&self, line: &[u8]) -> Result<(), Error> {
         // Leave space for the fields that are added when the line is resent.
-        let max = self.handle.shared.send_buffer.max_line() - line::MAX_GROWTH;
+        let max = self.handle.shared.send_buffer.max_line() - line::MAX_RESEND_OVERHEAD;
         if line.len() - 1 <= max {
             return Ok(());
         }
@@ -824,7 +824,7 @@ impl Client {
         Err(Error::Rejected(ProtocolError::new(Code::TooLarge, message)))
     }
 
-    fn session<T>(&self, f: impl FnOnce(&mut Session) -> T) -> T {
+    fn with_session<T>(&self, f: impl FnOnce(&mut Session) -> T) -> T {
         f(&mut self.handle.shared.session.lock())
     }
 }
@@ -833,7 +833,7 @@ impl Client {
 ///
 /// The hub's error reply to such a command has no `id`, so the caller would wait until the timeout.
 /// All other validation is left to the hub.
-fn check_id_parses(line: &[u8], id: u64) -> Result<(), Error> {
+fn check_parses_up_to_id(line: &[u8], id: u64) -> Result<(), Error> {
     let text = std::str::from_utf8(line)
         .map_err(|error| ProtocolError::new(Code::NotUtf8, error.to_string()))?;
     match json::parse(text) {

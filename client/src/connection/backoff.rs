@@ -115,16 +115,16 @@ impl ReconnectSchedule {
 
     /// Returns the total number of rounds so far, to pass to the next schedule as
     /// `previous_rounds`.
-    pub(crate) fn rounds(&self) -> u32 {
+    pub(crate) fn total_rounds(&self) -> u32 {
         self.previous_rounds.saturating_add(self.rounds)
     }
 
     /// Returns the next round. `jitter` is a random value from 0 to 1.
     pub(crate) fn next(&mut self, jitter: f64) -> Round {
-        let backoff_delay = if self.redirected && self.rounds() == 0 {
+        let backoff_delay = if self.redirected && self.total_rounds() == 0 {
             Duration::ZERO
         } else {
-            self.backoff.delay(self.rounds(), jitter)
+            self.backoff.delay(self.total_rounds(), jitter)
         };
         let delay = std::mem::take(&mut self.requested_delay) + backoff_delay;
 
@@ -189,7 +189,7 @@ mod tests {
             "a single address gets the full timeout"
         );
         assert_eq!(schedule(2, false, 0, 0).next(1.0).stagger(), 250 * MS);
-        let mut continued = schedule(3, false, 0, several.rounds());
+        let mut continued = schedule(3, false, 0, several.total_rounds());
         assert_eq!(
             continued.next(1.0),
             Round {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn requested_delay_is_honored_and_exact_after_redirect() {
+    fn backoff_is_added_to_requested_delay_unless_redirected() {
         assert_eq!(schedule(2, false, 2000, 0).next(0.0).delay, 2050 * MS);
         let mut redirected = schedule(2, true, 2000, 0);
         assert_eq!(redirected.next(0.0).delay, 2000 * MS);

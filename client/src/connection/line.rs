@@ -17,7 +17,8 @@ pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
 /// accept durable publishes again; see [`HelloOptions::ordered`].
 pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
 /// The maximum number of bytes added to a line when it is resent: an ID and one of the suffixes.
-pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
+pub(crate) const MAX_RESEND_OVERHEAD: usize =
+    r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
 
 /// The maximum number of channels with their own idempotency key counter.
 const MAX_KEY_COUNTERS: usize = 1_000;

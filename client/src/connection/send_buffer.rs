@@ -45,7 +45,7 @@ pub(crate) struct SendBuffer {
 #[derive(Debug, Default)]
 struct State {
     bytes: Vec<u8>,
-    gate: Gate,
+    connection: ConnectionState,
     /// The number of unacked lines sent.
     unacked_sent: u64,
     /// The number of unacked lines that the hub has confirmed.
@@ -153,7 +153,7 @@ pub(crate) fn parse_checkpoint(re: &str) -> Option<u64> {
 
 /// The connection state, which determines whether lines are admitted.
 #[derive(Debug, Default)]
-enum Gate {
+enum ConnectionState {
     #[default]
     Disconnected,
     /// Connected, but the hub has not yet confirmed all subscriptions.
@@ -188,16 +188,18 @@ impl SendBuffer {
     ) -> Result<(), Error> {
         let mut try_append = || {
             let mut state = self.state.lock();
-            match &state.gate {
-                Gate::Closed(reason) => return Some(Err(Error::disconnected(reason.clone()))),
-                Gate::Open if state.bytes.len() >= MAX_BUFFERED => return None,
-                Gate::Open
+            match &state.connection {
+                ConnectionState::Closed(reason) => {
+                    return Some(Err(Error::disconnected(reason.clone())));
+                }
+                ConnectionState::Open if state.bytes.len() >= MAX_BUFFERED => return None,
+                ConnectionState::Open
                     if is_unacked
                         && state.unconfirmed_bytes + state.adopted_bytes >= MAX_UNCONFIRMED =>
                 {
                     return None;
                 }
-                Gate::Open => {}
+                ConnectionState::Open => {}
                 _ => return None,
             }
 
@@ -250,7 +252,10 @@ impl SendBuffer {
         let state = &mut *guard;
         let queued = state.bytes.len();
         let mut discarded = Vec::new();
-        let is_attached = matches!(state.gate, Gate::Restoring | Gate::Open);
+        let is_attached = matches!(
+            state.connection,
+            ConnectionState::Restoring | ConnectionState::Open
+        );
         let adoption = write(
             if is_attached {
                 &mut state.bytes
@@ -284,7 +289,7 @@ impl SendBuffer {
                     adopted_bytes: 0, ..
                 } => return Ok(()),
                 State {
-                    gate: Gate::Closed(reason),
+                    connection: ConnectionState::Closed(reason),
                     ..
                 } => return Err(Error::disconnected(reason.clone())),
                 _ => {}
@@ -301,9 +306,9 @@ impl SendBuffer {
         write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>),
     ) {
         let state = &mut *self.state.lock();
-        if matches!(state.gate, Gate::Disconnected) {
+        if matches!(state.connection, ConnectionState::Disconnected) {
             self.max_line.store(max_line, Ordering::Relaxed);
-            state.gate = Gate::Restoring;
+            state.connection = ConnectionState::Restoring;
             write(&mut state.bytes, &state.unconfirmed);
             if state.unconfirmed_bytes > 0 {
                 state.send_checkpoint();
@@ -327,7 +332,7 @@ impl SendBuffer {
                     self.space_ready.notify(usize::MAX);
                     return true;
                 }
-                if matches!(state.gate, Gate::Closed(_)) {
+                if matches!(state.connection, ConnectionState::Closed(_)) {
                     return false;
                 }
                 self.data_ready.listen()
@@ -339,8 +344,8 @@ impl SendBuffer {
     /// Starts admitting user commands after the session has been restored.
     pub(crate) fn open(&self) {
         let mut state = self.state.lock();
-        if matches!(state.gate, Gate::Restoring) {
-            state.gate = Gate::Open;
+        if matches!(state.connection, ConnectionState::Restoring) {
+            state.connection = ConnectionState::Open;
         }
         drop(state);
         self.space_ready.notify(usize::MAX);
@@ -355,16 +360,16 @@ impl SendBuffer {
             state.loss_reason = Some(reason.to_owned());
             state.unacked_confirmed = state.unacked_sent;
         }
-        if !matches!(state.gate, Gate::Closed(_)) {
-            state.gate = Gate::Disconnected;
+        if !matches!(state.connection, ConnectionState::Closed(_)) {
+            state.connection = ConnectionState::Disconnected;
         }
     }
 
     /// Rejects all further lines. Data that is already buffered is still written.
     pub(crate) fn close(&self, reason: &str) {
         let mut state = self.state.lock();
-        if !matches!(state.gate, Gate::Closed(_)) {
-            state.gate = Gate::Closed(reason.to_owned());
+        if !matches!(state.connection, ConnectionState::Closed(_)) {
+            state.connection = ConnectionState::Closed(reason.to_owned());
         }
         drop(state);
         for event in [&self.data_ready, &self.space_ready, &self.close_event] {
@@ -381,12 +386,12 @@ impl SendBuffer {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        matches!(self.state.lock().gate, Gate::Closed(_))
+        matches!(self.state.lock().connection, ConnectionState::Closed(_))
     }
 
     /// Returns `true` if the client is connected and its session is restored.
     pub(crate) fn is_connected(&self) -> bool {
-        matches!(self.state.lock().gate, Gate::Open)
+        matches!(self.state.lock().connection, ConnectionState::Open)
     }
 
     /// Returns the maximum line length in bytes, excluding the newline.
@@ -418,7 +423,12 @@ impl SendBuffer {
         self.confirm(count);
         let mut state = self.state.lock();
         state.checkpoint_in_flight = false;
-        if state.unconfirmed_bytes > 0 && matches!(state.gate, Gate::Restoring | Gate::Open) {
+        if state.unconfirmed_bytes > 0
+            && matches!(
+                state.connection,
+                ConnectionState::Restoring | ConnectionState::Open
+            )
+        {
             state.send_checkpoint();
             self.data_ready.notify(1);
         }

@@ -207,7 +207,7 @@ async fn reconnect(
             let candidates = addresses.iter().map(String::as_str);
             let failures = match race(candidates, round.stagger(), attempt, |_| false).await {
                 Ok(connection) => {
-                    *rounds = schedule.rounds();
+                    *rounds = schedule.total_rounds();
                     return Ok(connection);
                 }
                 Err(failures) => failures,
@@ -228,13 +228,13 @@ async fn reconnect(
     let closed = shared.send_buffer.closed().fuse();
     pin_mut!(connecting, closed);
     select_biased! {
-        connection = connecting => connection.inspect_err(|error| give_up(shared, error)).map_err(Some),
+        connection = connecting => connection.inspect_err(|error| close_after_rejected_login(shared, error)).map_err(Some),
         () = closed => Err(None),
     }
 }
 
 /// Closes the client after its login was rejected.
-fn give_up(shared: &Shared, error: &ProtocolError) {
+fn close_after_rejected_login(shared: &Shared, error: &ProtocolError) {
     shared.send_buffer.close(&error.to_string());
     shared.session.lock().emit(Event::Rejected(error.clone()));
 }

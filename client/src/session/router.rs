@@ -50,7 +50,7 @@ pub(crate) struct Router {
     channels: HashMap<Box<str>, ChannelRoute>,
     /// An upper bound on the number of sequence counters: the last exact count plus those added
     /// since.
-    counters: usize,
+    counter_estimate: usize,
     max_counters: usize,
     /// Disabled when the client does not receive its own messages, because they would appear as
     /// gaps.
@@ -124,7 +124,7 @@ impl Router {
         Router {
             subscriptions: HashMap::new(),
             channels: HashMap::new(),
-            counters: 0,
+            counter_estimate: 0,
             max_counters: MAX_COUNTERS,
             detect_gaps,
             replaying: Vec::new(),
@@ -293,7 +293,7 @@ impl Router {
             return None;
         }
 
-        if self.counters >= self.max_counters {
+        if self.counter_estimate >= self.max_counters {
             self.prune_counters();
         }
         let replay_target = if self.replaying.is_empty() {
@@ -351,7 +351,7 @@ impl Router {
                     message.seq,
                     message.id.and_then(|id| id.position()),
                 );
-                self.counters += tracker.len() - origins_before;
+                self.counter_estimate += tracker.len() - origins_before;
                 match status {
                     SeqStatus::Duplicate => continue,
                     SeqStatus::Gap(missed) if self.detect_gaps && !is_inbox(&message.channel) => {
@@ -366,11 +366,11 @@ impl Router {
             // take the message without a clone.
             let target: &Target = target;
             if let Some(previous) = last.replace(target) {
-                push(previous, message.clone(), &mut self.full_queues);
+                push_message(previous, message.clone(), &mut self.full_queues);
             }
         }
         if let Some(target) = last {
-            push(target, message, &mut self.full_queues);
+            push_message(target, message, &mut self.full_queues);
         }
         first_gap
     }
@@ -435,8 +435,8 @@ impl Router {
                 .map(SeqTracker::len)
                 .sum()
         };
-        self.counters = count(&self.channels);
-        if self.counters > self.max_counters / 2 {
+        self.counter_estimate = count(&self.channels);
+        if self.counter_estimate > self.max_counters / 2 {
             let targets = self
                 .channels
                 .values_mut()
@@ -444,7 +444,7 @@ impl Router {
             targets
                 .filter_map(|target| target.tracker.as_mut())
                 .for_each(SeqTracker::retain_latest);
-            self.counters = count(&self.channels);
+            self.counter_estimate = count(&self.channels);
         }
     }
 
@@ -575,7 +575,7 @@ fn gap_before(message: &Message, missed: u64) -> Gap {
     }
 }
 
-fn push(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
+fn push_message(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
     if target.is_lossless {
         if target.queue.force_push(Delivery::Message(message))
             && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))
@@ -781,9 +781,9 @@ mod tests {
                 .map(|target| target.tracker.as_ref().unwrap().len())
                 .sum();
             assert!(
-                counters <= 100 && counters <= router.counters,
+                counters <= 100 && counters <= router.counter_estimate,
                 "{counters} of {}",
-                router.counters
+                router.counter_estimate
             );
         }
         received(&mut sub);
@@ -979,7 +979,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_replay_is_exclusive_and_applies_backpressure() {
+    fn initial_replay_reaches_one_subscription_with_backpressure() {
         let mut router = Router::new(true);
         let mut live = subscribe(&mut router, 1, &["ops"], None);
         router.deliver(message_with_id(100, 1, "ops", 100));

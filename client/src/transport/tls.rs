@@ -42,7 +42,7 @@ pub(crate) struct TlsSettings {
     pub(crate) fingerprints: Vec<Fingerprint>,
     pub(crate) verifier: Option<FingerprintVerifier>,
     /// The fingerprints of the cluster's other servers, as advertised by a trusted server.
-    cluster: Arc<Mutex<Vec<Fingerprint>>>,
+    cluster_fingerprints: Arc<Mutex<Vec<Fingerprint>>>,
     identity: Option<Arc<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>>,
 }
 
@@ -60,7 +60,7 @@ impl TlsSettings {
     /// Records the fingerprints advertised by a trusted server. Earlier ones are retained, because
     /// a newly started server may not have discovered its peers yet.
     pub(crate) fn add_cluster_fingerprints(&self, advertised: &[Fingerprint]) {
-        let mut cluster = self.cluster.lock();
+        let mut cluster = self.cluster_fingerprints.lock();
         cluster.retain(|existing| !advertised.contains(existing));
         cluster.splice(..0, advertised.iter().copied());
         cluster.truncate(MAX_ADDRESSES);
@@ -143,7 +143,11 @@ impl Verifier {
                 .any(|(server, _)| verify(server, fingerprint))
         };
         self.settings.fingerprints.contains(&fingerprint)
-            || self.settings.cluster.lock().contains(&fingerprint)
+            || self
+                .settings
+                .cluster_fingerprints
+                .lock()
+                .contains(&fingerprint)
             || self.settings.verifier.as_ref().is_some_and(is_accepted)
     }
 }

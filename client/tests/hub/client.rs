@@ -369,7 +369,7 @@ fn drain_redirects_client_to_advertised_server() {
 }
 
 #[test]
-fn failed_restore_ends_subscription_and_emits_error() {
+fn rejected_resubscribe_ends_subscription_and_emits_error() {
     run(async {
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
@@ -489,7 +489,7 @@ fn slow_subscriber_gets_gap_without_blocking_client() {
 }
 
 #[test]
-fn close_ends_streams_and_last_handle_drop_disconnects() {
+fn close_ends_streams_and_dropping_last_handle_disconnects() {
     run(async {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
@@ -546,7 +546,7 @@ fn invalid_lines_are_skipped_and_heartbeats_acknowledged() {
 }
 
 #[test]
-fn every_message_is_delivered_or_reported_across_disconnects() {
+fn disconnects_never_lose_messages_without_reporting_gap() {
     run(async {
         let hub = Hub::start("alpha");
         let client = options(hub.addr()).connect().await.unwrap();

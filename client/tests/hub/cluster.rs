@@ -66,7 +66,7 @@ fn client_fails_over_to_advertised_server() {
 }
 
 #[test]
-fn refused_connection_tries_next_address_immediately() {
+fn next_address_is_tried_immediately_after_refused_connection() {
     run(async {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let mut dead = Vec::new();
@@ -110,7 +110,7 @@ fn reconnect_skips_unresponsive_addresses() {
 }
 
 #[test]
-fn unresponsive_address_does_not_hide_late_server() {
+fn unresponsive_address_does_not_prevent_retrying_other_addresses() {
     run(async {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let (unresponsive, received) = mock_server(&[]).await;
@@ -215,7 +215,7 @@ fn redirect_uses_first_reachable_target() {
 }
 
 #[test]
-fn name_conflict_at_redirect_target_falls_back() {
+fn redirect_is_abandoned_if_name_is_taken_at_target() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let other = connect(&beta, "alice").await;
@@ -282,7 +282,7 @@ fn redirects_are_followed_on_every_reconnect() {
 }
 
 #[test]
-fn rejection_without_closing_event_fails_promptly() {
+fn connect_fails_promptly_if_hello_is_rejected() {
     run(async {
         let beta = Hub::start("beta");
         let rejection = "{\"re\":0,\"error\":{\"code\":\"too-many\",\"message\":\"full\"}}\n";
@@ -401,7 +401,7 @@ fn drain_migrates_session_and_reports_gaps() {
 }
 
 #[test]
-fn name_conflict_on_one_server_tries_next() {
+fn failover_skips_server_where_name_is_taken() {
     run(async {
         let [mut alpha, beta, gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
         let other = connect(&beta, "alice").await;
@@ -420,7 +420,7 @@ fn name_conflict_on_one_server_tries_next() {
 }
 
 #[test]
-fn name_conflict_on_all_servers_drops_name() {
+fn client_gets_generated_name_if_its_name_is_taken() {
     run(async {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let other = connect(&beta, "alice").await;

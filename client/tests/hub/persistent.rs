@@ -69,7 +69,7 @@ fn typed_requests_round_trip() {
 }
 
 #[test]
-fn extra_response_members_are_ignored() {
+fn unknown_response_fields_are_ignored() {
     run(async {
         let frame = |json: String| format!("\0\0\0{}{json}", json.len() as u8 as char);
         let order = serde_json::to_string(&order(1)).unwrap();

@@ -151,7 +151,7 @@ fn idle_subscription_resumes_without_loss() {
 }
 
 #[test]
-fn replay_omits_own_messages_without_echo() {
+fn replay_omits_own_messages_when_echo_is_disabled() {
     run(async {
         let hub = Hub::start("alpha");
         let client = options(hub.addr()).echo(false).connect().await.unwrap();
@@ -168,7 +168,7 @@ fn replay_omits_own_messages_without_echo() {
 }
 
 #[test]
-fn no_replay_is_requested_without_message_ids() {
+fn replay_is_not_requested_if_messages_lack_ids() {
     run(async {
         let message = r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#;
         let closing = r#"{"event":"closing","code":"timeout","message":"bye"}"#;

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_persists_lines_except_secrets() {
+    fn lines_without_secrets_are_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("state/hubbub");
         let (file, lines) = open_in(&dir).unwrap();

@@ -234,15 +234,15 @@ impl Inbox {
 
     /// Polls the subscriptions round-robin, reading up to [`MAX_BURST`] messages from each.
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
-        let mut idle = 0;
-        while idle < self.subscriptions.len() {
+        let mut empty_polls = 0;
+        while empty_polls < self.subscriptions.len() {
             let (index, burst) = (
                 self.round_robin.0 % self.subscriptions.len(),
                 self.round_robin.1,
             );
             match self.subscriptions[index].subscription.poll_next_unpin(cx) {
                 Poll::Ready(Some(delivery)) => {
-                    idle = 0;
+                    empty_polls = 0;
                     self.round_robin = if burst + 1 < MAX_BURST {
                         (index, burst + 1)
                     } else {
@@ -258,7 +258,7 @@ impl Inbox {
                     ));
                 }
                 Poll::Ready(None) | Poll::Pending => {
-                    idle += 1;
+                    empty_polls += 1;
                     self.round_robin = (index + 1, 0);
                 }
             }

@@ -288,14 +288,14 @@ pub(crate) fn parse_user(name: &str) -> Result<String, ProtocolError> {
 }
 
 /// Converts a parsed hub command into the action that executes it.
-fn to_action(to_action: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
-    let optional = |name: &str| to_action.text(name).map(|t| t.map(|t| t.into_owned()));
-    let required = |name: &str| to_action.required(name).map(|t| t.into_owned());
-    Ok(match to_action.spec.op {
+fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+    let optional = |name: &str| command.text(name).map(|t| t.map(|t| t.into_owned()));
+    let required = |name: &str| command.required(name).map(|t| t.into_owned());
+    Ok(match command.spec.op {
         Op::Subscribe => {
-            let patterns = parse_patterns(to_action)?;
+            let patterns = parse_patterns(command)?;
             if patterns.is_empty() {
-                return Err(to_action.missing_argument("channels"));
+                return Err(command.missing_argument("channels"));
             }
             Action::Join {
                 patterns,
@@ -303,11 +303,11 @@ fn to_action(to_action: &Command<'_>, context: ParseContext<'_>) -> Result<Actio
             }
         }
         Op::Unsubscribe => {
-            let mut patterns = parse_patterns(to_action)?;
+            let mut patterns = parse_patterns(command)?;
             if patterns.is_empty() {
                 match context
                     .target
-                    .ok_or_else(|| to_action.missing_argument("channels"))?
+                    .ok_or_else(|| command.missing_argument("channels"))?
                 {
                     Target::Channel(channel) => patterns.push(Pattern::parse(channel)?),
                     Target::User(user) => {
@@ -333,14 +333,14 @@ fn to_action(to_action: &Command<'_>, context: ParseContext<'_>) -> Result<Actio
             channel: required("to")?.trim_start_matches('#').to_owned(),
             text: optional("data")?.unwrap_or_default(),
         },
-        Op::Quiet => Action::Quiet(to_action.flag("state")?.unwrap_or(true)),
+        Op::Quiet => Action::Quiet(command.flag("state")?.unwrap_or(true)),
         Op::Close => Action::Quit,
         op => Action::Forward(HubCommand {
             op,
-            name: to_action.spec.name,
-            args: json_arguments(to_action),
-            requires_operator: to_action.spec.required_access == RequiredAccess::Admin
-                || sets_server_welcome(to_action),
+            name: command.spec.name,
+            args: json_arguments(command),
+            requires_operator: command.spec.required_access == RequiredAccess::Admin
+                || sets_server_welcome(command),
         }),
     })
 }
@@ -508,25 +508,28 @@ mod tests {
 
     #[test]
     fn script_commands_need_no_slash() {
-        let piped = |line, target: Option<&str>| match target {
+        let parse_script = |line, target: Option<&str>| match target {
             Some(_) => parse_line(line, with_target(&ops_channel(), InputMode::Script)),
             None => parse_line(line, without_target(InputMode::Script)),
         };
         assert!(matches!(
-            piped("who ops", None),
+            parse_script("who ops", None),
             Ok(Action::Forward(HubCommand { op: Op::Who, .. }))
         ));
         assert!(matches!(
-            piped("/who ops", None),
+            parse_script("/who ops", None),
             Ok(Action::Forward(HubCommand { op: Op::Who, .. }))
         ));
-        assert_eq!(piped("hello all", Some("ops")), Ok(publish("hello all")));
         assert_eq!(
-            piped("subcribe ops", None).unwrap_err().code,
+            parse_script("hello all", Some("ops")),
+            Ok(publish("hello all"))
+        );
+        assert_eq!(
+            parse_script("subcribe ops", None).unwrap_err().code,
             Code::BadCommand
         );
         assert_eq!(
-            piped("/nonsense", Some("ops")).unwrap_err().code,
+            parse_script("/nonsense", Some("ops")).unwrap_err().code,
             Code::BadCommand
         );
     }
@@ -664,7 +667,7 @@ mod tests {
     }
 
     #[test]
-    fn user_target_receives_direct_messages() {
+    fn text_is_sent_directly_when_target_is_user() {
         let bob = Target::User("bob@beta".into());
         let to_bob =
             |line: &str| parse_line(line, with_target(&bob, InputMode::Interactive)).unwrap();

@@ -59,7 +59,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
     );
     printer.print_line(&style.dim(&escape_text(&greeting)));
 
-    let mut lines: VecDeque<String> = VecDeque::new();
+    let mut queued_lines: VecDeque<String> = VecDeque::new();
     let mut in_flight: FuturesUnordered<CommandFuture> = FuturesUnordered::new();
     let mut exclusive_running = !join.is_empty();
     if exclusive_running {
@@ -81,12 +81,12 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
             let password = prompt::read_secret(&format!("Password for {}", escape_text(&name)));
             (readline, printer) = open_editor(&prompt, entries)?;
             if let Ok(password) = password {
-                lines.push_back(format!("/login {name} {password}"));
+                queued_lines.push_back(format!("/login {name} {password}"));
             }
         }
 
         while !exclusive_running {
-            let Some(line) = lines.pop_front() else {
+            let Some(line) = queued_lines.pop_front() else {
                 break;
             };
             match session.start(&line) {
@@ -116,7 +116,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
 
         futures::select_biased! {
             _ = signals.next() => break Exit::Success,
-            key = readline.readline().fuse() => match key {
+            event = readline.readline().fuse() => match event {
                 Ok(ReadlineEvent::Line(line)) => {
                     interrupted_at = None;
                     if !contains_secret(&line) {
@@ -125,7 +125,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
                     history.add(&line);
                     pending_login = needs_password_prompt(&line).map(str::to_owned);
                     if pending_login.is_none() {
-                        lines.push_back(line);
+                        queued_lines.push_back(line);
                     }
                 }
                 Ok(ReadlineEvent::Interrupted) if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) => {

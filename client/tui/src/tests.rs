@@ -173,7 +173,7 @@ fn overlapping_subscriptions_show_message_once() {
 }
 
 #[test]
-fn rejoining_channel_makes_it_target() {
+fn rejoined_channel_becomes_recipient() {
     block_on(async {
         let hub = Hub::start("alpha");
         let mut bob = TestSession::interactive(&hub, "bob").await;

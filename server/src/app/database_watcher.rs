@@ -77,7 +77,9 @@ impl Watcher {
         }
         self.in_flight = None;
 
-        let channel_names = self.watch.incoming(PublishIncoming::MAX_MESSAGES)?;
+        let channel_names = self
+            .watch
+            .incoming_channels(PublishIncoming::MAX_MESSAGES)?;
         // A channel cannot be opened while the server is at capacity. Its messages then stay queued
         // in the database.
         let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();

@@ -232,7 +232,7 @@ async fn serve(
                 // retries it.
                 let _ = server.channel_sync.refresh(engine).await;
             }
-            protocols.on_linked().await;
+            protocols.on_peers_connected().await;
             if let Some(groups) = &groups {
                 groups.on_peers_connected().await;
             }
@@ -280,7 +280,7 @@ async fn serve(
     systemd::notify(&[NotifyState::Stopping]);
     let deadline = Instant::now() + drain_timeout;
     cluster.drain();
-    protocols.drain(&writer).await;
+    protocols.announce_drain(&writer).await;
     drain(&server, &writer, deadline).await;
 
     if let Some(groups) = groups {
@@ -398,14 +398,14 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
         .unwrap_or(deadline);
 
     loop {
-        let change = select(server.services.reply_sent.listen(), sockets.closed.listen());
+        let progress = select(server.services.reply_sent.listen(), sockets.closed.listen());
         let mut turn = TurnContext::new(Now::read());
         server.drain_clients(/* skip_busy */ true, &mut turn);
         writer.finish_turn(turn).await;
         if clients.count() == 0 {
             break;
         }
-        if rt::timeout_at(force_close_at, change).await.is_none() {
+        if rt::timeout_at(force_close_at, progress).await.is_none() {
             let mut turn = TurnContext::new(Now::read());
             server.drain_clients(/* skip_busy */ false, &mut turn);
             writer.finish_turn(turn).await;

@@ -15,7 +15,7 @@ use futures::future::{Either, select};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext, escaped_len};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::repository::queue::{self, Claim, Job};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,10 +27,10 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: f64 = 10e6;
 /// The limits on the jobs that are claimed at a time. They are low enough to publish all of the
 /// jobs well before the lease expires, even if escaping makes the payloads six times larger.
-const CLAIM: Claim = Claim {
-    jobs: 256,
-    bytes: 1 << 20,
-    lease: Duration::from_secs(10),
+const CLAIM: ClaimLimits = ClaimLimits {
+    max_jobs: 256,
+    max_bytes: 1 << 20,
+    lease_duration: Duration::from_secs(10),
 };
 /// The retry delay when a capacity limit rejects the message or its channel.
 const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);

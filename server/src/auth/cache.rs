@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 pub struct AclCache {
     pub(super) version: Version,
     /// The names of all accounts, including deleted ones, with the time of their last deletion.
-    pub(super) names: HashMap<String, Option<i64>>,
+    pub(super) account_names: HashMap<String, Option<i64>>,
     pub(super) reserved: ReservedNames,
     accounts: BTreeMap<String, Account>,
     tokens: BTreeMap<String, Token>,
@@ -51,7 +51,7 @@ impl AclCache {
         self.version = version;
         for (name, deleted_ms) in changes.names {
             self.reserved.insert(&name);
-            self.names.insert(name, deleted_ms);
+            self.account_names.insert(name, deleted_ms);
         }
         for (name, account) in changes.accounts {
             upsert_or_remove(&mut self.accounts, name, account);
@@ -71,7 +71,7 @@ impl AclCache {
     }
 
     fn set_token(&mut self, id: String, token: Option<Token>) {
-        let accounts = |token: &Token| {
+        let related_accounts = |token: &Token| {
             let issuer = token
                 .issuer()
                 .account()
@@ -82,7 +82,7 @@ impl AclCache {
                 .collect::<Vec<String>>()
         };
         if let Some(old) = self.tokens.remove(&id) {
-            for account in accounts(&old) {
+            for account in related_accounts(&old) {
                 self.tokens_by_account
                     .entry(account)
                     .or_default()
@@ -96,7 +96,7 @@ impl AclCache {
         let Some(token) = token else {
             return;
         };
-        for account in accounts(&token) {
+        for account in related_accounts(&token) {
             self.tokens_by_account
                 .entry(account)
                 .or_default()
@@ -129,13 +129,13 @@ impl AclCache {
     }
 
     /// Returns whether an account has this name, or once had it.
-    pub fn was_account(&self, name: &str) -> bool {
-        self.names.contains_key(&*fold_case(name))
+    pub fn has_or_had_account(&self, name: &str) -> bool {
+        self.account_names.contains_key(&*fold_case(name))
     }
 
     /// Returns when an account of this name was last deleted, in milliseconds since the Unix epoch.
     pub fn deleted_ms(&self, name: &str) -> Option<i64> {
-        *self.names.get(&*fold_case(name))?
+        *self.account_names.get(&*fold_case(name))?
     }
 
     /// Looks up a token by id.
@@ -170,7 +170,7 @@ impl AclCache {
         let bytes = usable
             .iter()
             .chain(&inactive)
-            .map(|(_, token)| token.bytes())
+            .map(|(_, token)| token.memory_size())
             .sum();
 
         let issuers: HashSet<_> = related

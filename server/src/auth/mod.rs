@@ -67,7 +67,7 @@ pub struct AccessControl {
     version: AtomicU32,
     /// Whether access control has never been configured, so that every client has full access.
     is_open: AtomicBool,
-    last_login_number: AtomicU32,
+    last_login_id: AtomicU32,
     /// Notified after every cache update, even one that leaves permissions unchanged. Compare
     /// [`AccessControl::acl_version`] to tell the two apart.
     pub changed: Event,
@@ -96,7 +96,7 @@ impl AccessControl {
             cache: RwLock::default(),
             version: AtomicU32::new(0),
             is_open: AtomicBool::new(anonymous == AnonymousPolicy::Open),
-            last_login_number: AtomicU32::new(0),
+            last_login_id: AtomicU32::new(0),
             changed: Event::new(),
         }
     }
@@ -146,10 +146,10 @@ impl AccessControl {
     pub fn replace(&self, mut cache: AclCache, has_acl: bool) {
         // Keep the account names from the old cache. Otherwise, restoring a backup from before the
         // first account would give anonymous clients full access to a running hub.
-        let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
+        let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.has_or_had_account(name);
         let names = self
             .cache()
-            .names
+            .account_names
             .iter()
             .filter(is_missing)
             .map(|(name, deleted_ms)| (name.clone(), *deleted_ms))
@@ -264,15 +264,15 @@ impl AccessControl {
 
     /// Returns `true` if the rules let the caller read at least part of `pattern`. This is only an
     /// estimate, so each channel must still be authorized.
-    pub fn can_read_subset(&self, login: Option<&Login>, pattern: &str) -> bool {
+    pub fn may_read_some_channels(&self, login: Option<&Login>, pattern: &str) -> bool {
         let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else {
             return false;
         };
         let cache = self.cache();
         cache.token_restrictions(login).is_none_or(|token_rules| {
-            rules::grants_subset(token_rules.iter(), Permission::Read, &subject)
+            rules::grants_any_part(token_rules.iter(), Permission::Read, &subject)
         }) && (cache.has_admin_role(login)
-            || rules::grants_subset(
+            || rules::grants_any_part(
                 self.effective_rules(&cache, login),
                 Permission::Read,
                 &subject,
@@ -365,12 +365,12 @@ impl AccessControl {
             );
         }
 
-        let widest = match cache.token_restrictions(login) {
+        let suggestion = match cache.token_restrictions(login) {
             Some(token_rules) => rules::widest_allowed(token_rules.iter(), permission, subject),
             None => rules::widest_allowed(self.effective_rules(cache, login), permission, subject),
         };
         let mut reason = DenialReason::AccessDenied;
-        if let Some(allowed) = widest {
+        if let Some(allowed) = suggestion {
             message += &format!("; {} is allowed", quote(&allowed.to_string()));
         } else if login.and_then(Login::account).is_none() {
             message += "; log in first";
@@ -387,12 +387,12 @@ impl AccessControl {
         permission: Permission,
         pattern: &str,
     ) -> Result<(), ProtocolError> {
-        let mut tokens = pattern[1..].split('.');
-        let first = tokens.next();
+        let mut segments = pattern[1..].split('.');
+        let prefix = segments.next();
         if permission == Permission::Write {
             // A client with read access to anything may publish to inboxes, so that it can reply to
             // the messages it receives.
-            return match first.filter(|_| tokens.next().is_some()) {
+            return match prefix.filter(|_| segments.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
                 Some("inbox") => Err(ProtocolError::denied(
                     DenialReason::LoginRequired,
@@ -405,16 +405,16 @@ impl AccessControl {
             };
         }
 
-        let id = client
+        let client_id = client
             .map(|client| client.id.to_string())
             .unwrap_or_default();
-        match first {
+        match prefix {
             Some("sys" | "dead") => {
                 let cache = self.cache();
                 if cache.is_admin(login) || !self.default_rules(&cache).is_empty() {
                     return Ok(());
                 }
-                if first == Some("sys") {
+                if prefix == Some("sys") {
                     return Err(ProtocolError::denied(
                         DenialReason::AdminRequired,
                         "reading channels below $sys requires admin privileges",
@@ -436,9 +436,11 @@ impl AccessControl {
             Some("inbox") if !self.has_any_permission(login, None) => {
                 self.require_any_permission(login)
             }
-            Some("inbox") if tokens.next() == Some(&id) && tokens.next().is_some() => Ok(()),
+            Some("inbox") if segments.next() == Some(&client_id) && segments.next().is_some() => {
+                Ok(())
+            }
             Some("inbox") => not_allowed(format!(
-                "a client may subscribe only to its own inbox: $inbox.{id}.>"
+                "a client may subscribe only to its own inbox: $inbox.{client_id}.>"
             )),
             _ => not_allowed("system channels start with $sys, $dead or $inbox"),
         }
@@ -710,7 +712,7 @@ impl AclCache {
     /// revoked principal gets an empty list, which denies everything.
     fn token_restrictions(&self, login: Option<&Login>) -> Option<&[Rule]> {
         let principal = &login?.principal;
-        if self.check_current(principal).is_err() {
+        if self.check_credential_exists(principal).is_err() {
             return Some(&[]);
         }
         self.token(principal.token()?)?.restrictions.as_deref()

@@ -47,7 +47,7 @@ impl<'a> Overlay<'a> {
         std::iter::successors(Some(principal.clone()), issuer).take(MAX_TOKEN_DEPTH + 1)
     }
 
-    fn check_current(self, principal: &Principal) -> Result<(), ProtocolError> {
+    fn check_credential_exists(self, principal: &Principal) -> Result<(), ProtocolError> {
         let Principal::Account(id, credential) = principal else {
             return Ok(());
         };
@@ -71,9 +71,9 @@ impl<'a> Overlay<'a> {
 
     /// Checks that neither a principal nor any of its issuers was revoked.
     fn check_chain(self, principal: &Principal) -> Result<(), ProtocolError> {
-        self.check_current(principal)?;
+        self.check_credential_exists(principal)?;
 
-        let is_revoked = |issuer: Principal| {
+        let is_issuer_revoked = |issuer: Principal| {
             let is_same_account = issuer.namespace() == principal.namespace();
             let role = issuer
                 .account()
@@ -81,14 +81,14 @@ impl<'a> Overlay<'a> {
                 .map(|account| account.role);
             // Only admins can issue tokens to other accounts, so such a token is revoked when its
             // issuer is demoted.
-            self.check_current(&issuer).is_err()
+            self.check_credential_exists(&issuer).is_err()
                 || if is_same_account {
                     self.is_logged_out(&issuer)
                 } else {
                     role == Some(Role::User)
                 }
         };
-        if self.issuers(principal).skip(1).any(is_revoked) {
+        if self.issuers(principal).skip(1).any(is_issuer_revoked) {
             return not_allowed("your token was revoked, together with the login that created it");
         }
         Ok(())
@@ -110,13 +110,13 @@ impl AclCache {
 
     /// Checks that a principal's account and credential still exist. Ignores issuers, bans and
     /// expiry.
-    pub fn check_current(&self, principal: &Principal) -> Result<(), ProtocolError> {
-        Overlay::committed(self).check_current(principal)
+    pub fn check_credential_exists(&self, principal: &Principal) -> Result<(), ProtocolError> {
+        Overlay::committed(self).check_credential_exists(principal)
     }
 
     /// Extends `changes` to delete every token whose account or issuer those changes revoke.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
-        let after = Overlay {
+        let with_changes = Overlay {
             cache: self,
             changes: Some(changes),
         };
@@ -144,9 +144,9 @@ impl AclCache {
         }
 
         let is_orphan = |id: &&str| {
-            after
+            with_changes
                 .token(id)
-                .is_some_and(|token| after.check_chain(&token.principal(id)).is_err())
+                .is_some_and(|token| with_changes.check_chain(&token.principal(id)).is_err())
         };
         let orphans: Vec<_> = ids
             .into_iter()
@@ -161,7 +161,7 @@ impl AccessControl {
     /// Creates a login for a principal, without checking that the principal is valid.
     pub fn login(&self, principal: Principal) -> Login {
         Login {
-            number: self.last_login_number.fetch_add(1, Ordering::Relaxed) + 1,
+            number: self.last_login_id.fetch_add(1, Ordering::Relaxed) + 1,
             principal,
         }
     }
@@ -198,7 +198,7 @@ impl AccessControl {
     pub fn legacy_schedule_owner(&self, sender: &str) -> Principal {
         if self.is_open() {
             Principal::Anonymous
-        } else if self.cache().was_account(sender) {
+        } else if self.cache().has_or_had_account(sender) {
             Principal::Account(
                 AccountId {
                     name: sender.into(),

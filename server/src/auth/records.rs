@@ -129,7 +129,7 @@ impl Token {
     }
 
     /// Estimates the token's size in memory, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn memory_size(&self) -> usize {
         let rules = self
             .restrictions
             .iter()

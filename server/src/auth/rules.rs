@@ -70,7 +70,7 @@ pub(crate) fn evaluate<'a>(
 
 /// Returns `true` if some rule grants `permission` on part of `subject`, and no rule before it
 /// denies the whole of `subject`.
-pub(crate) fn grants_subset<'a>(
+pub(crate) fn grants_any_part<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,
     subject: &Subject,
@@ -122,7 +122,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Parses an account's rules and those for `everyone`, in order of precedence.
-    fn rules(own: &str, everyone: &str) -> Vec<Rule> {
+    fn rules(account: &str, everyone: &str) -> Vec<Rule> {
         let parse = |texts: &str| {
             let mut rules: Vec<Rule> = texts
                 .split_whitespace()
@@ -131,10 +131,10 @@ mod tests {
             sort(&mut rules);
             rules
         };
-        [parse(own), parse(everyone)].concat()
+        [parse(account), parse(everyone)].concat()
     }
 
-    fn verdict(rules: &[Rule], permission: Permission, subject: &str) -> String {
+    fn decision(rules: &[Rule], permission: Permission, subject: &str) -> String {
         match evaluate(rules.iter(), permission, &subject.parse().expect(subject)) {
             Ok(rule) => format!("yes {rule}"),
             Err(Some(rule)) => format!("no {rule}"),
@@ -161,7 +161,7 @@ mod tests {
             (Permission::Read, "$sys.>", "no"),
         ] {
             assert_eq!(
-                verdict(&rules, permission, subject),
+                decision(&rules, permission, subject),
                 expected,
                 "{permission} {subject}"
             );
@@ -188,12 +188,12 @@ mod tests {
     fn partly_denied_pattern_is_denied() {
         let rules = rules("", "read=> none=team.private.> read=team.private.open");
         assert_eq!(
-            verdict(&rules, Permission::Read, ">"),
+            decision(&rules, Permission::Read, ">"),
             "no none=team.private.>"
         );
-        assert_eq!(verdict(&rules, Permission::Read, "team.*"), "yes read=>");
+        assert_eq!(decision(&rules, Permission::Read, "team.*"), "yes read=>");
         assert_eq!(
-            verdict(&rules, Permission::Read, "team.private.open"),
+            decision(&rules, Permission::Read, "team.private.open"),
             "yes read=team.private.open"
         );
         let suggest = |subject: &str| {
@@ -235,7 +235,7 @@ mod tests {
             prop_assert!(!pattern.matches(&channel) || !can_read(&requested) || can_read(&channel));
             // A filtered subscription is accepted if its pattern matches any readable channel.
             let subject = Subject::new(SubjectKind::Channel, &requested).expect("valid pattern");
-            prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || grants_subset(rules.iter(), Permission::Read, &subject));
+            prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || grants_any_part(rules.iter(), Permission::Read, &subject));
         }
     }
 }

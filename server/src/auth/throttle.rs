@@ -114,7 +114,7 @@ impl Throttle {
         attempt: &Attempt,
         now: Instant,
     ) -> Result<Option<bool>, ProtocolError> {
-        self.check(attempt, now)?;
+        self.check_backoff(attempt, now)?;
         let is_current = |cached: &&Verified| {
             cached.stored_hash_digest == attempt.stored_hash_digest && now - cached.at < CACHE_TTL
         };
@@ -140,7 +140,7 @@ impl Throttle {
         is_correct: bool,
         now: Instant,
     ) -> Result<(), ProtocolError> {
-        self.check(attempt, now)?;
+        self.check_backoff(attempt, now)?;
         if is_correct {
             prune(&mut self.verified, |verified| verified.at);
             let (credential, password) = (
@@ -173,7 +173,7 @@ impl Throttle {
             .contains_key(&self.key(Scope::AddressAndName, attempt))
     }
 
-    fn check(&self, attempt: &Attempt, now: Instant) -> Result<(), ProtocolError> {
+    fn check_backoff(&self, attempt: &Attempt, now: Instant) -> Result<(), ProtocolError> {
         let scopes: &[Scope] = if self.is_known_address(attempt) {
             &[Scope::Password, Scope::AddressAndName]
         } else {
@@ -204,22 +204,22 @@ impl Throttle {
     fn record_failure(&mut self, attempt: &Attempt, now: Instant) {
         prune(&mut self.failures, |bucket| bucket.empty_at);
         let is_repeated = self.failure_count(Scope::Password, attempt, now) > 0;
-        self.add(Scope::Password, attempt, now);
+        self.add_to_bucket(Scope::Password, attempt, now);
         if is_repeated {
             return;
         }
 
         let is_suspect = self.is_suspect(attempt, now);
-        let bucket = self.add(Scope::AddressAndName, attempt, now);
+        let bucket = self.add_to_bucket(Scope::AddressAndName, attempt, now);
         if is_suspect {
             bucket.blocked_until = now + MAX_BACKOFF;
         }
         for scope in [Scope::Address, Scope::Site, Scope::Name] {
-            self.add(scope, attempt, now);
+            self.add_to_bucket(scope, attempt, now);
         }
     }
 
-    fn add(&mut self, scope: Scope, attempt: &Attempt, now: Instant) -> &mut Bucket {
+    fn add_to_bucket(&mut self, scope: Scope, attempt: &Attempt, now: Instant) -> &mut Bucket {
         let (threshold, leak_interval) = scope.policy();
         let excess = (self.failure_count(scope, attempt, now) + 1).checked_sub(threshold);
         let key = self.key(scope, attempt);
@@ -280,19 +280,19 @@ fn prune<T>(table: &mut HashMap<u64, T>, rank: impl Fn(&T) -> Instant) {
 mod tests {
     use super::*;
 
-    fn attempt(host: u32, name: &str, password: &str) -> Attempt {
-        Attempt::new(host.to_be_bytes().into(), name, password, Some("hash"))
+    fn attempt(ip: u32, name: &str, password: &str) -> Attempt {
+        Attempt::new(ip.to_be_bytes().into(), name, password, Some("hash"))
     }
 
     /// Attempts a login, and returns whether it succeeded, or `None` if it was throttled.
     fn login(
         throttle: &mut Throttle,
-        host: u32,
+        ip: u32,
         name: &str,
         password: &str,
         now: Instant,
     ) -> Option<bool> {
-        let (attempt, is_correct) = (attempt(host, name, password), password == "right");
+        let (attempt, is_correct) = (attempt(ip, name, password), password == "right");
         let cached = throttle.begin(&attempt, now).ok()?;
         cached.or_else(|| {
             throttle

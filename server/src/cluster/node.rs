@@ -228,7 +228,7 @@ impl Node {
             .filter(|(_, (_, until))| *until <= now.instant);
         let expired: Vec<Uuid> = expired.map(|(id, _)| *id).collect();
         for id in expired {
-            self.confirm_dead(now, id);
+            self.remove_if_reported_dead(now, id);
         }
         self.drain_events(now);
     }
@@ -292,7 +292,7 @@ impl Node {
             Action::Close { link, reason } => Effect::Close { link, reason },
             Action::Lost { peer } => {
                 self.effects.push_back(Effect::LinkLost { peer });
-                return self.confirm_dead(now, peer);
+                return self.remove_if_reported_dead(now, peer);
             }
             // A refused connection proves that the peer is dead only if a link to it has worked
             // before. Otherwise a firewall may be the cause.
@@ -317,7 +317,7 @@ impl Node {
     }
 
     /// Removes the member `id` if it is in `awaiting_refutation`, and otherwise does nothing.
-    fn confirm_dead(&mut self, now: Now, id: Uuid) {
+    fn remove_if_reported_dead(&mut self, now: Now, id: Uuid) {
         if let Some((member, _)) = self.awaiting_refutation.remove(&id) {
             self.remove_member(now, member, /* left */ false);
         }

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn unspecified_addresses_are_advertised_as_reachable_ones() {
+    fn routable_addr_replaces_unspecified_address() {
         assert_eq!(
             routable_addr(addr("192.0.2.1:7"), Some(addr("127.0.0.1:1"))),
             addr("192.0.2.1:7")

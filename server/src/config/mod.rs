@@ -410,7 +410,7 @@ impl Resolver {
         const MIB: usize = 1 << 20;
         const GIB: usize = 1 << 30;
         let defaults = Limits::default();
-        let capacity = max_clients_for_fd_limit(host.fd_limit);
+        let fd_capacity = max_clients_for_fd_limit(host.fd_limit);
 
         let max_memory = self.resolve(
             "max-memory",
@@ -420,7 +420,7 @@ impl Resolver {
         );
         let max_clients = self.resolve(
             "max-clients",
-            capacity,
+            fd_capacity,
             count(1..=MAX_CLIENTS),
             usize::to_string,
         );
@@ -543,10 +543,10 @@ impl Resolver {
             usize::to_string,
         ) as u64;
 
-        if max_clients > capacity {
+        if max_clients > fd_capacity {
             self.raw.warnings.push(format!(
                 "max-clients is {max_clients}, but the open file limit allows only \
-                     {capacity}; raise it with `ulimit -Hn` or LimitNOFILE= in systemd"
+                     {fd_capacity}; raise it with `ulimit -Hn` or LimitNOFILE= in systemd"
             ));
         }
         if max_queue < max_frame.max(max_line) {

@@ -258,7 +258,7 @@ pub fn command() -> Command {
             "See `hubbubd --help` for all options, environment variables, the configuration file \
              and examples.",
         )
-        .args(args(|_| true))
+        .args(option_args(|_| true))
         .subcommand(
             Command::new("check")
                 .about("Validate the configuration and print every setting and its source")
@@ -274,7 +274,7 @@ pub fn command() -> Command {
                     )
                     .long("database"),
                 )
-                .args(args(|option| option.name != "database")),
+                .args(option_args(|option| option.name != "database")),
         )
         .subcommand(
             Command::new("backup")
@@ -292,7 +292,7 @@ pub fn command() -> Command {
                         .value_parser(clap::value_parser!(std::path::PathBuf))
                         .help("Destination file, which must not exist"),
                 )
-                .args(args(|option| option.is_selector)),
+                .args(option_args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("migrate")
@@ -329,14 +329,14 @@ pub fn command() -> Command {
                         .conflicts_with("to")
                         .help("Create a new hubbub.db from this PostgreSQL database"),
                 )
-                .args(args(|option| {
+                .args(option_args(|option| {
                     ["name", "cluster", "data-dir"].contains(&option.name)
                 })),
         )
         .subcommand(
             Command::new("rotate-secret")
                 .about("Replace the cluster secret in the database; works while the servers run")
-                .args(args(|option| {
+                .args(option_args(|option| {
                     ["cluster", "data-dir", "run-dir", "store"].contains(&option.name)
                 })),
         )
@@ -348,7 +348,7 @@ pub fn command() -> Command {
                      responding.",
                 )
                 .arg(flag("json", "Print JSON"))
-                .args(args(|option| option.is_selector)),
+                .args(option_args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("shutdown")
@@ -370,7 +370,7 @@ pub fn command() -> Command {
                         .default_value("15s")
                         .help("How long to wait for each server to exit"),
                 )
-                .args(args(|option| option.is_selector)),
+                .args(option_args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("config")
@@ -406,7 +406,7 @@ pub fn command() -> Command {
 }
 
 /// Returns the arguments for `--config` and for the options that `include` accepts.
-fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
+fn option_args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
     let file = Arg::new(CONFIG)
         .long(CONFIG)
         .value_name("PATH")

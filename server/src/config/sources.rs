@@ -209,7 +209,7 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
             errors.push(format!(
                 "{}: {}",
                 source_at(key.span().start),
-                unknown_key(key.get_ref(), value.get_ref())
+                unknown_key_message(key.get_ref(), value.get_ref())
             ));
             continue;
         };
@@ -244,7 +244,7 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
     (values, errors)
 }
 
-fn unknown_key(key: &str, value: &DeValue<'_>) -> String {
+fn unknown_key_message(key: &str, value: &DeValue<'_>) -> String {
     let quoted = quote(key);
     match closest_match(key, OPTIONS.iter().map(|option| option.name)) {
         Some(suggestion) => format!("{quoted} is not an option; did you mean {suggestion}?"),

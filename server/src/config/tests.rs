@@ -117,7 +117,7 @@ fn every_option_resolves_to_its_documented_default() {
             .value;
         let documented = option.default;
         // Defaults that depend on the machine are described in words.
-        let described = [
+        let described_in_words = [
             "name",
             "run-dir",
             "workers",
@@ -127,7 +127,8 @@ fn every_option_resolves_to_its_documented_default() {
             "max-memory",
             "max-clients",
         ];
-        let is_described = described.contains(&option.name) || documented.ends_with("--max-memory");
+        let is_described =
+            described_in_words.contains(&option.name) || documented.ends_with("--max-memory");
         let is_equal = match (
             values::unbounded_duration(documented),
             values::unbounded_duration(value),
@@ -206,7 +207,7 @@ fn flags_override_environment_which_overrides_file() {
 }
 
 #[test]
-fn every_option_reports_errors_from_each_source() {
+fn invalid_value_error_names_its_source() {
     let invalid = [
         ("listen", "nowhere"),
         ("peer-listen", "7412"),
@@ -381,7 +382,7 @@ fn plaintext_external_listener_requires_insecure() {
 }
 
 #[test]
-fn data_dir_follows_data_home_and_server_name() {
+fn data_dir_is_derived_from_home_and_server_name() {
     let dir = |variables: &[(&str, &str)]| load_with(&[], variables).unwrap().config.data_dir.value;
     // A named server gets its own subdirectory.
     assert_eq!(
@@ -420,7 +421,7 @@ fn data_dir_follows_data_home_and_server_name() {
 }
 
 #[test]
-fn selector_loads_despite_other_invalid_options() {
+fn selector_ignores_unrelated_invalid_options() {
     let select = |args: &[&str], variable: (&str, &str)| {
         let args = ["hubbubd", "status"].iter().chain(args);
         let matches = command().try_get_matches_from(args).unwrap();
@@ -459,7 +460,7 @@ fn selector_loads_despite_other_invalid_options() {
 }
 
 #[test]
-fn runtime_dir_follows_xdg_unless_configured() {
+fn runtime_dir_defaults_to_xdg_runtime_dir() {
     let mut host = host_info(&[("HOME", "/h")]);
     host.runtime_dir = Some("/run/user/1000".into());
     let matches = command().try_get_matches_from(["hubbubd"]).unwrap();
@@ -645,7 +646,7 @@ fn questionable_values_cause_warnings() {
 }
 
 #[test]
-fn max_clients_follows_fd_limit() {
+fn max_clients_is_derived_from_fd_limit() {
     assert_eq!(max_clients_for_fd_limit(Some(256)), 192);
     assert_eq!(
         (

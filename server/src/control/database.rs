@@ -125,30 +125,30 @@ pub fn rotate_secret(
     )?;
     transaction.commit()?;
 
-    let (delay, end) = (
+    let (switch_after_s, reject_after_s) = (
         ROTATION_DELAY.as_secs(),
         (ROTATION_DELAY + ROTATION_OVERLAP).as_secs(),
     );
     writeln!(
         out,
-        "servers will switch to the new secret in {delay} s and reject the old one in {end} s"
+        "servers will switch to the new secret in {switch_after_s} s and reject the old one in {reject_after_s} s"
     )?;
     Ok(EXIT_SUCCESS)
 }
 
 /// Returns the directory of the selected SQLite file. If the hub uses PostgreSQL, fails with an
-/// error that ends with the advice in `postgres_hint`.
+/// error that ends with the advice in `postgres_advice`.
 fn sqlite_dir(
     selector: &ServerSelector,
     store: &StoreConfig,
-    postgres_hint: &str,
+    postgres_advice: &str,
 ) -> anyhow::Result<PathBuf> {
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY_ERROR);
     }
     let db_dir = crate::files::data_dir::resolve(&database_dir(selector)?)?;
     if let Some(Location::Postgres(store)) = Marker::new(&db_dir).location()? {
-        bail!("this server stores its data in {store}; {postgres_hint}");
+        bail!("this server stores its data in {store}; {postgres_advice}");
     }
     if !has_own_database(&db_dir)? {
         bail!(

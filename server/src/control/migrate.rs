@@ -120,7 +120,9 @@ pub fn migrate_from(
     let old_sqlite = path.exists().then(|| open_sqlite(&db_dir)).transpose()?;
     let mut postgres = open_postgres(selector, store)?;
     let mut channels = 0;
-    postgres.reader()?.channels(&mut |_| channels += 1)?;
+    postgres
+        .reader()?
+        .for_each_channel(&mut |_| channels += 1)?;
     if channels == 0 {
         bail!("{store} contains no Hubbub data; check the database URL");
     }
@@ -145,7 +147,7 @@ pub fn migrate_from(
         return point_directories_to(&other_dirs, &db_dir, out);
     }
 
-    if !postgres.watch()?.incoming(1)?.is_empty() {
+    if !postgres.watch()?.incoming_channels(1)?.is_empty() {
         bail!(
             "{store} has pending messages from hubbub_publish; stop the publishing applications \
              and run a server until hubbub.incoming is empty"

@@ -328,10 +328,11 @@ mod tests {
         let path = dir.path().join("hubbubd.pid");
         let pid_file = PidFile::acquire(&path).unwrap();
         let pid = std::process::id();
-        let early = PidFile::acquire(&path).err().unwrap().to_string();
+        let error_while_starting = PidFile::acquire(&path).err().unwrap().to_string();
         assert!(
-            early.contains(&format!("pid {pid}")) && early.contains("still starting"),
-            "{early}"
+            error_while_starting.contains(&format!("pid {pid}"))
+                && error_while_starting.contains("still starting"),
+            "{error_while_starting}"
         );
         pid_file.write_ready_info(&example()).unwrap();
         let error = PidFile::acquire(&path).err().unwrap().to_string();
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_probe_does_not_prevent_acquire() {
+    fn acquire_waits_for_slow_probe() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hubbubd.pid");
         let probed = File::create(&path).unwrap();

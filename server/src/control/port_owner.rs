@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcard_address_conflicts_with_every_address() {
+    fn wildcard_conflicts_with_any_address_on_same_port() {
         let conflict = |a: &str, b: &str| conflicts(a.parse().expect(a), b.parse().expect(b));
         assert!(conflict("0.0.0.0:7", "127.0.0.1:7") && conflict("127.0.0.1:7", "[::]:7"));
         assert!(!conflict("127.0.0.1:7", "127.0.0.2:7") && !conflict("127.0.0.1:7", "127.0.0.1:8"));

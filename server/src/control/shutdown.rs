@@ -45,8 +45,10 @@ pub fn shutdown(
             bail!("servers of several clusters are running; choose one with --cluster")
         }
     };
-    let absolute = std::path::absolute(&pid_file)?;
-    let selected = running.iter().find(|server| server.pid_file == absolute);
+    let absolute_pid_file = std::path::absolute(&pid_file)?;
+    let selected = running
+        .iter()
+        .find(|server| server.pid_file == absolute_pid_file);
     if let (Some(server), Some(cluster), false) = (selected, &selector.cluster, selector.is_exact) {
         // The default pid file belongs to whichever server started first, which may be in another
         // cluster.
@@ -77,7 +79,7 @@ pub fn shutdown(
 
     let others = running
         .iter()
-        .filter(|server| in_cluster(server, cluster) && server.pid_file != absolute);
+        .filter(|server| in_cluster(server, cluster) && server.pid_file != absolute_pid_file);
     if all {
         for server in others {
             let server_code = stop_server(&server.pid_file, timeout, out)?;
@@ -116,7 +118,7 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
         }
     };
     let pid = server.pid;
-    signal(&server, pid_file)?;
+    send_sigterm(&server, pid_file)?;
 
     let started = Instant::now();
     let on_terminal = std::io::stderr().is_terminal();
@@ -145,7 +147,7 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     Ok(EXIT_STILL_RUNNING)
 }
 
-fn signal(server: &RunningServer, pid_file: &Path) -> anyhow::Result<()> {
+fn send_sigterm(server: &RunningServer, pid_file: &Path) -> anyhow::Result<()> {
     let process_uid = fs::metadata(format!("/proc/{}", server.pid))
         .map(|process| process.uid())
         .ok();

@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_rejecting_or_unresponsive_server() {
+    fn reports_rejection_or_missing_response() {
         let cases = [
             (
                 "{\"re\":1,\"error\":{\"code\":\"draining\",\"message\":\"this server ends\"}}\n",

@@ -76,7 +76,7 @@ impl AclSync {
         mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
         on_commit: impl FnOnce(&Changes),
     ) -> Result<(), ProtocolError> {
-        let busy = || {
+        let busy_error = || {
             ProtocolError::new(
                 Code::Storage,
                 "the database is not accepting writes; try again later",
@@ -84,7 +84,7 @@ impl AclSync {
         };
         let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock())
             .await
-            .ok_or_else(busy)?;
+            .ok_or_else(busy_error)?;
 
         let access = self.cluster.access.clone();
         let transaction = engine.store.transact_acl(
@@ -109,11 +109,11 @@ impl AclSync {
                     .is_ok_and(|(.., changes)| changes.affects_acl() || changes.revokes_token())
             },
         );
-        let (version, notified, changes) = transaction.await??;
+        let (version, notified_admins, changes) = transaction.await??;
         on_commit(&changes);
         self.cluster.access.apply(version, changes);
         drop(guard);
-        for admin in notified {
+        for admin in notified_admins {
             engine.hints.broadcast(Hint::Inbox(admin));
         }
 
@@ -156,7 +156,7 @@ impl AclSync {
         let (this, engine) = (self.clone(), engine.clone());
         let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
         self.barrier
-            .get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
+            .get_or_init(|| Barrier::start_for_cache("acl", &self.cluster, writer, refresh));
     }
 
     /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
@@ -191,15 +191,15 @@ impl AclSync {
 
     /// Returns the last-used time of each token by ID, optionally for one account only. While the
     /// database is unavailable, returns only this server's recent uses.
-    pub async fn last_used(
+    pub async fn token_last_used(
         &self,
         engine: &Engine,
-        tenant: u64,
+        tenant_id: u64,
         account: Option<String>,
     ) -> HashMap<String, i64> {
-        let stored = engine
-            .store
-            .query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
+        let stored = engine.store.query(tenant_id, move |sql| {
+            acl::token_uses(sql, account.as_deref())
+        });
         let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
         for (id, at_ms) in &self.token_uses.lock().recent {

@@ -25,7 +25,7 @@ pub(crate) const RETENTION_MS: i64 = 7 * 86_400_000;
 pub(crate) const MIN_CHARGE: usize = 4 << 10;
 /// Time without a new chunk after which an incomplete upload is considered abandoned, in
 /// milliseconds. This implies a minimum rate of 437 bytes per second.
-pub(crate) const MAX_UPLOAD_MS: i64 = 10 * 60_000;
+pub(crate) const UPLOAD_IDLE_TIMEOUT_MS: i64 = 10 * 60_000;
 /// Interval between scans for expired attachments.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -177,7 +177,7 @@ impl Attachments {
         let mut clock = None;
         loop {
             let read = self.store.query(Tenant::default().id, |sql| {
-                let expired = attachment::expired(sql, RETENTION_MS, MAX_UPLOAD_MS)?;
+                let expired = attachment::expired(sql, RETENTION_MS, UPLOAD_IDLE_TIMEOUT_MS)?;
                 Ok((
                     expired,
                     attachment::needs_purge(sql)?,
@@ -337,9 +337,10 @@ impl Upload {
         let used: usize = in_flight_bytes.values().sum();
         let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
         // Exclude the tenant's own usage, so that a single file can use its entire quota.
-        let other_tenants = used + bytes - tenant_total;
+        let used_by_others = used + bytes - tenant_total;
 
-        if used + bytes > capacity || !self.tenant.may_hold(tenant_total, other_tenants, capacity) {
+        if used + bytes > capacity || !self.tenant.may_hold(tenant_total, used_by_others, capacity)
+        {
             // If this is the only upload in progress, a retry would fail too, so report the file as
             // too large.
             return Err(if used == self.written {
@@ -472,8 +473,11 @@ fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option
     let (tenant, owner) = (usage.tenant, owner(usage.tenant));
     let fits = |freed| usage.fits(size, freed);
     let (mut victims, mut freed) = (Vec::new(), 0);
-    let sources = [attachment::oldest_of, attachment::oldest_of_others];
-    for next_page in &sources[..if tenant.is_limited() { 1 } else { 2 }] {
+    let page_queries = [
+        attachment::oldest_by_owner,
+        attachment::oldest_by_other_owners,
+    ];
+    for next_page in &page_queries[..if tenant.is_limited() { 1 } else { 2 }] {
         let mut after = (i64::MIN, 0);
         while !fits(freed) {
             let page = next_page(sql, &owner, after)?;

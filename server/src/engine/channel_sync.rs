@@ -146,26 +146,26 @@ impl ChannelSync {
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         self.barrier.get_or_init(|| {
-            Barrier::for_cache("channels", &self.cluster, writer, move |_| {
+            Barrier::start_for_cache("channels", &self.cluster, writer, move |_| {
                 this.refresh(&engine)
             })
         });
     }
 
     fn update(&self, sql: &mut dyn Reader) -> Result<(), Error> {
-        let (cache, mut cached) = (&self.hub.channels, self.cursor.lock());
+        let (cache, mut cached_cursor) = (&self.hub.channels, self.cursor.lock());
         // Read the cursor before the rows. Any newer rows are simply applied again on the next
         // update.
         let cursor = channels::cursor(sql)?;
-        if *cached == Some(cursor) {
+        if *cached_cursor == Some(cursor) {
             return Ok(());
         }
 
         cache.metadata.set_stored_rules(stored_rules(sql)?);
         cache.set_metadata_version(cursor.version);
-        match *cached {
-            Some(cached) if cursor.is_reachable_from(cached) => {
-                for channel in channels::changed_after(sql, cached.version)? {
+        match *cached_cursor {
+            Some(previous) if cursor.is_reachable_from(previous) => {
+                for channel in channels::changed_after(sql, previous.version)? {
                     self.apply(channel);
                 }
             }
@@ -185,7 +185,7 @@ impl ChannelSync {
                 }
             }
         }
-        *cached = Some(cursor);
+        *cached_cursor = Some(cursor);
         Ok(())
     }
 

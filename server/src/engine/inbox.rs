@@ -18,7 +18,7 @@ use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::inbox::{self, Envelope};
-use hubbub_store::repository::queue::{self, Claim, Job, Lease};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::pin::pin;
@@ -90,7 +90,10 @@ impl Inboxes {
         loop {
             let account_added = self.account_added.listen();
             for account in std::mem::take(&mut *self.new_accounts.lock()) {
-                rt::spawn(self.clone().drain(account, engine.clone(), writer.clone()));
+                rt::spawn(
+                    self.clone()
+                        .deliver_all(account, engine.clone(), writer.clone()),
+                );
             }
 
             // An inbox hint signals that a message was stored. Its recipient may have logged in
@@ -115,7 +118,7 @@ impl Inboxes {
     }
 
     /// Delivers messages until the inbox is empty or the account has no local connection.
-    async fn drain(self: Arc<Self>, account: AccountId, engine: Engine, writer: Arc<Writer>) {
+    async fn deliver_all(self: Arc<Self>, account: AccountId, engine: Engine, writer: Arc<Writer>) {
         let mut is_empty = false;
         while let Some(client) = self.next_reader(&account, is_empty) {
             let claimed = claim(&engine, &account, &client).await;
@@ -170,10 +173,10 @@ async fn claim(
 ) -> Result<ClaimOutcome, ProtocolError> {
     let (name, serial) = (fold_case(&account.name), account.serial);
     // JSON escaping can expand each byte to six.
-    let claim = Claim {
-        jobs: MAX_CLAIM,
-        bytes: client.outbox.reply_capacity() / 6,
-        lease: LEASE_DURATION,
+    let claim = ClaimLimits {
+        max_jobs: MAX_CLAIM,
+        max_bytes: client.outbox.reply_capacity() / 6,
+        lease_duration: LEASE_DURATION,
     };
     engine
         .try_claim(

@@ -68,7 +68,9 @@ impl Poller {
 impl Barrier {
     /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs whenever a
     /// peer requests it, and once per [`POLL_INTERVAL`].
-    pub(super) fn for_cache<F: Future<Output = Result<(), ProtocolError>> + Send + 'static>(
+    pub(super) fn start_for_cache<
+        F: Future<Output = Result<(), ProtocolError>> + Send + 'static,
+    >(
         name: &'static str,
         cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,

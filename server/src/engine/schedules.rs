@@ -167,17 +167,17 @@ impl Schedules {
             let cached = cached_total
                 .lock()
                 .filter(|(computed_at, _)| computed_at.elapsed() < POLL_INTERVAL);
-            let (computed_at, mut total) = match cached {
+            let (computed_at, mut total_bytes) = match cached {
                 Some(cached) => cached,
                 None => (Instant::now(), schedule::total_bytes(sql)?),
             };
-            *cached_total.lock() = Some((computed_at, total));
+            *cached_total.lock() = Some((computed_at, total_bytes));
             if let Some(old) = queue::get(sql, queue, &new_schedule.key)?
                 .map(Schedule::from_job)
                 .transpose()?
             {
                 new_schedule.value.id = old.value.id;
-                total = total.saturating_sub(old.bytes());
+                total_bytes = total_bytes.saturating_sub(old.bytes());
                 tenant_bytes = tenant_bytes.saturating_sub(if old.owner == new_schedule.owner {
                     old.bytes()
                 } else {
@@ -185,13 +185,13 @@ impl Schedules {
                 });
             }
             let bytes = new_schedule.bytes();
-            if let Err(error) = check_quota(bytes, tenant_bytes, total, tenant) {
+            if let Err(error) = check_quota(bytes, tenant_bytes, total_bytes, tenant) {
                 return Ok(Err(error));
             }
 
             new_schedule.write(sql, queue)?;
             // A rollback leaves the cached total wrong until it is next recomputed.
-            *cached_total.lock() = Some((computed_at, total + bytes));
+            *cached_total.lock() = Some((computed_at, total_bytes + bytes));
             Ok(Ok((new_schedule.value.id, new_schedule.due_ms)))
         });
         transaction.await?
@@ -302,7 +302,7 @@ impl Schedules {
 fn check_quota(
     bytes: usize,
     tenant_bytes: usize,
-    total: usize,
+    total_bytes: usize,
     tenant: Tenant,
 ) -> Result<(), ProtocolError> {
     let too_many = |message: String| Err(ProtocolError::new(Code::TooMany, message));
@@ -312,12 +312,12 @@ fn check_quota(
              or address; cancel some or wait"
         ));
     }
-    if total + bytes > MAX_SCHEDULED_BYTES {
+    if total_bytes + bytes > MAX_SCHEDULED_BYTES {
         return too_many(format!(
             "the hub's schedule storage is full (limit: {MAX_SCHEDULED_BYTES} bytes)"
         ));
     }
-    if !tenant.may_hold(tenant_bytes + bytes, total, MAX_SCHEDULED_BYTES) {
+    if !tenant.may_hold(tenant_bytes + bytes, total_bytes, MAX_SCHEDULED_BYTES) {
         return Err(exceeded("schedules"));
     }
     Ok(())

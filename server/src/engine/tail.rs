@@ -81,7 +81,7 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
     };
     let is_behind = || tail.lock().position() < last_position;
     if is_behind() {
-        tail.request_read();
+        tail.request_catch_up();
     }
     while is_behind() {
         rt::sleep(CATCH_UP_INTERVAL).await;
@@ -140,7 +140,7 @@ async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &
     let end = page.resume_after().unwrap_or(last_position);
     hub.channels.history.observe(end);
     if !tail.lock().try_advance_to(previous, end) || page.has_more() {
-        tail.request_read();
+        tail.request_catch_up();
     }
     writer.finish_turn(turn).await;
 }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn ensure_private_dir_rejects_open_mode_and_symlink() {
+    fn ensure_private_dir_rejects_permissive_mode_and_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hubbub-1000");
         ensure_private_dir(&path).unwrap();

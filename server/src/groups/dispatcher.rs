@@ -17,7 +17,7 @@ use futures::future::{Either, FutureExt, select};
 use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
 use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_store::repository::queue::{self, Claim, Job, Lease};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeSet, HashMap};
@@ -61,7 +61,7 @@ pub(super) struct Dispatcher {
 struct Round {
     completions: Vec<(Lease, JobUpdate)>,
     renewals: Vec<Lease>,
-    claims: Vec<(GroupId, Claim)>,
+    claims: Vec<(GroupId, ClaimLimits)>,
 }
 
 /// The database update for a finished delivery.
@@ -106,7 +106,7 @@ impl Dispatcher {
         let hub = self.server.hub.clone();
         loop {
             let activity = hub.groups.listen();
-            for group in hub.groups.take_with_new_jobs() {
+            for group in hub.groups.take_groups_with_new_jobs() {
                 self.engine.hints.broadcast(Hint::Queue(group));
             }
             let hints = self.hints.next().now_or_never().unwrap_or_default();
@@ -114,12 +114,12 @@ impl Dispatcher {
 
             let mut turn = TurnContext::new(Now::read());
             let now = turn.now.instant;
-            let deadline = hub.groups.deliveries.expire(&mut turn);
-            for group in hub.groups.take_with_new_members() {
+            let next_ack_deadline = hub.groups.deliveries.expire(&mut turn);
+            for group in hub.groups.take_groups_with_new_members() {
                 self.due.insert(group, now);
             }
             let mut round = Round {
-                renewals: self.due_renewals(deadline.is_some(), now),
+                renewals: self.take_due_renewals(next_ack_deadline.is_some(), now),
                 ..Round::default()
             };
             let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
@@ -140,7 +140,7 @@ impl Dispatcher {
             } else if stop.is_closed() {
                 return;
             } else {
-                let wake_at = [deadline, self.renew_at, next_claim]
+                let wake_at = [next_ack_deadline, self.renew_at, next_claim]
                     .into_iter()
                     .flatten()
                     .min();
@@ -174,7 +174,7 @@ impl Dispatcher {
         }
     }
 
-    fn due_renewals(&mut self, has_deliveries: bool, now: Instant) -> Vec<Lease> {
+    fn take_due_renewals(&mut self, has_deliveries: bool, now: Instant) -> Vec<Lease> {
         if !has_deliveries {
             self.renew_at = None;
             return Vec::new();
@@ -267,10 +267,10 @@ impl Dispatcher {
         for (_, jobs, group) in &ready {
             round.claims.push((
                 group.id,
-                Claim {
-                    jobs: MAX_JOBS_PER_GROUP.min(*jobs),
-                    bytes,
-                    lease: LEASE_DURATION,
+                ClaimLimits {
+                    max_jobs: MAX_JOBS_PER_GROUP.min(*jobs),
+                    max_bytes: bytes,
+                    lease_duration: LEASE_DURATION,
                 },
             ));
         }
@@ -430,7 +430,7 @@ impl Round {
         let mut claimed = Vec::new();
         for &(group, claim) in &self.claims {
             let jobs = queue::claim(sql, group, claim)?;
-            let is_full = jobs.len() == claim.jobs;
+            let is_full = jobs.len() == claim.max_jobs;
             claimed.push((
                 jobs,
                 if is_full {

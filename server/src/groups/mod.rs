@@ -21,7 +21,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
-use hubbub_store::repository::queue::{Claim, Job};
+use hubbub_store::repository::queue::{ClaimLimits, Job};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,10 +31,10 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Jobs of a deleted group purged per transaction, roughly 10 ms of work.
 const PURGE_BATCH: usize = 1_000;
 /// Limits for one batch of dead letters, roughly a millisecond of delivery work.
-const DEAD_LETTER_CLAIM: Claim = Claim {
-    jobs: 256,
-    bytes: 1 << 20,
-    lease: LEASE_DURATION,
+const DEAD_LETTER_CLAIM: ClaimLimits = ClaimLimits {
+    max_jobs: 256,
+    max_bytes: 1 << 20,
+    lease_duration: LEASE_DURATION,
 };
 
 /// A handle to the running tasks.
@@ -179,7 +179,7 @@ impl TaskContext {
     async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
         let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
         let mut poller = Poller::new(&self.engine, Hint::Groups);
-        let mut touched = HashMap::<GroupId, Instant>::new();
+        let mut use_stored_at = HashMap::<GroupId, Instant>::new();
         loop {
             let active: Vec<_> = cache
                 .member_counts()
@@ -211,17 +211,17 @@ impl TaskContext {
                 }
             }
 
-            touched.retain(|_, at| at.elapsed() < EXPIRY_INTERVAL);
-            let untouched = cache
+            use_stored_at.retain(|_, at| at.elapsed() < EXPIRY_INTERVAL);
+            let not_recently_stored = cache
                 .all()
                 .into_iter()
-                .filter(|group| !touched.contains_key(&group.id));
-            let used: Vec<_> = untouched
-                .filter(|group| group.take_was_used())
+                .filter(|group| !use_stored_at.contains_key(&group.id));
+            let used: Vec<_> = not_recently_stored
+                .filter(|group| group.check_and_reset_activity())
                 .map(|group| group.id)
                 .collect();
             if !used.is_empty() {
-                touched.extend(used.iter().map(|group| (*group, Instant::now())));
+                use_stored_at.extend(used.iter().map(|group| (*group, Instant::now())));
                 drop(store.transact_without_fsync(move |sql| groups::touch(sql, &used)));
             }
             poller.wait(None, pending::<()>()).await;
@@ -239,7 +239,7 @@ impl TaskContext {
     /// any work.
     async fn maintain_once(&self) -> Result<bool> {
         let (store, tenant) = (&self.engine.store, Tenant::default().id);
-        let now = MessageId::hlc_at(
+        let now_hlc = MessageId::hlc_at(
             self.server
                 .hub
                 .channels
@@ -247,7 +247,7 @@ impl TaskContext {
                 .clock_ms(Now::read().unix_ms),
         );
         let backfills = store
-            .query(tenant, move |sql| groups::backfills(sql, now))
+            .query(tenant, move |sql| groups::backfills(sql, now_hlc))
             .await?;
         let has_backfills = !backfills.is_empty();
         for backfill in backfills {

@@ -44,7 +44,7 @@ impl TaskContext {
     }
 
     /// Returns the newest job that must be evicted for the group to fit into `share` bytes.
-    async fn last_excess_job(&self, group: GroupId, share: usize) -> Result<Option<JobOrder>> {
+    async fn last_excess_job(&self, group_id: GroupId, share: usize) -> Result<Option<JobOrder>> {
         let (mut before, mut total) = ((i64::MAX, i64::MAX), 0);
         loop {
             rt::sleep(QUERY_PAUSE).await;
@@ -52,7 +52,7 @@ impl TaskContext {
                 .engine
                 .store
                 .query(Tenant::default().id, move |sql| {
-                    groups::job_sizes(sql, group, before, PAGE_SIZE)
+                    groups::job_sizes(sql, group_id, before, PAGE_SIZE)
                 })
                 .await?;
             for &(job, bytes) in &page {

@@ -211,21 +211,21 @@ fn write_lines(
             batch.push_str(&line);
             count += 1;
         }
-        write_or_count(&mut output, &batch, count, dropped, &mut is_mid_line);
+        write_or_drop(&mut output, &batch, count, dropped, &mut is_mid_line);
 
         let lost = dropped.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let message = "dropped log lines because standard output was not being read";
             let fields = vec![("dropped".into(), lost.into())];
             let line = Event::new(now_ms(), Level::Warn, message.into(), fields).render(style);
-            write_or_count(&mut output, &line, lost, dropped, &mut is_mid_line);
+            write_or_drop(&mut output, &line, lost, dropped, &mut is_mid_line);
         }
     }
 }
 
 /// Writes `lines`, or counts them as dropped on failure. `is_mid_line` tracks whether the previous
 /// write may have ended in the middle of a line, in which case a newline is written first.
-fn write_or_count(
+fn write_or_drop(
     output: &mut impl Write,
     lines: &str,
     count: u64,

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn other_output_becomes_one_line() {
+    fn non_femme_output_becomes_info_event() {
         for (line, expected) in [
             ("printed by a library\n", "printed by a library"),
             ("{\"level\":30}\n", "{\"level\":30}"),

@@ -71,7 +71,7 @@ pub trait Protocol: Send + Sync {
     fn is_finished(&self) -> bool;
 
     /// Returns the protocol to switch to, if the client requested a switch.
-    fn successor(&mut self) -> Option<Box<dyn Protocol>> {
+    fn take_next_protocol(&mut self) -> Option<Box<dyn Protocol>> {
         None
     }
 
@@ -546,7 +546,7 @@ impl ConnectionHandler {
         }
 
         let consumed = self.protocol.on_data(turn, input);
-        let Some(next) = self.protocol.successor() else {
+        let Some(next) = self.protocol.take_next_protocol() else {
             return consumed;
         };
         self.protocol = next;

@@ -393,9 +393,9 @@ impl Writer {
     ///
     /// Must be called by the task whose push returned [`hubbub_hub::outbox::PushResult::Flush`].
     pub fn flush(self: &Arc<Self>, recipient: &impl Recipient) -> usize {
-        let (mut recycled, mut bytes) = (Chunk::default(), 0);
+        let (mut completed, mut bytes) = (Chunk::default(), 0);
         loop {
-            match recipient.outbox().next_chunk(recycled) {
+            match recipient.outbox().next_chunk(completed) {
                 NextWrite::Idle => break,
                 NextWrite::Ended => {
                     shutdown_write(recipient);
@@ -406,7 +406,7 @@ impl Writer {
                     let status = self.try_write(recipient, &mut chunk);
                     bytes += length - chunk.remaining();
                     match status {
-                        WriteStatus::Complete => recycled = chunk,
+                        WriteStatus::Complete => completed = chunk,
                         WriteStatus::Blocked => {
                             rt::spawn(self.clone().drain(recipient.clone(), chunk));
                             break;

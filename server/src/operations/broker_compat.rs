@@ -59,12 +59,12 @@ impl<'b> PublishBatch<'b> {
     pub fn begin(
         &mut self,
         name: Cow<'b, str>,
-        naming: &NameSyntax,
+        syntax: &NameSyntax,
         caller: &Caller,
         server: &Server,
         turn: &TurnContext,
     ) -> Result<()> {
-        let grant = server.authorize_publish(caller, &naming.channel(&name), turn.now)?;
+        let grant = server.authorize_publish(caller, &syntax.channel(&name), turn.now)?;
         self.max_len = server.max_batch_len(&grant);
         self.name = name;
         self.grant = Some(grant);

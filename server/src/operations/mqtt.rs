@@ -89,9 +89,9 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
             name: row.identity.name,
             subscriptions: row.subscriptions.len() as u64,
             queued: row.queued,
-            expires_at: row
-                .disconnected_ms
-                .map(|left_ms| format_time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
+            expires_at: row.disconnected_ms.map(|disconnected_ms| {
+                format_time(disconnected_ms + 1000 * i64::from(row.identity.expiry_s))
+            }),
         };
         Ok(sessions::list(sql, name.as_deref(), limit + 1)?
             .into_iter()

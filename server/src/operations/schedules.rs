@@ -52,7 +52,7 @@ pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
 fn store_schedule(
     call: Call<'_>,
     DueTime { at_ms, delay }: DueTime,
-    adds_sequence: bool,
+    adds_sequence_header: bool,
 ) -> Result<Outcome> {
     let Call {
         server,
@@ -85,7 +85,7 @@ fn store_schedule(
     message.reply = message
         .reply
         .map(|reply| reply.trim_start_matches('#').to_owned().into());
-    if adds_sequence && key.is_none() {
+    if adds_sequence_header && key.is_none() {
         message.headers.set("sequence", &id.to_string());
     }
     check_size(
@@ -310,10 +310,10 @@ async fn list(
         cursor = next;
         for row in page
             .into_iter()
-            .filter_map(|schedule| row(schedule, &server))
+            .filter_map(|schedule| to_row(schedule, &server))
         {
             // The fixed-size fields of a row take about 300 bytes.
-            let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.bytes();
+            let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.byte_len();
             if bytes > capacity || list.schedules.len() == MAX_LIST_ROWS {
                 list.truncated = true;
                 break;
@@ -331,7 +331,7 @@ async fn list(
     Ok(list)
 }
 
-fn row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
+fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
     let Envelope {
         id,
         key,
@@ -361,7 +361,7 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         command,
         ..
     } = &call;
-    let (name, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
+    let (description, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
         (Some(text), None) => {
             let id = text.parse().map_err(|_| {
                 ProtocolError::bad_argument(format!(
@@ -396,7 +396,7 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         move |_, canceled| match canceled? {
             Some(schedule) => reply_done(format!("canceled {}", schedule.id)),
             None => Err(ProtocolError::bad_argument(format!(
-                "schedule {name} does not exist; use schedules to list them"
+                "schedule {description} does not exist; use schedules to list them"
             ))),
         },
     )

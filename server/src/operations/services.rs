@@ -42,7 +42,7 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
             })?,
     };
 
-    let idempotency_key = server.scoped_key(
+    let idempotency_key = server.scoped_idempotency_key(
         caller,
         validate_channel_name(&service).unwrap_or(&service),
         command.text("once")?,

@@ -100,8 +100,8 @@ impl Protocols {
 
     /// Loads the state that changed while the server was joining the cluster. Call this after
     /// connecting to the other servers and before accepting clients.
-    pub async fn on_linked(&self) {
-        self.mqtt.on_linked().await;
+    pub async fn on_peers_connected(&self) {
+        self.mqtt.on_peers_connected().await;
     }
 
     /// Flushes the write-behind buffers. Call this after all clients are closed.
@@ -117,7 +117,7 @@ impl Protocols {
     }
 
     /// Notifies NATS clients that the server is draining.
-    pub async fn drain(&self, writer: &Writer) {
+    pub async fn announce_drain(&self, writer: &Writer) {
         let mut turn = TurnContext::new(Now::read());
         self.nats.broadcast_info(&mut turn);
         writer.finish_turn(turn).await;

@@ -44,7 +44,7 @@ pub(super) struct Dispatcher {
     pub requests: u64,
     /// Providers that disconnected while requests were still assigned to them, as pairs of client
     /// or peer key and disconnect time.
-    pub orphaned: Vec<(u64, Instant)>,
+    pub lost_responders: Vec<(u64, Instant)>,
     /// Services that recently lost their last provider, oldest first.
     pub departed: VecDeque<Arc<str>>,
     /// The services offered by each client, by client key.

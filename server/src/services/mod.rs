@@ -86,7 +86,7 @@ pub type Authorizer =
 
 /// The service registry and request router of one server.
 pub struct Services {
-    dispatch: Mutex<Dispatcher>,
+    dispatcher: Mutex<Dispatcher>,
     /// Notified when a new deadline is earlier than all others.
     pub deadline_changed: Event,
     /// While the server is draining, notified after each turn that completed a pending reply.
@@ -104,7 +104,7 @@ impl Default for Services {
     /// Creates a registry with only the built-in services.
     fn default() -> Self {
         let pool = Arc::<WorkerPool>::default();
-        let dispatch = Dispatcher {
+        let dispatcher = Dispatcher {
             services: builtins()
                 .map(|builtin| (builtin.name.into(), Service::new(builtin.about)))
                 .collect(),
@@ -112,13 +112,13 @@ impl Default for Services {
             pending: PendingReplies::default(),
             pool: pool.clone(),
             requests: 0,
-            orphaned: Vec::new(),
+            lost_responders: Vec::new(),
             departed: VecDeque::new(),
             offered: HashMap::new(),
             authorizer: None,
         };
         Services {
-            dispatch: Mutex::new(dispatch),
+            dispatcher: Mutex::new(dispatcher),
             deadline_changed: Event::new(),
             reply_sent: Event::new(),
             last_reply_count: AtomicU64::new(0),
@@ -151,14 +151,14 @@ impl Services {
 
         let name: Arc<str> = name.into();
         let memory_charge = client.lease_memory(SERVICE_BYTES)?;
-        let mut dispatch = self.dispatch.lock();
+        let mut dispatcher = self.dispatcher.lock();
         // If the client closes right after this check, `client_closed` waits for the lock and then
         // removes the new service.
         if client.is_closed() {
             return Ok(());
         }
 
-        let offered = dispatch.offered.entry(client.key).or_default();
+        let offered = dispatcher.offered.entry(client.key).or_default();
         if !offered.contains(&name) {
             if !memory::may_hold(offered.len() * SERVICE_BYTES) {
                 return Err(memory::exhausted_error());
@@ -171,7 +171,7 @@ impl Services {
             offered.push(name.clone());
         }
 
-        let service = dispatch
+        let service = dispatcher
             .services
             .entry(name.clone())
             .or_insert_with(|| Service::new(""));
@@ -189,7 +189,7 @@ impl Services {
         service
             .aliases
             .extend(alias.map(|alias| (client.key, alias.into())));
-        dispatch.mark_changed(&name);
+        dispatcher.mark_changed(&name);
         Ok(())
     }
 
@@ -197,8 +197,8 @@ impl Services {
     /// assigned to it.
     pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), ProtocolError> {
         let name = validate_name(name)?;
-        let mut dispatch = self.dispatch.lock();
-        let offered = dispatch.offered.get_mut(&client.key);
+        let mut dispatcher = self.dispatcher.lock();
+        let offered = dispatcher.offered.get_mut(&client.key);
         let index = offered.as_ref().and_then(|offered| {
             offered
                 .iter()
@@ -212,21 +212,21 @@ impl Services {
         };
         offered.swap_remove(index);
         if offered.is_empty() {
-            dispatch.offered.remove(&client.key);
+            dispatcher.offered.remove(&client.key);
         }
-        dispatch.remove_provider(name, client.key);
+        dispatcher.remove_provider(name, client.key);
         Ok(())
     }
 
     /// Returns `true` if the service exists on any server.
     pub fn contains(&self, name: &str) -> bool {
-        self.dispatch.lock().services.contains_key(name)
+        self.dispatcher.lock().services.contains_key(name)
     }
 
     /// Returns the description of a service, if clients on any server offer it.
     pub fn description(&self, name: &str) -> Option<String> {
-        let dispatch = self.dispatch.lock();
-        dispatch
+        let dispatcher = self.dispatcher.lock();
+        dispatcher
             .services
             .get(name)
             .filter(|service| service.is_offered())
@@ -235,7 +235,7 @@ impl Services {
 
     /// Returns the services that a client offers.
     pub fn offered_by(&self, client: &Client) -> Vec<Arc<str>> {
-        self.dispatch
+        self.dispatcher
             .lock()
             .offered
             .get(&client.key)
@@ -245,14 +245,14 @@ impl Services {
 
     /// Returns `true` if a client is waiting for a reply or has an unanswered request assigned.
     pub fn is_busy(&self, client: &Client) -> bool {
-        client.is_waiting() || self.dispatch.lock().pending.has_assigned(client.key)
+        client.is_waiting() || self.dispatcher.lock().pending.has_assigned(client.key)
     }
 
     /// Fails all pending requests of local clients with `error`.
     pub fn fail_all(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
-        let mut dispatch = self.dispatch.lock();
-        for pending in dispatch.pending.take_local() {
-            dispatch.fail(pending, error, hub, turn);
+        let mut dispatcher = self.dispatcher.lock();
+        for pending in dispatcher.pending.take_local() {
+            dispatcher.fail(pending, error, hub, turn);
         }
     }
 
@@ -276,12 +276,15 @@ impl Services {
 
         if let Some(key) = request.idempotency_key {
             let deadline = turn.now.instant + timeout;
-            let mut dispatch = self.dispatch.lock();
-            self.notify_if_earliest(deadline, &dispatch);
-            if dispatch.pending.reattach(key, caller, command_id, deadline) {
+            let mut dispatcher = self.dispatcher.lock();
+            self.notify_if_earliest(deadline, &dispatcher);
+            if dispatcher
+                .pending
+                .reattach(key, caller, command_id, deadline)
+            {
                 return Ok(());
             }
-            drop(dispatch);
+            drop(dispatcher);
             if let Some(response) = hub.dedup.lock().response(key, turn.now.instant) {
                 hub.send(
                     caller,
@@ -329,12 +332,16 @@ impl Services {
             caller.tenant(),
         );
         let from = caller.name();
-        let mut dispatch = self.dispatch.lock();
+        let mut dispatcher = self.dispatcher.lock();
         if !caller.outbox.is_open() {
             return Ok(()); // the caller is closing, so the request would never be cleaned up
         }
-        let Some((service, _)) = dispatch.services.get_key_value(name) else {
-            let (code, message) = if dispatch.departed.iter().any(|departed| **departed == *name) {
+        let Some((service, _)) = dispatcher.services.get_key_value(name) else {
+            let (code, message) = if dispatcher
+                .departed
+                .iter()
+                .any(|departed| **departed == *name)
+            {
                 (
                     Code::NoResponders,
                     format!("all providers of {name} have disconnected"),
@@ -371,14 +378,14 @@ impl Services {
         caller
             .pending_bytes
             .fetch_add(charged_bytes, Ordering::Relaxed);
-        self.start_request(&mut dispatch, pending, hub, turn);
+        self.start_request(&mut dispatcher, pending, hub, turn);
         Ok(())
     }
 
     /// Sets the check that is repeated before a request is redelivered, and before a provider's
     /// reply is accepted.
     pub fn set_authorizer(&self, authorizer: Authorizer) {
-        self.dispatch.lock().authorizer = Some(authorizer);
+        self.dispatcher.lock().authorizer = Some(authorizer);
     }
 
     /// Runs a built-in service on the current thread and updates its statistics.
@@ -392,9 +399,9 @@ impl Services {
         let response = pool::catch_panic(|| (builtin.handler)(task));
         let elapsed = started.elapsed();
         turn.consume_budget(elapsed.as_nanos() as usize / NANOS_PER_WORK_UNIT);
-        let mut dispatch = self.dispatch.lock();
-        dispatch.requests += 1;
-        if let Some(service) = dispatch.services.get_mut(builtin.name) {
+        let mut dispatcher = self.dispatcher.lock();
+        dispatcher.requests += 1;
+        if let Some(service) = dispatcher.services.get_mut(builtin.name) {
             service.requests += 1;
             service.record_completion(elapsed, response.is_ok());
         }
@@ -403,7 +410,7 @@ impl Services {
 
     /// Returns `true` if a client on any server offers the service.
     fn is_offered(&self, name: &str) -> bool {
-        self.dispatch
+        self.dispatcher
             .lock()
             .services
             .get(name)
@@ -416,9 +423,9 @@ impl Services {
             .response
             .as_ref()
             .map(|response| Payload::Json(response));
-        let mut dispatch = self.dispatch.lock();
-        if let Some(pending) = dispatch.pending.take(outcome.request, POOL_KEY) {
-            Self::complete(dispatch, pending, result, hub, turn);
+        let mut dispatcher = self.dispatcher.lock();
+        if let Some(pending) = dispatcher.pending.take(outcome.request_id, POOL_KEY) {
+            Self::complete(dispatcher, pending, result, hub, turn);
         }
     }
 
@@ -428,21 +435,21 @@ impl Services {
     /// idempotency key, the lock is held until the response is cached. A retry thus always finds
     /// either the pending request or its response.
     fn complete(
-        mut dispatch: MutexGuard<'_, Dispatcher>,
+        mut dispatcher: MutexGuard<'_, Dispatcher>,
         pending: Box<Pending>,
         result: Result<Payload<'_>, &ProtocolError>,
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        dispatch.record_completion(&pending, result.is_ok(), turn);
-        let _guard = pending.has_idempotency_key().then_some(dispatch);
+        dispatcher.record_completion(&pending, result.is_ok(), turn);
+        let _guard = pending.has_idempotency_key().then_some(dispatcher);
         reply(pending, result, hub, turn);
     }
 
     /// Counts a new request and routes it to a provider.
     fn start_request(
         &self,
-        dispatch: &mut Dispatcher,
+        dispatcher: &mut Dispatcher,
         pending: Box<Pending>,
         hub: &Hub,
         turn: &mut TurnContext,
@@ -450,17 +457,17 @@ impl Services {
         let PendingKind::Request(request) = &pending.kind else {
             return;
         };
-        dispatch.requests += 1;
-        if let Some(service) = dispatch.services.get_mut(&request.service) {
+        dispatcher.requests += 1;
+        if let Some(service) = dispatcher.services.get_mut(&request.service) {
             service.requests += 1;
         }
-        self.notify_if_earliest(pending.deadline, dispatch);
-        dispatch.route(pending, hub, turn);
+        self.notify_if_earliest(pending.deadline, dispatcher);
+        dispatcher.route(pending, hub, turn);
     }
 
     /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
-    fn notify_if_earliest(&self, deadline: Instant, dispatch: &Dispatcher) {
-        if dispatch
+    fn notify_if_earliest(&self, deadline: Instant, dispatcher: &Dispatcher) {
+        if dispatcher
             .pending
             .next_deadline()
             .is_none_or(|next| deadline < next)
@@ -480,13 +487,13 @@ impl Services {
     ) -> Result<(), ProtocolError> {
         check_size(response.unwrap_or_else(Payload::Text), None, &hub.limits)?;
         let id = u64::from_str_radix(request_id, 16).ok();
-        let mut dispatch = self.dispatch.lock();
-        let Some(pending) = id.and_then(|id| dispatch.pending.take(id, provider.key)) else {
+        let mut dispatcher = self.dispatcher.lock();
+        let Some(pending) = id.and_then(|id| dispatcher.pending.take(id, provider.key)) else {
             let message = "unknown request ID; the request may have timed out or been reassigned";
             return Err(ProtocolError::bad_argument(message));
         };
-        if let Err(error) = dispatch.reauthorize(provider, Permission::Read, &pending, turn) {
-            dispatch.redeliver(pending, hub, turn);
+        if let Err(error) = dispatcher.reauthorize(provider, Permission::Read, &pending, turn) {
+            dispatcher.redeliver(pending, hub, turn);
             return Err(error);
         }
 
@@ -496,18 +503,18 @@ impl Services {
             }
             PendingKind::ScatterGather(_) => ProtocolError::new(Code::Internal, text.to_owned()),
         });
-        Self::complete(dispatch, pending, result.as_ref().copied(), hub, turn);
+        Self::complete(dispatcher, pending, result.as_ref().copied(), hub, turn);
         Ok(())
     }
 
     /// Returns when to call [`Services::expire`] next.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let dispatch = self.dispatch.lock();
-        dispatch
-            .orphaned
+        let dispatcher = self.dispatcher.lock();
+        dispatcher
+            .lost_responders
             .last()
             .map(|(_, since)| *since)
-            .or_else(|| dispatch.pending.next_deadline())
+            .or_else(|| dispatcher.pending.next_deadline())
     }
 
     /// Times out overdue replies and reassigns the requests of disconnected providers, until the
@@ -518,9 +525,9 @@ impl Services {
             if turn.should_yield() {
                 return None;
             }
-            let mut dispatch = self.dispatch.lock();
-            let pending = dispatch.pending.take_expired(turn.now.instant)?;
-            dispatch.record_completion(&pending, /* is_ok */ false, turn);
+            let mut dispatcher = self.dispatcher.lock();
+            let pending = dispatcher.pending.take_expired(turn.now.instant)?;
+            dispatcher.record_completion(&pending, /* is_ok */ false, turn);
             // Charge for merging the responses received so far.
             let response_bytes = match &pending.kind {
                 PendingKind::ScatterGather(gather) => {
@@ -575,16 +582,16 @@ impl Services {
     /// exhausted.
     fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
         while !turn.should_yield() {
-            let mut dispatch = self.dispatch.lock();
-            let Some((key, _)) = dispatch.orphaned.last().copied() else {
+            let mut dispatcher = self.dispatcher.lock();
+            let Some((key, _)) = dispatcher.lost_responders.last().copied() else {
                 return;
             };
-            let Some(id) = dispatch.pending.first_assigned_to(key) else {
-                dispatch.orphaned.pop();
+            let Some(id) = dispatcher.pending.first_assigned_to(key) else {
+                dispatcher.lost_responders.pop();
                 continue;
             };
             turn.consume_budget(PENDING_REPLY_COST);
-            if let Some(PendingKind::ScatterGather(gather)) = dispatch
+            if let Some(PendingKind::ScatterGather(gather)) = dispatcher
                 .pending
                 .get(id, key)
                 .map(|pending| &mut pending.kind)
@@ -593,13 +600,13 @@ impl Services {
                 gather
                     .missing
                     .extend(name.map(|(_, name)| name.to_string()));
-                let completed = dispatch.pending.mark_responded(id, key);
-                drop(dispatch);
+                let completed = dispatcher.pending.mark_responded(id, key);
+                drop(dispatcher);
                 if let Some(pending) = completed {
                     reply(pending, Ok(Payload::Json("null")), hub, turn);
                 }
-            } else if let Some(pending) = dispatch.pending.take(id, key) {
-                dispatch.redeliver(pending, hub, turn);
+            } else if let Some(pending) = dispatcher.pending.take(id, key) {
+                dispatcher.redeliver(pending, hub, turn);
             }
         }
         self.deadline_changed.notify(1);
@@ -607,14 +614,17 @@ impl Services {
 
     /// Handles the disconnection of a client or peer that still has requests assigned.
     fn on_responder_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
-        self.dispatch.lock().orphaned.push((key, turn.now.instant));
+        self.dispatcher
+            .lock()
+            .lost_responders
+            .push((key, turn.now.instant));
         self.reassign_orphans(hub, turn);
     }
 
     /// Returns up to `limit` services after `name` in alphabetical order. The details are `None`
     /// for services offered only on other servers.
     pub fn list_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
-        let dispatch = self.dispatch.lock();
+        let dispatcher = self.dispatcher.lock();
         let row = |name: &Arc<str>, service: &Service| ServiceInfo {
             name: name.to_string(),
             about: service.about.clone(),
@@ -628,7 +638,7 @@ impl Services {
         let is_local = |name: &str, service: &Service| {
             !service.providers.is_empty() || find_builtin(name).is_some()
         };
-        let next = dispatch
+        let next = dispatcher
             .services
             .range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
             .take(limit);
@@ -643,11 +653,11 @@ impl Services {
 
     /// Returns the number of services, of pending requests, and of all requests so far.
     pub fn counts(&self) -> (u64, u64, u64) {
-        let dispatch = self.dispatch.lock();
+        let dispatcher = self.dispatcher.lock();
         (
-            dispatch.services.len() as u64,
-            dispatch.pending.requests as u64,
-            dispatch.requests,
+            dispatcher.services.len() as u64,
+            dispatcher.pending.requests as u64,
+            dispatcher.requests,
         )
     }
 }
@@ -662,17 +672,17 @@ impl Observer for Services {
         _: &ClientInfo,
         turn: &mut TurnContext,
     ) {
-        let mut dispatch = self.dispatch.lock();
-        for name in dispatch.offered.remove(&client.key).unwrap_or_default() {
-            dispatch.remove_provider(&name, client.key);
+        let mut dispatcher = self.dispatcher.lock();
+        for name in dispatcher.offered.remove(&client.key).unwrap_or_default() {
+            dispatcher.remove_provider(&name, client.key);
         }
         let until = turn.now.instant + RETRY_WINDOW;
-        drop(dispatch.pending.detach_client(client.key, until));
-        if dispatch.pending.next_deadline() == Some(until) {
+        drop(dispatcher.pending.detach_client(client.key, until));
+        if dispatcher.pending.next_deadline() == Some(until) {
             self.deadline_changed.notify(1);
         }
-        let has_assigned = dispatch.pending.has_assigned(client.key);
-        drop(dispatch);
+        let has_assigned = dispatcher.pending.has_assigned(client.key);
+        drop(dispatcher);
         if has_assigned {
             self.on_responder_lost(client.key, hub, turn);
         }

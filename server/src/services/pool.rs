@@ -31,7 +31,7 @@ pub enum Priority {
 /// The result of a request.
 pub struct Outcome {
     /// The request's id in the table of pending replies.
-    pub request: u64,
+    pub request_id: u64,
     /// The response as JSON, or an error.
     pub response: Result<String, ProtocolError>,
 }
@@ -126,7 +126,7 @@ impl WorkerPool {
     pub fn submit(
         &self,
         flow: Flow,
-        request: u64,
+        request_id: u64,
         work: impl FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send + 'static,
     ) -> Result<Ticket, ProtocolError> {
         let mut queue = self.shared.queue.lock();
@@ -143,7 +143,7 @@ impl WorkerPool {
             ));
         }
 
-        let (key, cancelled) = ((flow, request), Arc::<CancellationFlag>::default());
+        let (key, cancelled) = ((flow, request_id), Arc::<CancellationFlag>::default());
         queue.waiting.insert(
             key,
             Job {
@@ -217,7 +217,7 @@ impl Shared {
                 && self
                     .outcomes
                     .send_blocking(Outcome {
-                        request: key.1,
+                        request_id: key.1,
                         response,
                     })
                     .is_err()
@@ -271,7 +271,7 @@ mod tests {
         let outcomes = [(); 2]
             .map(|()| futures::executor::block_on(pool.next_outcome()).expect("the job completes"));
         let responses =
-            outcomes.map(|outcome| (outcome.request, outcome.response.unwrap_or_default()));
+            outcomes.map(|outcome| (outcome.request_id, outcome.response.unwrap_or_default()));
         assert_eq!(
             responses,
             [(1, "first".to_owned()), (3, "third".to_owned())]

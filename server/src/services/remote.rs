@@ -195,7 +195,7 @@ impl Page {
 
 /// Returns the approximate size of a message in a reply, in bytes.
 pub fn message_bytes(message: &Message) -> usize {
-    250 + message.channel.len() + message.data.get().len() + message.headers.bytes()
+    250 + message.channel.len() + message.data.get().len() + message.headers.byte_len()
 }
 
 /// Timeout for the database's part of a scatter-gather query, long enough for a heavily loaded
@@ -286,9 +286,9 @@ impl Services {
         });
 
         let id = {
-            let mut dispatch = self.dispatch.lock();
-            self.notify_if_earliest(pending.deadline, &dispatch);
-            dispatch.pending.insert(pending).0
+            let mut dispatcher = self.dispatcher.lock();
+            self.notify_if_earliest(pending.deadline, &dispatcher);
+            dispatcher.pending.insert(pending).0
         };
 
         if let Some((archive, lookup)) = archive {
@@ -311,7 +311,11 @@ impl Services {
     /// Returns `true` if a query is still waiting for the database, meaning that it has not timed
     /// out and its client is still connected.
     pub fn is_waiting_for_archive(&self, id: u64) -> bool {
-        self.dispatch.lock().pending.get(id, DATABASE_KEY).is_some()
+        self.dispatcher
+            .lock()
+            .pending
+            .get(id, DATABASE_KEY)
+            .is_some()
     }
 
     /// Handles the database's response to a scatter-gather query.
@@ -331,17 +335,17 @@ impl Services {
 
     /// Starts recording provider changes for peers.
     pub fn start_change_tracking(&self) {
-        self.dispatch.lock().changed.get_or_insert_default();
+        self.dispatcher.lock().changed.get_or_insert_default();
     }
 
     /// Stops recording provider changes, once no peers remain.
     pub fn stop_change_tracking(&self) {
-        self.dispatch.lock().changed = None;
+        self.dispatcher.lock().changed = None;
     }
 
     /// Returns the services whose local providers changed since the last call.
     pub fn take_changes(&self) -> BTreeSet<Arc<str>> {
-        self.dispatch
+        self.dispatcher
             .lock()
             .changed
             .as_mut()
@@ -351,7 +355,7 @@ impl Services {
 
     /// Returns this server's offer for a service, if it has local providers.
     pub fn local_offer(&self, name: &str) -> Option<Offer> {
-        self.dispatch
+        self.dispatcher
             .lock()
             .services
             .get(name)
@@ -361,8 +365,8 @@ impl Services {
     /// Returns up to `limit` services after `name` in alphabetical order, each with this server's
     /// offer.
     pub fn offers_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<Offer>)> {
-        let dispatch = self.dispatch.lock();
-        let next = dispatch
+        let dispatcher = self.dispatcher.lock();
+        let next = dispatcher
             .services
             .range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
             .take(limit);
@@ -372,24 +376,24 @@ impl Services {
 
     /// Records a peer's offer for a service, or removes it if `offer` is `None`.
     pub fn set_remote(&self, name: &str, server: &Arc<dyn RemoteServer>, offer: Option<Offer>) {
-        let mut dispatch = self.dispatch.lock();
+        let mut dispatcher = self.dispatcher.lock();
         if let Some(offer) = offer {
-            let service = dispatch
+            let service = dispatcher
                 .services
                 .entry(name.into())
                 .or_insert_with(|| Service::new(&offer.about));
             service.servers.retain(|other| other.key() != server.key());
             service.servers.push(server.clone());
-        } else if let Some(service) = dispatch.services.get_mut(name) {
+        } else if let Some(service) = dispatcher.services.get_mut(name) {
             service.servers.retain(|other| other.key() != server.key());
-            dispatch.remove_if_unused(name);
+            dispatcher.remove_if_unused(name);
         }
     }
 
     /// Handles a lost connection to a peer. Reassigns the requests that were forwarded to the peer,
     /// and drops the requests that were received from it.
     pub fn on_peer_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
-        drop(self.dispatch.lock().pending.take_by_caller(key));
+        drop(self.dispatcher.lock().pending.take_by_caller(key));
         self.on_responder_lost(key, hub, turn);
     }
 
@@ -442,7 +446,7 @@ impl Services {
                 ticket: None,
             }),
         });
-        self.start_request(&mut self.dispatch.lock(), pending, hub, turn);
+        self.start_request(&mut self.dispatcher.lock(), pending, hub, turn);
     }
 
     /// Handles a peer's reply to a forwarded request or a scatter-gather query.
@@ -455,20 +459,20 @@ impl Services {
         turn: &mut TurnContext,
     ) {
         let completed = {
-            let mut dispatch = self.dispatch.lock();
-            let Some(pending) = dispatch.pending.get(id, server) else {
+            let mut dispatcher = self.dispatcher.lock();
+            let Some(pending) = dispatcher.pending.get(id, server) else {
                 return;
             };
             if let PendingKind::ScatterGather(gather) = &mut pending.kind {
                 gather
                     .responses
                     .push(result.map(|response| response.to_str().into_owned()));
-                dispatch
+                dispatcher
                     .pending
                     .mark_responded(id, server)
                     .map(|pending| (pending, Ok(Payload::Json("null"))))
             } else {
-                let Some(pending) = dispatch.pending.take(id, server) else {
+                let Some(pending) = dispatcher.pending.take(id, server) else {
                     return;
                 };
                 // The peer lost its last provider, but other servers may still have one.
@@ -476,9 +480,9 @@ impl Services {
                     .as_ref()
                     .is_err_and(|error| error.code == Code::NoResponders)
                 {
-                    return dispatch.redeliver(pending, hub, turn);
+                    return dispatcher.redeliver(pending, hub, turn);
                 }
-                dispatch.record_completion(&pending, result.is_ok(), turn);
+                dispatcher.record_completion(&pending, result.is_ok(), turn);
                 // Reply under the lock, so that a retry finds the request either pending or cached.
                 if pending.has_idempotency_key() {
                     return reply(pending, result.as_ref().copied(), hub, turn);

@@ -166,7 +166,7 @@ fn received_lines(client: &Client) -> Vec<String> {
 }
 
 #[test]
-fn hanging_database_fails_at_its_own_timeout() {
+fn hanging_lookup_fails_after_database_timeout() {
     struct Hanging;
     impl Archive for Hanging {
         fn lookup(&self, _: u64, _: u64, _: Lookup) {}
@@ -215,7 +215,7 @@ fn hanging_database_fails_at_its_own_timeout() {
 }
 
 #[test]
-fn light_requests_run_inline_and_heavy_in_pool() {
+fn cheap_request_runs_inline_and_expensive_one_in_pool() {
     let fixture = Fixture::new();
     let client = fixture.client();
     fixture
@@ -403,7 +403,7 @@ fn idempotent_request_outlives_caller_for_retry_window() {
 }
 
 #[test]
-fn builtin_serves_until_client_offers_service() {
+fn client_provider_replaces_builtin_while_connected() {
     let fixture = Fixture::new();
     let (client, worker) = (fixture.client(), fixture.client());
     let send = |text: &str| {

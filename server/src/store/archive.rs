@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Page limits in messages and bytes, roughly a millisecond of work.
-const PAGE_SIZE: usize = 1_000;
+const PAGE_MESSAGES: usize = 1_000;
 const PAGE_BYTES: usize = 512 << 10;
 /// Maximum size of a history reply, in bytes.
 const MAX_HISTORY_BYTES: usize = 4 << 20;
@@ -155,7 +155,7 @@ pub fn to_message(channel: &str, record: &Record<'_>, server: u16) -> Option<Mes
 
 /// Executes a lookup and returns the result as JSON.
 fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Result<String, Error> {
-    let message = |(channel, record): (&str, Record<'_>)| {
+    let to_client_message = |(channel, record): (&str, Record<'_>)| {
         // Every server publishes events about its peers, so a shared database holds one copy of
         // each event per server. Return only this server's copy.
         let is_peer_copy = record.server != Some(server) && is_server_local(channel);
@@ -180,7 +180,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
 
             let after = match *since {
                 Since::Start | Since::AfterSeq(_) => 0,
-                Since::Time(at_ms) => MessageId::before(at_ms).hlc,
+                Since::Time(at_ms) => MessageId::last_before(at_ms).hlc,
                 Since::AfterId(id) => id.hlc,
             };
             let range = HlcRange {
@@ -202,7 +202,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let mut messages: Vec<_> = page
                 .iter()
                 .filter(is_selected)
-                .filter_map(message)
+                .filter_map(to_client_message)
                 .collect();
             let mut truncated = page.has_more() && page.len() < limit;
 
@@ -251,12 +251,12 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 position,
                 names,
                 accept: &is_selected,
-                max_messages: PAGE_SIZE,
+                max_messages: PAGE_MESSAGES,
                 max_bytes: PAGE_BYTES,
             };
             let page = history::read(reader, &query)?;
 
-            let messages: Vec<_> = page.iter().filter_map(message).collect();
+            let messages: Vec<_> = page.iter().filter_map(to_client_message).collect();
             // Use the highest server number, so that the bound covers all IDs with this clock
             // value.
             let until = page.resume_after().map(|hlc| MessageId {

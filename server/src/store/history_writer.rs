@@ -138,7 +138,7 @@ impl HistoryWriter {
     /// Flushes for up to [`TIME_SLICE`] and schedules the next flush.
     fn flush_slice(&mut self) {
         let started = Instant::now();
-        let is_done = self.flush_until(started + TIME_SLICE);
+        let result = self.flush_until(started + TIME_SLICE);
 
         let (now, published) = (Instant::now(), self.hub.counters.messages_in.get());
         let (previous_time, previous_published) =
@@ -150,7 +150,7 @@ impl HistoryWriter {
             .find(|(max_rate, _)| rate <= *max_rate)
             .map_or(1, |(_, factor)| *factor);
         let pause = ((now - started) * factor).min(MAX_PAUSE);
-        self.next_flush = match is_done {
+        self.next_flush = match result {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => now + pause,
             Ok(true) => {
@@ -246,7 +246,7 @@ impl HistoryWriter {
             for (channel, unsaved) in &channels {
                 match &result {
                     Ok(()) if unsaved.is_removed => {
-                        history.eviction_saved(&channel.name, unsaved.last_seq)
+                        history.mark_eviction_saved(&channel.name, unsaved.last_seq)
                     }
                     Ok(()) => history.mark_saved(
                         channel,
@@ -285,7 +285,7 @@ impl HistoryWriter {
 
         self.transact(Durability::Relaxed, &intents, |transaction| {
             let is_at_channel_limit = channels.iter().any(is_evicted)
-                && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
+                && retention::exceeds_channel_limit(transaction, hub.limits.max_channels)?;
             let mut losses = Vec::new();
             for (channel, unsaved) in channels {
                 let name = &*channel.name;
@@ -501,7 +501,7 @@ mod tests {
     use hubbub_store::Sqlite;
 
     #[test]
-    fn evicted_channels_retain_rows_up_to_channel_limit() {
+    fn evicted_channels_stay_in_database_up_to_channel_limit() {
         let hub = Arc::new(Hub::new(
             "alpha",
             "alpha-1",
@@ -534,7 +534,7 @@ mod tests {
             .database
             .reader()
             .unwrap()
-            .channels(&mut |channel| names.push(channel.name.to_owned()))
+            .for_each_channel(&mut |channel| names.push(channel.name.to_owned()))
             .unwrap();
         assert_eq!(names, ["c0", "c1", "c2", "c3"]);
     }

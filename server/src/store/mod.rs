@@ -117,7 +117,7 @@ pub fn restore(
     let (mut skipped, mut new_retention) = (0, Vec::new());
     let metadata_version = channels::cursor(&mut *reader)?.version;
     hub.channels.set_metadata_version(metadata_version);
-    reader.channels(&mut |row| {
+    reader.for_each_channel(&mut |row| {
         new_retention.extend(
             policy
                 .new_retention(&row, &hub.channels.history)

@@ -99,7 +99,7 @@ impl RetentionPolicy {
             Some(stored) if stored == rule => false,
             Some(stored) => {
                 Some(stored) == history.default_retention(channel.name)
-                    || self.replaces(channel.name, stored)
+                    || self.rule_overrides_stored(channel.name, stored)
             }
         };
         applies.then(|| to_stored_retention(rule))
@@ -110,7 +110,7 @@ impl RetentionPolicy {
     /// A rule may always extend retention. It may shorten retention only if the stored value came
     /// from a `--keep` pattern that is still configured. A value that was set by a command, or by a
     /// rule that has since been removed, is never shortened.
-    fn replaces(&self, channel: &str, stored: Retention) -> bool {
+    fn rule_overrides_stored(&self, channel: &str, stored: Retention) -> bool {
         let mut matching = self
             .rules
             .iter()

@@ -241,7 +241,9 @@ fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
             }
             // Record the name, so that the hub stays closed to anonymous clients even if only an
             // account's rules remain.
-            Record::Rule(grantee, ..) if grantee != EVERYONE && !cache.was_account(grantee) => {
+            Record::Rule(grantee, ..)
+                if grantee != EVERYONE && !cache.has_or_had_account(grantee) =>
+            {
                 changes.names.entry(grantee.clone()).or_default();
             }
             _ => {}

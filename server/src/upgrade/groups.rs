@@ -29,7 +29,9 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 
         // The `seen` column marks the last message that was queued. After a crash, newer messages
         // exist only in the history, so schedule them to be copied into the queue.
-        let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).hlc);
+        let after = row
+            .get::<u64>(4)?
+            .max(MessageId::last_before(row.get(3)?).hlc);
         groups::add_backfill(
             sql,
             &group,

@@ -13,7 +13,7 @@ mod sqlite_files;
 
 pub(crate) use attachments::import_files;
 pub(crate) use sqlite_files::{
-    adopt_default_directories, check_default_file, file_has_acl, unmerged_directories,
+    adopt_per_server_file, check_default_file, file_has_acl, unmerged_directories,
 };
 
 use hubbub_store::{Database, Durability, Error, Transaction, repository};

@@ -190,7 +190,7 @@ fn import_session(
             identity,
             expected: None,
             is_clean: true,
-            may_expire: false,
+            discard_if_expired: false,
         },
     )?;
     let Some(fence) = attached.and_then(|attached| attached.fence) else {

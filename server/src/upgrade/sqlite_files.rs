@@ -56,7 +56,7 @@ pub(crate) fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// Fails with instructions if there are other files to merge.
-pub(crate) fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn adopt_per_server_file(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_cluster_file = has_own_database(db_dir)?;
     // The first server of any cluster uses the base directory as its data directory. The file in
     // that directory may be the default cluster's shared file rather than this server's own.

@@ -27,7 +27,7 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
         ..Item::new(TEXT)
     };
     let with_headers = r#","kind":"text","headers":"{\"a\":\"b\"}","reply":"r""#;
-    for (stored, current, item) in [
+    for (stored_suffix, current_suffix, item) in [
         ("", r#","kind":"text""#, Item::new(TEXT)),
         (r#","is_json":false"#, r#","kind":"text""#, Item::new(TEXT)),
         (r#","is_json":true"#, r#","kind":"json""#, Item::new(JSON)),
@@ -47,18 +47,18 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
             created_ms: 0,
             due_ms: 0,
             attempts: 0,
-            metadata: format!("{{{fields}{stored}}}"),
+            metadata: format!("{{{fields}{stored_suffix}}}"),
             payload: item.payload.as_bytes().into(),
         };
         let (decoded, message) = envelope::decode::<T>(&job).unwrap();
-        assert_eq!(message.item(), item, "{stored}");
+        assert_eq!(message.item(), item, "{stored_suffix}");
         assert_eq!(
             envelope::encode(&decoded, item),
-            format!("{{{fields}{current}}}")
+            format!("{{{fields}{current_suffix}}}")
         );
         assert_eq!(
             envelope::update::<T>(&job.metadata, |_| {}),
-            Some(format!("{{{fields}{current}}}"))
+            Some(format!("{{{fields}{current_suffix}}}"))
         );
     }
 }

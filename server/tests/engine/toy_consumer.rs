@@ -18,7 +18,7 @@ use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::repository::history;
-use hubbub_store::repository::queue::{Claim, NewJob, enqueue};
+use hubbub_store::repository::queue::{ClaimLimits, NewJob, enqueue};
 use hubbub_store::{Record, Sqlite};
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,10 +180,10 @@ fn task_consumes_queue_and_retries_failed_job() {
         let mut attempts = Vec::new();
         while attempts.len() < 3 {
             for job in consumer
-                .claim(Claim {
-                    jobs: 1,
-                    bytes: 1 << 20,
-                    lease: Duration::from_secs(600),
+                .claim(ClaimLimits {
+                    max_jobs: 1,
+                    max_bytes: 1 << 20,
+                    lease_duration: Duration::from_secs(600),
                 })
                 .await
             {

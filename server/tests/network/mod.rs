@@ -46,18 +46,18 @@ pub(crate) struct Network {
     /// Changes apply only to packets sent afterward.
     pub conditions: Conditions,
     rng: fastrand::Rng,
-    cut: BTreeSet<(SocketAddr, SocketAddr)>,
+    cut_paths: BTreeSet<(SocketAddr, SocketAddr)>,
     in_flight: BinaryHeap<Reverse<Delivery>>,
     sequence: u64,
 }
 
 impl Network {
     pub(crate) fn new(seed: u64, conditions: Conditions) -> Network {
-        let (cut, in_flight) = (BTreeSet::new(), BinaryHeap::new());
+        let (cut_paths, in_flight) = (BTreeSet::new(), BinaryHeap::new());
         Network {
             conditions,
             rng: fastrand::Rng::with_seed(seed),
-            cut,
+            cut_paths,
             in_flight,
             sequence: 0,
         }
@@ -70,7 +70,7 @@ impl Network {
             loss_per_10k,
             duplicates_per_10k,
         } = self.conditions;
-        if self.cut.contains(&(from, to)) || self.rng.u32(0..10_000) < loss_per_10k {
+        if self.cut_paths.contains(&(from, to)) || self.rng.u32(0..10_000) < loss_per_10k {
             return;
         }
         for _ in 0..1 + usize::from(self.rng.u32(0..10_000) < duplicates_per_10k) {
@@ -106,23 +106,23 @@ impl Network {
 
     /// Drops all future packets from `from` to `to`. The opposite direction is unaffected.
     pub(crate) fn cut(&mut self, from: SocketAddr, to: SocketAddr) {
-        self.cut.insert((from, to));
+        self.cut_paths.insert((from, to));
     }
 
     /// Drops all future packets between two sets of servers, in both directions.
     pub(crate) fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
         for (&a, &b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
-            self.cut.extend([(a, b), (b, a)]);
+            self.cut_paths.extend([(a, b), (b, a)]);
         }
     }
 
     /// Returns `true` if packets from `from` to `to` are dropped.
     pub(crate) fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
-        self.cut.contains(&(from, to))
+        self.cut_paths.contains(&(from, to))
     }
 
     /// Undoes all cuts and partitions.
     pub(crate) fn heal(&mut self) {
-        self.cut.clear();
+        self.cut_paths.clear();
     }
 }

@@ -39,7 +39,7 @@ impl World {
             });
         }
         for host in 0..host_count {
-            let seeds = self.addrs();
+            let seeds = self.host_addrs();
             self.start_server(host, &seeds);
             let duration = self.rng.u64(0..400 * MS);
             self.run_for(duration);
@@ -49,7 +49,7 @@ impl World {
 
     /// Returns the current addresses of all hosts, through which a starting server joins the
     /// cluster.
-    fn addrs(&self) -> Vec<SocketAddr> {
+    fn host_addrs(&self) -> Vec<SocketAddr> {
         self.hosts.iter().map(|host| host.addr).collect()
     }
 
@@ -120,13 +120,13 @@ impl World {
             33..73 => {
                 if let Some(client_idx) = self.pick_client(plain_or_member) {
                     let channel = self.pick(&CHANNELS).unwrap_or("ops");
-                    let messages = self.rng.u64(1..4);
-                    self.publish(client_idx, channel, messages);
+                    let count = self.rng.u64(1..4);
+                    self.publish(client_idx, channel, count);
                 }
             }
             73..77 => {
-                self.checks.last_direct += 1;
-                let number = self.checks.last_direct;
+                self.checks.last_direct_number += 1;
+                let number = self.checks.last_direct_number;
                 self.send_from_random_client(plain, |world| {
                     let name = world.pick(&NAMES).unwrap_or("eve");
                     let host = world.rng.usize(0..world.hosts.len());
@@ -241,10 +241,13 @@ impl World {
                     self.rng.usize(0..self.hosts.len()),
                 );
                 let (a, b) = (self.hosts[a].addr, self.hosts[b].addr);
-                let both = self.rng.bool();
-                trace!(self, "link cut from {a} to {b}, both directions: {both}");
+                let both_directions = self.rng.bool();
+                trace!(
+                    self,
+                    "link cut from {a} to {b}, both directions: {both_directions}"
+                );
                 self.network.cut(a, b);
-                if both {
+                if both_directions {
                     self.network.cut(b, a);
                 }
             }
@@ -315,7 +318,7 @@ impl World {
             self.hosts[host].addr = addr(host, self.hosts[host].addr_changes);
         }
         self.hosts[host].is_up = true;
-        let seeds = self.addrs();
+        let seeds = self.host_addrs();
         self.start_server(host, &seeds);
     }
 

@@ -31,13 +31,13 @@ pub(crate) struct Checks {
     /// Deliveries of direct messages, as `(message number, recipient index)`.
     direct_deliveries: HashSet<(u64, usize)>,
     /// The number of the last direct message that was sent.
-    pub last_direct: u64,
+    pub last_direct_number: u64,
     /// The total number of received messages, to detect a simulation in which nothing was
     /// delivered.
-    pub messages: u64,
+    pub received_count: u64,
 }
 
-fn text(value: &Value) -> String {
+fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
@@ -64,10 +64,13 @@ impl World {
 
     /// Checks a message that a client received.
     pub(crate) fn check_message(&mut self, client_idx: usize, event: Value) {
-        let (channel, origin) = (text(&event["channel"]), text(&event["origin"]));
+        let (channel, origin) = (
+            string_or_empty(&event["channel"]),
+            string_or_empty(&event["origin"]),
+        );
         let seq = event["seq"].as_u64().expect("a sequence number");
         let data = &event["data"];
-        self.checks.messages += 1;
+        self.checks.received_count += 1;
 
         let sim_client = &mut self.clients[client_idx];
         assert!(

@@ -191,16 +191,16 @@ impl World {
             .process(host)
             .and_then(|process| process.clients.get(&client.key))
             .copied();
-        let (mut bytes, mut spent) = (Vec::new(), Chunk::default());
+        let (mut bytes, mut written_chunk) = (Vec::new(), Chunk::default());
         let closed = loop {
-            match client.outbox.next_chunk(spent) {
+            match client.outbox.next_chunk(written_chunk) {
                 NextWrite::Idle => break false,
                 NextWrite::Ended => break true,
                 NextWrite::Chunk(chunk) => {
                     for slice in chunk.all_slices().iter() {
                         bytes.extend_from_slice(slice);
                     }
-                    spent = chunk;
+                    written_chunk = chunk;
                 }
             }
         };

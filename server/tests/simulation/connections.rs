@@ -235,7 +235,7 @@ impl World {
         let Some(process) = self.process_mut(host) else {
             return;
         };
-        let link = process.next_link();
+        let link = process.next_link_id();
         let peer = Arc::new(Peer::new(link, member.clone(), None));
         peer.last_received_ms.store(now_ms, Ordering::Relaxed);
         process.links.insert(link, (peer.clone(), conn, side));
@@ -281,13 +281,13 @@ impl World {
             return;
         };
         let (conn, side) = (*conn, *side);
-        let mut spent = Chunk::default();
+        let mut written_chunk = Chunk::default();
         loop {
             let open = self
                 .connections
                 .get(&conn)
                 .is_some_and(|connection| connection.endpoints[side].state == State::Open);
-            match peer.outbox().next_chunk(spent) {
+            match peer.outbox().next_chunk(written_chunk) {
                 NextWrite::Idle => return,
                 NextWrite::Ended if open => return self.send_segment(conn, side, Segment::Fin),
                 NextWrite::Ended => return,
@@ -296,7 +296,7 @@ impl World {
                     if open {
                         self.write(conn, side, bytes);
                     }
-                    spent = chunk;
+                    written_chunk = chunk;
                 }
             }
         }
@@ -519,7 +519,7 @@ impl World {
             peer.name
         );
         self.with_node(host, |node, now| node.on_link_lost(now, peer.link_id()));
-        self.finish_drain_if_unlinked(host);
+        self.finish_drain_if_links_closed(host);
     }
 
     /// Closes all connections of a dead process. If `silently` is set, its peers are not notified.

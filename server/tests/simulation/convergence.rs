@@ -198,7 +198,7 @@ impl World {
         // Wait longer than the longest request timeout, which is 3 seconds.
         self.run_for(SEC * 7 / 2);
         self.check_nothing_pending();
-        assert!(self.checks.messages > 0, "no messages were delivered");
+        assert!(self.checks.received_count > 0, "no messages were delivered");
     }
 
     /// Checks that the events received by each [`Role::Watcher`] match the clients that are
@@ -228,11 +228,11 @@ impl World {
                     .map(|(id, _)| *id)
                     .collect();
                 // A watcher misses its own `opened` event, which is published before it subscribes.
-                let own = BTreeSet::from([self.clients[*client_idx].client.id]);
+                let own_id = BTreeSet::from([self.clients[*client_idx].client.id]);
                 let stale: Vec<_> = reported.difference(&open).map(index_of).collect();
                 let missing: Vec<_> = open
                     .difference(&reported)
-                    .filter(|id| !own.contains(id))
+                    .filter(|id| !own_id.contains(id))
                     .map(index_of)
                     .collect();
                 let name = &self.hosts[host].name;
@@ -333,7 +333,7 @@ impl World {
             .filter_map(|host| self.server(host))
             .collect();
         for &prober in probers {
-            let clients = self.send_command(prober, r#""op":"clients""#);
+            let clients_command_id = self.send_command(prober, r#""op":"clients""#);
             let who_commands: Vec<_> = CHANNELS
                 .iter()
                 .map(|c| {
@@ -344,7 +344,7 @@ impl World {
                 })
                 .collect();
             self.run_for(SEC / 4);
-            let list = self.expect_ok(prober, clients);
+            let list = self.expect_ok(prober, clients_command_id);
             assert!(
                 list.get("missing")
                     .is_none_or(|m| m.as_array().is_some_and(Vec::is_empty)),
@@ -369,8 +369,8 @@ impl World {
                 "`clients` returned the wrong number of clients"
             );
             assert!(ids == all, "`clients` returned the wrong clients");
-            for (channel, who) in who_commands {
-                let rows = self.expect_ok(prober, who)["clients"]
+            for (channel, who_command_id) in who_commands {
+                let row_count = self.expect_ok(prober, who_command_id)["clients"]
                     .as_array()
                     .expect("rows")
                     .len();
@@ -383,7 +383,7 @@ impl World {
                             .any(|s| s.pattern.matches(channel))
                 };
                 assert_eq!(
-                    rows,
+                    row_count,
                     self.clients.iter().filter(is_subscribed).count(),
                     "who {channel}"
                 );

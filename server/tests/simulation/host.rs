@@ -55,7 +55,7 @@ pub(crate) struct Process {
     /// Events that became due while the process was suspended.
     pub deferred: Vec<Event>,
     pub leaving: bool,
-    last_link: u64,
+    last_link_id: u64,
     last_heartbeat: Time,
     /// Packets that arrived while the process was suspended.
     socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
@@ -67,9 +67,9 @@ impl Process {
         self.server.cluster.id
     }
 
-    pub(crate) fn next_link(&mut self) -> u64 {
-        self.last_link += 1;
-        self.last_link
+    pub(crate) fn next_link_id(&mut self) -> u64 {
+        self.last_link_id += 1;
+        self.last_link_id
     }
 }
 
@@ -147,7 +147,7 @@ impl World {
             suspended: false,
             deferred: Vec::new(),
             leaving: false,
-            last_link: 0,
+            last_link_id: 0,
             last_heartbeat: self.time,
             socket_buffer: Vec::new(),
             deadline: None,
@@ -241,14 +241,14 @@ impl World {
         while let Some(effect) = process.node.poll() {
             effects.push(effect);
         }
-        let changed = effects
+        let members_changed = effects
             .iter()
             .any(|e| matches!(e, Effect::MemberUp(_) | Effect::MemberDown { .. }));
         let mut turn = TurnContext::new(now);
         for effect in effects {
             self.apply_effect(host, effect, now, &mut turn);
         }
-        if let Some(process) = self.process(host).filter(|_| changed) {
+        if let Some(process) = self.process(host).filter(|_| members_changed) {
             process
                 .server
                 .cluster
@@ -507,20 +507,20 @@ impl World {
         server.cluster.peers.send_leaving(&mut turn);
         self.finish_turn(host, turn);
 
-        let links: Vec<Arc<Peer>> = self.process(host).map_or(Vec::new(), |p| {
+        let linked_peers: Vec<Arc<Peer>> = self.process(host).map_or(Vec::new(), |p| {
             p.links.values().map(|(peer, ..)| peer.clone()).collect()
         });
-        for peer in links {
+        for peer in linked_peers {
             if peer.outbox.close(false, |_| {}) == hubbub_hub::outbox::PushResult::Flush {
                 let remote: Arc<dyn Remote> = peer;
                 self.flush_peer(host, &remote);
             }
         }
         self.schedule(host, 3 * SEC, Event::DrainTimeout);
-        self.finish_drain_if_unlinked(host);
+        self.finish_drain_if_links_closed(host);
     }
 
-    pub(crate) fn finish_drain_if_unlinked(&mut self, host: usize) {
+    pub(crate) fn finish_drain_if_links_closed(&mut self, host: usize) {
         if self
             .process(host)
             .is_some_and(|process| process.leaving && process.links.is_empty())

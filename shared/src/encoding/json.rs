@@ -214,7 +214,7 @@ pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mu
 }
 
 /// Returns the payload if [`push_payload`] would write it unchanged.
-pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
+pub fn verbatim_payload(payload: Payload<'_>) -> Option<&str> {
     match payload {
         // A JSON string never contains a raw line feed.
         Payload::Json(raw) if raw.starts_with('"') || !has_line_feed(raw) => Some(raw),
@@ -253,7 +253,7 @@ impl<'a> BatchPrefixes<'a> {
         let Some((template, last_digit)) =
             self.template.as_ref().filter(|_| !seq.is_multiple_of(10))
         else {
-            let id = self.first.id.map(|first| first.after(n));
+            let id = self.first.id.map(|first| first.offset_by(n));
             let last_digit = push_before_payload(
                 &MessageRef {
                     seq,
@@ -269,7 +269,7 @@ impl<'a> BatchPrefixes<'a> {
         out.extend_from_within(template.clone());
         out[start + (last_digit - template.start)] = b'0' + (seq % 10) as u8;
         if let Some(first) = self.first.id {
-            let (id, end) = (first.after(n).to_text(), out.len() - BEFORE_DATA.len());
+            let (id, end) = (first.offset_by(n).to_text(), out.len() - BEFORE_DATA.len());
             out[end - id.len()..end].copy_from_slice(&id);
         }
     }

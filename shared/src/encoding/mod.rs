@@ -202,10 +202,10 @@ impl Encoding {
     ///
     /// The caller can then share these bytes between recipients and encode the rest with
     /// [`Encoding::push_without_payload`].
-    pub fn verbatim<'a>(self, payload: Payload<'a>) -> Option<&'a str> {
+    pub fn verbatim_payload<'a>(self, payload: Payload<'a>) -> Option<&'a str> {
         match self {
-            Encoding::Text => text::verbatim(payload),
-            Encoding::Json | Encoding::Frame => json::verbatim(payload),
+            Encoding::Text => text::verbatim_payload(payload),
+            Encoding::Json | Encoding::Frame => json::verbatim_payload(payload),
         }
     }
 
@@ -520,14 +520,14 @@ mod tests {
             for encoding in Encoding::ALL {
                 let (mut whole, mut spliced) = (Vec::new(), Vec::new());
                 encoding.push_message(&message, &mut whole);
-                if let Some(payload) = encoding.verbatim(payload) {
+                if let Some(payload) = encoding.verbatim_payload(payload) {
                     let at = encoding.push_without_payload(&message, payload.len(), &mut spliced);
                     spliced.splice(at..at, payload.bytes());
                     prop_assert_eq!(String::from_utf8_lossy(&spliced), String::from_utf8_lossy(&whole));
                 }
             }
-            prop_assert_eq!(Encoding::Json.verbatim(Payload::Json("[1, 2]")), Some("[1, 2]"));
-            prop_assert_eq!(Encoding::Text.verbatim(Payload::Json(r#""a b""#)), Some("a b"));
+            prop_assert_eq!(Encoding::Json.verbatim_payload(Payload::Json("[1, 2]")), Some("[1, 2]"));
+            prop_assert_eq!(Encoding::Text.verbatim_payload(Payload::Json(r#""a b""#)), Some("a b"));
         }
 
         #[test]

@@ -70,8 +70,8 @@ impl<'a> Scanner<'a> {
     ) -> Result<(), ScanError> {
         self.skip_whitespace();
         self.expect(b'{', "an object")?;
-        self.members(1, Some(&mut member))?;
-        self.end()
+        self.scan_members(1, Some(&mut member))?;
+        self.expect_end()
     }
 
     /// Scans the first member of an object. Returns its unquoted key, its raw value, and the
@@ -93,7 +93,7 @@ impl<'a> Scanner<'a> {
     pub fn value(mut self) -> Result<(), ScanError> {
         self.skip_whitespace();
         self.skip_value(0)?;
-        self.end()
+        self.expect_end()
     }
 
     /// Scans the value of an object's last member and the closing brace. Returns the raw value.
@@ -101,11 +101,11 @@ impl<'a> Scanner<'a> {
         self.skip_value(1)?;
         let value = &self.text[..self.pos];
         self.expect(b'}', "}")?;
-        self.end()?;
+        self.expect_end()?;
         Ok(value)
     }
 
-    fn end(&mut self) -> Result<(), ScanError> {
+    fn expect_end(&mut self) -> Result<(), ScanError> {
         self.skip_whitespace();
         if self.pos == self.text.len() {
             self.check_overflow()
@@ -161,7 +161,7 @@ impl<'a> Scanner<'a> {
     }
 
     #[allow(clippy::type_complexity)]
-    fn members(
+    fn scan_members(
         &mut self,
         depth: usize,
         mut member: Option<&mut dyn FnMut(&'a str, &'a str) -> Result<(), ScanError>>,
@@ -190,7 +190,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn elements(&mut self, depth: usize) -> Result<(), ScanError> {
+    fn skip_elements(&mut self, depth: usize) -> Result<(), ScanError> {
         if depth > MAX_JSON_DEPTH {
             return Err(ScanError::TooDeep);
         }
@@ -223,21 +223,21 @@ impl<'a> Scanner<'a> {
             }
             Some(b'{') => {
                 self.pos += 1;
-                self.members(depth + 1, None)
+                self.scan_members(depth + 1, None)
             }
             Some(b'[') => {
                 self.pos += 1;
-                self.elements(depth + 1)
+                self.skip_elements(depth + 1)
             }
-            Some(b't') => self.literal("true"),
-            Some(b'f') => self.literal("false"),
-            Some(b'n') => self.literal("null"),
-            Some(b'-' | b'0'..=b'9') => self.number(),
+            Some(b't') => self.skip_literal("true"),
+            Some(b'f') => self.skip_literal("false"),
+            Some(b'n') => self.skip_literal("null"),
+            Some(b'-' | b'0'..=b'9') => self.skip_number(),
             _ => Err(self.syntax_error("a value")),
         }
     }
 
-    fn literal(&mut self, literal: &'static str) -> Result<(), ScanError> {
+    fn skip_literal(&mut self, literal: &'static str) -> Result<(), ScanError> {
         if self.text.as_bytes()[self.pos..].starts_with(literal.as_bytes()) {
             self.pos += literal.len();
             Ok(())
@@ -246,7 +246,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn digits(&mut self) -> Result<(), ScanError> {
+    fn skip_digits(&mut self) -> Result<(), ScanError> {
         let start = self.pos;
         while let Some(b'0'..=b'9') = self.peek() {
             self.pos += 1;
@@ -258,19 +258,19 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn number(&mut self) -> Result<(), ScanError> {
+    fn skip_number(&mut self) -> Result<(), ScanError> {
         let start = self.pos;
         if self.peek() == Some(b'-') {
             self.pos += 1;
         }
         match self.peek() {
             Some(b'0') => self.pos += 1,
-            _ => self.digits()?,
+            _ => self.skip_digits()?,
         }
         let mut has_exponent = false;
         if self.peek() == Some(b'.') {
             self.pos += 1;
-            self.digits()?;
+            self.skip_digits()?;
         }
         if let Some(b'e' | b'E') = self.peek() {
             has_exponent = true;
@@ -278,7 +278,7 @@ impl<'a> Scanner<'a> {
             if let Some(b'+' | b'-') = self.peek() {
                 self.pos += 1;
             }
-            self.digits()?;
+            self.skip_digits()?;
         }
         // Only a number with an exponent or more than 300 digits can overflow a double.
         if has_exponent || self.pos - start > 300 {
@@ -304,7 +304,7 @@ impl<'a> Scanner<'a> {
                 }
                 Some(b'\\') => {
                     self.pos += 1;
-                    self.escape()?;
+                    self.skip_escape()?;
                 }
                 Some(_) => return Err(self.syntax_error("control characters to be escaped")),
                 None => return Err(self.syntax_error("a closing quote")),
@@ -312,7 +312,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn escape(&mut self) -> Result<(), ScanError> {
+    fn skip_escape(&mut self) -> Result<(), ScanError> {
         match self.peek() {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => {
                 self.pos += 1;
@@ -352,7 +352,7 @@ impl<'a> Scanner<'a> {
 
 /// After this many plain bytes, [`plain_prefix_len`] switches to [`long_plain_prefix_len`]. Must be
 /// a multiple of 32.
-const LONG_SPAN: usize = 256;
+const LONG_PREFIX_THRESHOLD: usize = 256;
 
 /// Returns the number of bytes before the first quote, backslash or control character.
 fn plain_prefix_len(bytes: &[u8]) -> usize {
@@ -364,7 +364,7 @@ fn plain_prefix_len(bytes: &[u8]) -> usize {
             break;
         }
         len += chunk.len();
-        if len == LONG_SPAN {
+        if len == LONG_PREFIX_THRESHOLD {
             len += long_plain_prefix_len(&bytes[len..]);
         }
     }
@@ -491,7 +491,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn plain_prefix_ends_at_first_special_byte(at in 0usize..6000, after in 0usize..400, end in prop::sample::select(b"\"\\\n\0\x1fa\x7f\xff".to_vec())) {
+                fn plain_prefix_ends_at_first_special_byte(
+                    at in 0usize..6000,
+                    after in 0usize..400,
+                    end in prop::sample::select(b"\"\\\n\0\x1fa\x7f\xff".to_vec()),
+                ) {
             let mut bytes = vec![b'x'; at + 1 + after];
             bytes[at] = end;
             let plain = end > 0x1f && end != b'"' && end != b'\\';
@@ -505,7 +509,9 @@ mod tests {
         }
 
         #[test]
-        fn accepts_every_value_that_serde_json_writes(parts in prop::collection::vec((any::<String>(), any::<f64>()), 0..6)) {
+                fn accepts_every_value_that_serde_json_writes(
+                    parts in prop::collection::vec((any::<String>(), any::<f64>()), 0..6),
+                ) {
             let value = serde_json::json!(parts);
             prop_assert!(is_valid(&value.to_string()));
         }

@@ -38,15 +38,15 @@ mod tests {
     proptest! {
         #[test]
         fn batch_encoding_matches_individual_encoding(
-            digits in 0..19_u32,
-            below in 0..30_u64,
+            exponent in 0..19_u32,
+            distance_below in 0..30_u64,
             hlc in proptest::option::of(0..1_u64 << 50),
             texts in proptest::collection::vec(".{0,8}", 0..40),
         ) {
             let first = MessageRef {
                 channel: "ops.disk",
                 from: "ann",
-                seq: 10_u64.pow(digits).saturating_sub(below),
+                seq: 10_u64.pow(exponent).saturating_sub(distance_below),
                 id: hlc.map(|hlc| MessageId { hlc, server: 7 }),
                 origin: "alpha-1",
                 at: "2026-01-02T03:04:05.678Z",

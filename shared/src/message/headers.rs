@@ -75,7 +75,7 @@ impl<'a> Headers<'a> {
     }
 
     /// Returns the length of the JSON object in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn byte_len(&self) -> usize {
         self.as_json().map_or(0, str::len)
     }
 

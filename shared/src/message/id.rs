@@ -64,7 +64,7 @@ impl MessageId {
     }
 
     /// Returns the greatest id before the given Unix millisecond.
-    pub const fn before(unix_ms: i64) -> MessageId {
+    pub const fn last_before(unix_ms: i64) -> MessageId {
         MessageId {
             hlc: MessageId::hlc_at(unix_ms).saturating_sub(1),
             server: u16::MAX,
@@ -79,7 +79,7 @@ impl MessageId {
 
     /// Returns the id `n` messages later in the same batch.
     #[inline]
-    pub const fn after(self, n: usize) -> MessageId {
+    pub const fn offset_by(self, n: usize) -> MessageId {
         MessageId {
             hlc: self.hlc + n as u64,
             server: self.server,

@@ -85,8 +85,10 @@ impl<'a> Message<'a> {
     }
 
     /// Returns the combined size of the payload, headers and reply channel in bytes.
-    pub fn bytes(&self) -> usize {
-        self.payload.get().len() + self.headers.bytes() + self.reply.as_deref().map_or(0, str::len)
+    pub fn byte_len(&self) -> usize {
+        self.payload.get().len()
+            + self.headers.byte_len()
+            + self.reply.as_deref().map_or(0, str::len)
     }
 
     /// Borrows the message as an [`Item`].
@@ -117,7 +119,7 @@ impl<'a> Item<'a> {
     pub fn in_batch(&'a self, first: &MessageRef<'a>, n: usize) -> MessageRef<'a> {
         MessageRef {
             seq: first.seq + n as u64,
-            id: first.id.map(|first| first.after(n)),
+            id: first.id.map(|first| first.offset_by(n)),
             payload: self.payload,
             headers: self.headers,
             reply: self.reply.as_deref(),

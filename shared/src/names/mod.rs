@@ -298,30 +298,30 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
         return Err(BAD_LENGTH.into());
     }
 
-    let mut tokens = 1;
-    let mut length = 0;
+    let mut token_count = 1;
+    let mut token_len = 0;
     let mut is_wildcard_token = false;
     let mut is_plain = true;
     for (at, &byte) in bytes.iter().enumerate() {
         match BYTE_CLASSES[byte as usize] {
-            PLAIN if !is_wildcard_token => length += 1,
-            CONTEXTUAL if !is_wildcard_token => (length, is_plain) = (length + 1, false),
+            PLAIN if !is_wildcard_token => token_len += 1,
+            CONTEXTUAL if !is_wildcard_token => (token_len, is_plain) = (token_len + 1, false),
             DOT => {
-                if length == 0 {
+                if token_len == 0 {
                     return Err("a token between dots must not be empty".into());
                 }
-                (tokens, length, is_wildcard_token) = (tokens + 1, 0, false);
+                (token_count, token_len, is_wildcard_token) = (token_count + 1, 0, false);
             }
             WILDCARD if !allow_wildcards => {
                 return Err(
                     "wildcards are allowed only in subscriptions; specify a single channel".into(),
                 );
             }
-            WILDCARD if length == 0 => {
+            WILDCARD if token_len == 0 => {
                 if byte == b'>' && at + 1 != bytes.len() {
                     return Err("> is allowed only at the end".into());
                 }
-                (length, is_wildcard_token) = (1, true);
+                (token_len, is_wildcard_token) = (1, true);
             }
             PLAIN | CONTEXTUAL | WILDCARD => {
                 return Err("a wildcard (* or >) must be a whole token".into());
@@ -339,10 +339,10 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
         }
     }
 
-    if length == 0 {
+    if token_len == 0 {
         return Err("a token between dots must not be empty".into());
     }
-    if tokens > MAX_CHANNEL_TOKENS {
+    if token_count > MAX_CHANNEL_TOKENS {
         return Err("a channel name may have at most 32 tokens".into());
     }
     if name == "$" {
@@ -371,12 +371,12 @@ fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
             continue;
         }
 
-        let escapes_dollar = index == 0 && !is_system_channel(name);
-        if escapes_dollar && SYSTEM_PREFIXES.contains(&&*text) {
+        let must_escape_dollar = index == 0 && !is_system_channel(name);
+        if must_escape_dollar && SYSTEM_PREFIXES.contains(&&*text) {
             return Err(format!("write {text} without an escape").into());
         }
         canonical.clear();
-        token::encode(&text, escapes_dollar, &mut canonical);
+        token::encode(&text, must_escape_dollar, &mut canonical);
         if canonical != raw {
             let composed: String = raw.nfc().collect();
             if composed != raw {
@@ -406,11 +406,11 @@ pub fn migrate_stored_name(old: &str) -> Cow<'_, str> {
         return Cow::Borrowed(old);
     }
 
-    let was_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
+    let was_unescaped = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
     let old_encoding = |text: &str| -> String {
         text.bytes()
             .map(|byte| {
-                if was_plain(byte) {
+                if was_unescaped(byte) {
                     char::from(byte).into()
                 } else {
                     format!("%{byte:02X}")

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn control_and_whitespace_except_space_are_escaped() {
+    fn controls_and_non_space_whitespace_are_escaped() {
         for ch in
             ('\0'..=char::MAX).filter(|ch| (ch.is_whitespace() || ch.is_control()) && *ch != ' ')
         {

@@ -114,9 +114,9 @@ pub const MAX_JOB_TIME: Duration = Duration::from_secs(86_400);
 /// never evicted, and every server caches them.
 pub const MAX_PERMANENT_CHANNELS: usize = 100_000;
 /// Maximum number of channels owned by one anonymous connection (`too-many`).
-pub const MAX_CREATED_CHANNELS: usize = 1_000;
+pub const MAX_ANONYMOUS_CHANNELS: usize = 1_000;
 /// Maximum number of existing channels created by one account or anonymous address (`too-many`).
-pub const MAX_CREATED_PER_TENANT: usize = 10_000;
+pub const MAX_CHANNELS_PER_TENANT: usize = 10_000;
 /// Maximum length of an idempotency key, the `once` argument of a command (`bad-argument`).
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 64;
 /// How long an idempotency key is retained for deduplication. Must exceed the time for which

@@ -20,7 +20,7 @@ pub(crate) enum Framing {
     Frames,
     /// The protocol's parser splits the input into units, each of which is a message or control
     /// traffic.
-    Units,
+    Packets,
 }
 
 /// Message counts and verification state for one connection.
@@ -70,17 +70,17 @@ impl Counter {
 
     /// Processes received bytes and returns the number of messages that they complete.
     ///
-    /// `unit_len` returns the length of the first protocol unit, and `payload` extracts a message's
+    /// `packet_len` returns the length of the first protocol unit, and `payload` extracts a message's
     /// payload. `filler` is the expected payload after the stamp.
     pub(crate) fn feed(
         &mut self,
         bytes: &[u8],
-        unit_len: impl Fn(&[u8]) -> Option<usize>,
+        packet_len: impl Fn(&[u8]) -> Option<usize>,
         payload: impl Fn(&[u8]) -> Option<&[u8]>,
         filler: &[u8],
     ) -> Result<u64> {
         let boundaries = match self.framing {
-            Framing::Units => return self.scan_units(bytes, unit_len, payload, filler),
+            Framing::Packets => return self.scan_packets(bytes, packet_len, payload, filler),
             Framing::Fixed(length) => self.scan_fixed(bytes, length),
             Framing::Lines => self.scan_lines(bytes),
             Framing::Frames => self.scan_frames(bytes),
@@ -142,10 +142,10 @@ impl Counter {
         Ok(())
     }
 
-    fn scan_units(
+    fn scan_packets(
         &mut self,
         bytes: &[u8],
-        unit_len: impl Fn(&[u8]) -> Option<usize>,
+        packet_len: impl Fn(&[u8]) -> Option<usize>,
         payload: impl Fn(&[u8]) -> Option<&[u8]>,
         filler: &[u8],
     ) -> Result<u64> {
@@ -159,7 +159,7 @@ impl Counter {
 
         let count_before = self.count;
         let mut offset = 0;
-        while let Some(length) = unit_len(&unread[offset..]) {
+        while let Some(length) = packet_len(&unread[offset..]) {
             let message = &unread[offset..offset + length];
             if payload(message).is_some() {
                 self.count += 1;

@@ -334,7 +334,7 @@ impl Conn {
     }
 
     /// Queues `bytes` for the next [`Conn::flush`].
-    pub(crate) fn stage(&mut self, bytes: &[u8]) {
+    pub(crate) fn enqueue(&mut self, bytes: &[u8]) {
         self.outbox.extend_from_slice(bytes);
     }
 
@@ -360,18 +360,18 @@ impl Conn {
         self.sent == self.outbox.len()
     }
 
-    /// Appends `data` to the inbox and passes each complete unit to `on_unit`.
-    pub(crate) fn for_each_unit(
+    /// Appends `data` to the inbox and passes each complete unit to `on_packet`.
+    pub(crate) fn for_each_packet(
         &mut self,
         data: &[u8],
-        unit_len: impl Fn(&[u8]) -> Option<usize>,
-        mut on_unit: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
+        packet_len: impl Fn(&[u8]) -> Option<usize>,
+        mut on_packet: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
     ) -> Result<()> {
         let mut unread = std::mem::take(&mut self.inbox);
         unread.extend_from_slice(data);
         let mut offset = 0;
-        while let Some(length) = unit_len(&unread[offset..]) {
-            on_unit(self, &unread[offset..offset + length])?;
+        while let Some(length) = packet_len(&unread[offset..]) {
+            on_packet(self, &unread[offset..offset + length])?;
             offset += length;
         }
         unread.drain(..offset);

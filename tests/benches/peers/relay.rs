@@ -184,7 +184,7 @@ impl Relay {
                         if net.conns[subscriber].is_flushed() {
                             self.dirty.push(subscriber);
                         }
-                        net.conns[subscriber].stage(message);
+                        net.conns[subscriber].enqueue(message);
                     }
                 }
                 return Ok(complete_len);

@@ -86,7 +86,7 @@ impl Deployment {
     }
 
     /// Returns `true` for a two-node cluster.
-    pub(crate) fn is_pair(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         self.servers.len() == 2
     }
 
@@ -213,7 +213,7 @@ impl Server {
     }
 
     /// Returns `true` if the server's directory is on tmpfs.
-    pub(crate) fn is_in_memory(&self) -> Result<bool> {
+    pub(crate) fn is_on_tmpfs(&self) -> Result<bool> {
         Ok(statfs(self.dir.path())?.f_type == TMPFS_MAGIC)
     }
 
@@ -308,7 +308,7 @@ pub(crate) struct BackgroundLoad {
 impl BackgroundLoad {
     pub(crate) fn start() -> Result<BackgroundLoad> {
         Ok(BackgroundLoad {
-            initial_cpu_seconds: BackgroundLoad::total_cpu_seconds()?,
+            initial_cpu_seconds: BackgroundLoad::background_cpu_seconds()?,
             started: Instant::now(),
         })
     }
@@ -316,12 +316,12 @@ impl BackgroundLoad {
     /// Returns the fraction of both cores used since the start. Valid only after all servers have
     /// exited.
     pub(crate) fn utilization(&self) -> Result<f64> {
-        let used = BackgroundLoad::total_cpu_seconds()? - self.initial_cpu_seconds;
+        let used = BackgroundLoad::background_cpu_seconds()? - self.initial_cpu_seconds;
         Ok((used / self.started.elapsed().as_secs_f64() / 2.0).max(0.0))
     }
 
     /// Returns the cores' busy time since boot, excluding this process and its exited children.
-    fn total_cpu_seconds() -> Result<f64> {
+    fn background_cpu_seconds() -> Result<f64> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let mut busy = 0;
         for core in [SERVER_CORE, LOAD_CORE] {

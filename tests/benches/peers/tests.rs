@@ -90,43 +90,43 @@ fn feed(counter: &mut Counter, key: &str, bytes: &[u8], filler: &[u8]) -> Result
     let protocol = protocol(key);
     let result = counter.feed(
         bytes,
-        |u| protocol.unit_len(u),
-        |u| protocol.payload(u),
+        |input| protocol.packet_len(input),
+        |input| protocol.payload(input),
         filler,
     );
     result.map_err(|error| format!("{error:#}"))
 }
 
 #[test]
-fn delivery_is_one_unit_containing_payload() {
+fn delivery_is_one_packet_containing_payload() {
     for key in pub_sub_peers() {
         for size in [STAMP_LEN, 100, 4096, 65_536] {
             let sent = payload(9, &vec![b'x'; size - STAMP_LEN]);
-            let unit = delivery(key, 9, &sent);
+            let packet = delivery(key, 9, &sent);
             assert_eq!(
-                protocol(key).unit_len(&unit),
-                Some(unit.len()),
+                protocol(key).packet_len(&packet),
+                Some(packet.len()),
                 "{key} {size}"
             );
             assert_eq!(
-                protocol(key).unit_len(&unit[..unit.len() - 1]),
+                protocol(key).packet_len(&packet[..packet.len() - 1]),
                 None,
                 "{key} {size}"
             );
             assert_eq!(
-                protocol(key).payload(&unit),
+                protocol(key).payload(&packet),
                 Some(&sent[..]),
                 "{key} {size}"
             );
             if let Framing::Fixed(length) = protocol(key).framing("c000001", size) {
-                assert_eq!(length, unit.len(), "{key} {size}");
+                assert_eq!(length, packet.len(), "{key} {size}");
             }
         }
     }
 }
 
 #[test]
-fn barrier_responses_are_separate_non_message_units() {
+fn barrier_responses_are_recognized_and_are_not_messages() {
     let frame = br#"{"re":"barrier","ok":{"pong":true}}"#;
     let cases: [(&str, &[u8]); 13] = [
         (
@@ -161,14 +161,18 @@ fn barrier_responses_are_separate_non_message_units() {
         ("mosquitto", &[0xd0, 0]),
         ("kernel", peers::KERNEL_BARRIER),
     ];
-    for (key, unit) in cases {
-        assert_eq!(protocol(key).unit_len(unit), Some(unit.len()), "{key}");
+    for (key, packet) in cases {
+        assert_eq!(
+            protocol(key).packet_len(packet),
+            Some(packet.len()),
+            "{key}"
+        );
         assert!(
-            protocol(key).is_barrier(unit) && protocol(key).payload(unit).is_none(),
+            protocol(key).is_barrier(packet) && protocol(key).payload(packet).is_none(),
             "{key}"
         );
     }
-    assert_eq!(protocol("redis").unit_len(b":1\r\n:2\r\n"), Some(4));
+    assert_eq!(protocol("redis").packet_len(b":1\r\n:2\r\n"), Some(4));
     assert_eq!(
         protocol("redis").payload(b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"),
         None
@@ -179,14 +183,14 @@ fn barrier_responses_are_separate_non_message_units() {
     );
     let published = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nokHTTP/1.1";
     assert_eq!(
-        protocol("nchan-sse").unit_len(published),
+        protocol("nchan-sse").packet_len(published),
         Some(published.len() - 8)
     );
     assert!(
         !protocol("nchan-sse").is_barrier(published)
             && protocol("nchan-sse").payload(published).is_none()
     );
-    assert_eq!(protocol("nats-ws").unit_len(b"\x82\x06PONG\r\n"), Some(2));
+    assert_eq!(protocol("nats-ws").packet_len(b"\x82\x06PONG\r\n"), Some(2));
 }
 
 #[test]
@@ -261,7 +265,7 @@ fn only_acknowledgments_count_as_stored() {
         assert!(
             non_acks
                 .iter()
-                .all(|unit| !durable_publish.is_stored(unit.as_bytes())),
+                .all(|packet| !durable_publish.is_stored(packet.as_bytes())),
             "{key}"
         );
         let mut out = Vec::new();
@@ -359,11 +363,11 @@ fn corruption_and_reordering_are_detected() {
 }
 
 #[test]
-fn control_traffic_is_skipped_only_with_unit_framing() {
+fn only_packet_framing_skips_control_traffic() {
     let mut bytes = delivery("nats", 0, &payload(0, b""));
     bytes.extend_from_slice(b"PING\r\n");
     bytes.extend_from_slice(&delivery("nats", 1, &payload(1, b"")));
-    let mut counter = Counter::new(Framing::Units, 1);
+    let mut counter = Counter::new(Framing::Packets, 1);
     assert_eq!(feed(&mut counter, "nats", &bytes, b""), Ok(2));
     let mut counter = Counter::new(protocol("hubbub-text").framing("c000001", STAMP_LEN), 1);
     assert!(
@@ -374,7 +378,7 @@ fn control_traffic_is_skipped_only_with_unit_framing() {
 }
 
 #[test]
-fn lap_visits_each_channel_once_in_subscriber_groups() {
+fn publish_order_covers_each_channel_once_grouped_by_subscriber() {
     for (channels, subscribers) in [(10, 10), (1_000, 10), (100, 100), (100_000, 100)] {
         let config = Throughput {
             publishers: 1,

@@ -19,7 +19,7 @@ const MAX_GAP: Duration = Duration::from_millis(90);
 /// Approximates human typing speed.
 const KEYSTROKE_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of characters typed before they are deleted again.
-const DRAFT_LEN: usize = 30;
+const TEXT_LEN: usize = 30;
 
 pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let terminal = options.terminal(hub);
@@ -62,7 +62,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
 /// Repeatedly types a draft and deletes it.
 fn type_until_done(keyboard: &Keyboard, done: &AtomicBool) {
     for stroke in 0.. {
-        let key = if (stroke / DRAFT_LEN).is_multiple_of(2) {
+        let key = if (stroke / TEXT_LEN).is_multiple_of(2) {
             "z"
         } else {
             "\u{7f}"

@@ -54,7 +54,7 @@ impl Echo {
 /// A background thread that publishes at a fixed rate.
 pub(crate) struct Flood {
     stop: Arc<AtomicBool>,
-    sender: Option<JoinHandle<Result<FloodStats>>>,
+    thread: Option<JoinHandle<Result<FloodStats>>>,
 }
 
 /// Statistics of a finished flood.
@@ -82,16 +82,16 @@ impl Flood {
         let stream = TcpStream::connect(hub.addr()).context("flood publisher failed to connect")?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
-        let sender = std::thread::spawn(move || send(stream, rate, &stopped));
+        let handle = std::thread::spawn(move || send(stream, rate, &stopped));
         Ok(Flood {
             stop,
-            sender: Some(sender),
+            thread: Some(handle),
         })
     }
 
     pub(crate) fn stop(mut self) -> Result<FloodStats> {
         self.stop.store(true, Ordering::Relaxed);
-        match self.sender.take().map(JoinHandle::join) {
+        match self.thread.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
             _ => bail!("flood thread panicked"),
         }

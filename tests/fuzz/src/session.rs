@@ -42,7 +42,7 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
             if client.outbox.is_open() && !protocol.is_finished() && !protocol.is_blocked() {
                 buffer.extend_from_slice(chunk);
                 buffer.drain(..protocol.on_data(turn, Input::Borrowed(&buffer)));
-                protocol = protocol.successor().unwrap_or(protocol);
+                protocol = protocol.take_next_protocol().unwrap_or(protocol);
             }
         }
         protocol.on_disconnect("end of input", turn);

@@ -216,7 +216,7 @@ impl Nats {
     /// Connects and sends `CONNECT`. An empty `token` connects anonymously.
     pub fn connect(hub: &Hub, token: &str) -> Nats {
         let mut nats = Nats {
-            socket: Socket::connect(hub.port("nats")),
+            socket: Socket::connect(hub.protocol_addr("nats")),
             info: Value::Null,
         };
         nats.next_info();

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn mouse_is_one_based_and_paste_uses_carriage_returns() {
+    fn mouse_reports_and_pastes_are_encoded_like_xterm() {
         assert_eq!(mouse(Button::WheelUp, true, 0, 4), "\x1b[<64;5;1M");
         assert_eq!(mouse(Button::Left, false, 23, 99), "\x1b[<0;100;24m");
         assert_eq!(paste("a\r\nb\nc"), "\x1b[200~a\rb\rc\x1b[201~");

@@ -43,7 +43,7 @@ pub enum Protocol {
 pub enum Clock {
     /// Elapsed time. Meaningful only on an idle machine.
     Wall,
-    /// The hub's CPU time; see [`process::Process::stall`].
+    /// The hub's CPU time; see [`process::Process::measure_stall`].
     HubCpu,
 }
 
@@ -128,7 +128,7 @@ impl Workload {
 
 fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duration; 4] {
     let time = |ping: &mut dyn FnMut()| match clock {
-        Clock::HubCpu => hub.process().stall(ping),
+        Clock::HubCpu => hub.process().measure_stall(ping),
         Clock::Wall => {
             let started = Instant::now();
             ping();

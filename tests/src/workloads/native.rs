@@ -18,7 +18,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "listing channels and subscribers, with 1,000 patterns of 100 clients",
         limit: LATENCY_LIMIT,
-        run: list_under_many_patterns,
+        run: list_with_many_patterns,
     },
     Workload {
         name: "listing 100,000 services",
@@ -82,7 +82,7 @@ fn connect_clients(hub: &Hub, count: usize) -> Vec<Client> {
 }
 
 /// Returns `count` distinct patterns that all match `a.a.a.a.a.a.a.a.a.a`.
-fn covering_patterns(count: usize) -> Vec<String> {
+fn matching_patterns(count: usize) -> Vec<String> {
     let token = |bits: usize, t: usize| {
         if bits >> t & 1 == 1 { "*" } else { "a" }
     };
@@ -131,7 +131,7 @@ fn renames(hub: &Hub, measure: Measure<'_>) {
     client
         .call_json(json!({"op": "subscribe", "channels": channels}))
         .ok();
-    let mut patterns: Vec<String> = covering_patterns(511)
+    let mut patterns: Vec<String> = matching_patterns(511)
         .into_iter()
         .take(500)
         .map(|p| {
@@ -179,11 +179,11 @@ fn list_channels(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn list_under_many_patterns(hub: &Hub, measure: Measure<'_>) {
+fn list_with_many_patterns(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 100);
     for client in &mut clients {
         client
-            .call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)}))
+            .call_json(json!({"op": "subscribe", "channels": matching_patterns(1_000)}))
             .ok();
     }
     let mut requester = hub.client(Encoding::Json);
@@ -247,11 +247,11 @@ fn publish_to_groups(hub: &Hub, measure: Measure<'_>) {
     // this point, the estimate would be far too low afterwards.
     let channel = ["a"; 10].join(".");
     clients[0]
-        .call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)}))
+        .call_json(json!({"op": "subscribe", "channels": matching_patterns(1_000)}))
         .ok();
     clients[0].call(&format!("publish {channel} first")).ok();
     for (client_index, client) in clients.iter_mut().enumerate() {
-        for (n, patterns) in covering_patterns(1_000).chunks(100).enumerate() {
+        for (n, patterns) in matching_patterns(1_000).chunks(100).enumerate() {
             let group = format!("g{client_index}-{n}");
             client
                 .call_json(json!({"op": "subscribe", "channels": patterns, "group": group}))

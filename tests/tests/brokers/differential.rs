@@ -12,7 +12,7 @@ use std::net::TcpStream;
 /// Runs the script `compare_{protocol}.py` against the hub and against the program `broker`, and
 /// asserts that both outputs are equal. `args` are passed to the broker.
 fn compare(protocol: &str, broker: &str, args: &[&str]) {
-    let run = |port: u16| {
+    let run_script = |port: u16| {
         Some(
             python(&format!("compare_{protocol}.py"), &[&port.to_string()])?
                 .finish()
@@ -21,7 +21,10 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
         )
     };
     let hub = Hub::with(LISTENER_ARGS);
-    let (Some(actual), Some(mut broker)) = (run(hub.port(protocol).port()), program(broker)) else {
+    let (Some(actual), Some(mut broker)) = (
+        run_script(hub.protocol_addr(protocol).port()),
+        program(broker),
+    ) else {
         return;
     };
 
@@ -29,7 +32,7 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
     broker.args(args).args(["-p", &addr.port().to_string()]);
     let _broker = Program::start(broker);
     wait::until("the broker", || TcpStream::connect(addr).ok());
-    let expected = run(addr.port()).unwrap();
+    let expected = run_script(addr.port()).unwrap();
 
     let differences = actual
         .lines()
@@ -53,7 +56,7 @@ fn paho_output_matches_mosquitto() {
 fn documented_bridge_copies_all_retained_messages() {
     const COUNT: usize = 3_000;
     let (hub, addr, dir) = (Hub::start(), port::reserve(), tempfile::tempdir().unwrap());
-    let start = |extra_config: &str| {
+    let start_mosquitto = |extra_config: &str| {
         let (mut broker, path) = (program("mosquitto")?, dir.path().join("conf"));
         let base_config = format!(
             "user root\nallow_anonymous true\nlog_dest none\npersistence \
@@ -67,7 +70,7 @@ fn documented_bridge_copies_all_retained_messages() {
         Some(Program::start(broker))
     };
 
-    let Some(mosquitto) = start("") else {
+    let Some(mosquitto) = start_mosquitto("") else {
         return;
     };
     wait::until("the broker", || TcpStream::connect(addr).ok());
@@ -104,7 +107,7 @@ fn documented_bridge_copies_all_retained_messages() {
     let bridge_config = bridge_config
         .replace("    ", "")
         .replace("127.0.0.1:7411", &hub.addr().to_string());
-    let _bridge = start(&(bridge_config.replace("TOKEN", &hub.token()) + "\n"));
+    let _bridge = start_mosquitto(&(bridge_config.replace("TOKEN", &hub.token()) + "\n"));
     let mut operator = hub.operator();
     wait::until("all retained messages", || {
         (operator.call("retained r.*").json()["retained"]

@@ -58,15 +58,15 @@ fn start_fixture() -> Fixture {
 /// Runs the MQTT client `script` with the interpreter `start`, and checks its output. When the
 /// script prints `restart` or `kill`, the test publishes a message for its offline session, and
 /// then restarts or kills the first server.
-fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) {
+fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: &str) {
     let Fixture {
         cluster,
         certificate,
         ..
     } = &mut start_fixture();
-    let ports =
-        [cluster.hub(0).addr(), cluster.hub(1).port("mqtt")].map(|addr| addr.port().to_string());
-    let Some(mut client) = start(script, &[certificate, &ports[0], &ports[1]]) else {
+    let ports = [cluster.hub(0).addr(), cluster.hub(1).protocol_addr("mqtt")]
+        .map(|addr| addr.port().to_string());
+    let Some(mut client) = interpreter(script, &[certificate, &ports[0], &ports[1]]) else {
         return;
     };
     let mut input = client.stdin();
@@ -143,7 +143,7 @@ fn mosquitto_tools_complete_scenario() {
             "--cafile",
             certificate,
             "-p",
-            &cluster.hub(index).port("mqtt").port().to_string(),
+            &cluster.hub(index).protocol_addr("mqtt").port().to_string(),
             "-u",
             "ann",
         ]);
@@ -219,8 +219,10 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
             .cloned()
     });
 
-    let Some(mut next_line) = start(certificate, &cluster.hub(0).port("nats").port().to_string())
-    else {
+    let Some(mut next_line) = start(
+        certificate,
+        &cluster.hub(0).protocol_addr("nats").port().to_string(),
+    ) else {
         return;
     };
     let mut admin = cluster.hub(1).operator();

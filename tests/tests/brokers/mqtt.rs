@@ -36,14 +36,17 @@ fn keep_alive_timeout_closes_client_and_publishes_will() {
     let hub = Hub::start();
     let mut reader = Connect::default().connect(&hub);
     reader.subscribe("will", QOS_0);
-    let mut idle = Connect {
+    let mut idle_client = Connect {
         keep_alive_s: 1,
         will: Some(("will", 0)),
         ..Connect::default()
     }
     .connect(&hub);
     assert_eq!(
-        (idle.expect(DISCONNECT)[0], &*reader.receive_and_ack()),
+        (
+            idle_client.expect(DISCONNECT)[0],
+            &*reader.receive_and_ack()
+        ),
         (KEEP_ALIVE_TIMEOUT, "will gone")
     );
 }
@@ -68,7 +71,7 @@ fn will_precedes_new_messages_after_session_takeover() {
 }
 
 #[test]
-fn retained_messages_may_exceed_queue_limit() {
+fn retained_messages_are_delivered_even_beyond_queue_limit() {
     let (hub, payload) = (Hub::start(), "x".repeat(4_000));
     let mut writer = Connect::default().connect(&hub);
     for n in 0..3_000 {
@@ -135,7 +138,7 @@ fn retained_messages_precede_live_messages_without_duplicates() {
 }
 
 #[test]
-fn messages_deferred_by_retained_scan_survive_reconnect() {
+fn live_message_queued_behind_retained_messages_survives_reconnect() {
     let hub = Hub::start();
     let mut writer = Connect::default().connect(&hub);
     for topic in ["r/a", "r/b", "r/c"] {
@@ -284,7 +287,7 @@ fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
 }
 
 #[test]
-fn default_limits_allow_device_list_and_camera_image() {
+fn default_limits_allow_multi_megabyte_payloads() {
     let hub = Hub::start();
     let devices = r#"{"ieee_address":"0x00158d0001","type":"Router"},"#
         .repeat(45_000)
@@ -305,7 +308,7 @@ fn default_limits_allow_device_list_and_camera_image() {
 }
 
 #[test]
-fn packet_limit_follows_configured_frame_limit() {
+fn packet_size_is_limited_by_max_frame_or_max_packet() {
     for option in ["--max-frame", "--max-packet"] {
         let hub = Hub::with([option, "1KiB"]);
         let mut client = Connect::default().connect(&hub);
@@ -315,7 +318,7 @@ fn packet_limit_follows_configured_frame_limit() {
 }
 
 #[test]
-fn share_name_forms_one_group_per_filter() {
+fn same_share_name_forms_separate_group_for_each_filter() {
     let hub = Hub::start();
     let [mut first, mut second, mut multi_level, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"]
         .map(|filter| {
@@ -464,7 +467,7 @@ fn cross_origin_websocket_is_rejected() {
 }
 
 #[test]
-fn disconnect_for_exceeded_limit_is_logged() {
+fn exceeding_packet_or_queue_limit_is_logged() {
     let hub = Hub::with(["--max-queue", "512KiB"]);
     let [mut large, mut slow, mut writer] = [(); 3].map(|()| Connect::default().connect(&hub));
     // This packet declares the greatest possible length.
@@ -477,7 +480,7 @@ fn disconnect_for_exceeded_limit_is_logged() {
 }
 
 #[test]
-fn large_qos_0_burst_waits_for_slow_subscriber() {
+fn slow_subscriber_receives_entire_qos_0_burst() {
     let hub = Hub::with(["--stall-timeout", "5m"]);
     let [mut first, mut second, mut camera] = [(); 3].map(|()| Connect::default().connect(&hub));
     assert_eq!(

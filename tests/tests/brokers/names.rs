@@ -91,7 +91,7 @@ fn longest_names_cross_servers_unchanged() {
 #[test]
 fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
     let hub = Hub::with(LISTENER_ARGS);
-    let mut socket = Socket::connect(hub.port("mqtt"));
+    let mut socket = Socket::connect(hub.protocol_addr("mqtt"));
     // An MQTT 3.1.1 handshake, with Clean Session and no keep-alive.
     socket.send(packet(
         CONNECT,

@@ -58,13 +58,19 @@ fn info_announces_new_servers_and_shutdown() {
     let other = cluster.builder_for(1).start();
     assert_eq!(
         client.next_info()["connect_urls"],
-        json!([cluster.hub(0).port("nats"), other.port("nats")])
+        json!([
+            cluster.hub(0).protocol_addr("nats"),
+            other.protocol_addr("nats")
+        ])
     );
 
     cluster.hub(0).terminate();
     // `ldm` announces lame duck mode, in which the server is about to shut down.
     while client.next_info()["ldm"] != true {}
-    assert_eq!(client.info["connect_urls"], json!([other.port("nats")]));
+    assert_eq!(
+        client.info["connect_urls"],
+        json!([other.protocol_addr("nats")])
+    );
     assert!(
         !client.socket.read_lines_to_end().concat().contains("-ERR"),
         "client libraries do not reconnect after -ERR"
@@ -134,7 +140,7 @@ fn sigusr1_is_ignored_and_sigusr2_stops_cleanly() {
 }
 
 #[test]
-fn client_services_hide_built_in_services_from_discovery() {
+fn discovery_omits_built_in_services_once_client_subscribes_to_srv() {
     let hub = Hub::with(LISTENER_ARGS);
     let [mut service, mut caller] = [(); 2].map(|()| Nats::connect(&hub, ""));
     assert!(
@@ -159,7 +165,11 @@ fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
     hub.process().signal(Signal::USR2);
     assert_eq!(client.next_info()["ldm"], true);
 
-    assert!(Socket::connect(hub.port("nats")).read_to_end().is_empty());
+    assert!(
+        Socket::connect(hub.protocol_addr("nats"))
+            .read_to_end()
+            .is_empty()
+    );
     assert_eq!(client.exchange("PUB a 1|x"), "MSG a 1 1|x");
     drop(client);
     assert!(hub.wait_exit().success());
@@ -173,11 +183,11 @@ fn clients_connect_over_websocket_and_tls_first() {
         .args(["--tls", "self-signed,nats-first"])
         .data_dir(data.path())
         .start();
-    let mut plaintext = Socket::connect(hub.port("nats"));
+    let mut plaintext = Socket::connect(hub.protocol_addr("nats"));
     plaintext.send("CONNECT {}\r\nPING\r\n");
     assert_eq!(plaintext.line(), None);
 
-    let ports = [hub.addr(), hub.port("nats")].map(|addr| addr.port().to_string());
+    let ports = [hub.addr(), hub.protocol_addr("nats")].map(|addr| addr.port().to_string());
     let certificate = data.path().join("tls-cert.pem");
     if let Some(script) = python(
         "nats_transports.py",
@@ -195,7 +205,7 @@ fn nkey_and_jwt_logins_are_rejected() {
     operator.call("deny everyone >").ok();
 
     let mut client = Nats {
-        socket: Socket::connect(hub.port("nats")),
+        socket: Socket::connect(hub.protocol_addr("nats")),
         info: json!(null),
     };
     assert!(client.next_info().get("nonce").is_none());

@@ -196,7 +196,7 @@ fn acl_applies_to_nats_clients() {
 }
 
 #[test]
-fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
+fn wildcard_delivers_only_topics_that_current_acl_permits() {
     let (hub, mut admin) = team_hub();
     let ann = Connect {
         token: &create_token(&mut admin, "ann"),
@@ -267,7 +267,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
 }
 
 #[test]
-fn restricted_shared_wildcard_does_not_starve_other_members() {
+fn restricted_member_of_shared_subscription_does_not_starve_others() {
     let cluster = Cluster::joined(2);
     let (local, remote) = (cluster.hub(0), cluster.hub(1));
     let mut admin = local.operator();
@@ -320,11 +320,11 @@ fn offline_session_queues_only_permitted_messages() {
     let hub = Hub::with(["--keep", "*.kept=1d"]);
     let mut admin = hub.operator();
     admin.call("account add root role=admin").ok();
-    let narrow = create_token(&mut admin, "root can=read=team.>");
+    let restricted_token = create_token(&mut admin, "root can=read=team.>");
     let app = Connect {
         id: "app",
         expiry_s: 255,
-        token: &narrow,
+        token: &restricted_token,
         ..Connect::default()
     };
     let mut client = app.connect(&hub);

@@ -154,13 +154,13 @@ fn in_flight_messages_resume_after_restart(storage: &Storage) {
     let mut hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     app.subscribe("a", QOS_2);
-    let [received, unacked] = ["1", "2"].map(|n| {
+    let [half_acked, unacked] = ["1", "2"].map(|n| {
         hub.client(Encoding::Text)
             .call(&format!("publish a {n}"))
             .ok();
         app.message()
     });
-    app.socket.send(packet(PUBREC, &[&received.packet_id]));
+    app.socket.send(packet(PUBREC, &[&half_acked.packet_id]));
     app.expect(PUBREL);
     hub.terminate();
     assert_eq!(app.expect(DISCONNECT)[0], SERVER_SHUTTING_DOWN);
@@ -168,7 +168,7 @@ fn in_flight_messages_resume_after_restart(storage: &Storage) {
 
     let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
-    assert_eq!(app.expect(PUBREL), received.packet_id);
+    assert_eq!(app.expect(PUBREL), half_acked.packet_id);
     let resent = app.message();
     assert_eq!(
         (&*resent.text, resent.flags, resent.packet_id),
@@ -214,7 +214,7 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
 }
 
 #[test]
-fn session_keeps_first_ten_thousand_messages() {
+fn offline_session_queues_only_first_ten_thousand_messages() {
     let hub = Hub::start();
     let (mut app, mut writer) = (APP.connect(&hub), hub.client(Encoding::Text));
     app.subscribe("a", QOS_1);
@@ -300,7 +300,7 @@ fn peers_queue_messages_for_session_of_stopped_server() {
 }
 
 #[test]
-fn offline_member_receives_shared_messages_only_if_last_to_disconnect() {
+fn shared_subscription_queues_for_last_member_to_disconnect() {
     let cluster = Cluster::joined(2);
     let last = Connect { id: "last", ..APP };
     let (mut offline, mut worker) = (APP.connect(cluster.hub(0)), last.connect(cluster.hub(0)));
@@ -323,7 +323,7 @@ fn offline_member_receives_shared_messages_only_if_last_to_disconnect() {
 }
 
 #[test]
-fn roaming_client_misses_no_messages_from_third_server() {
+fn client_switching_between_servers_misses_no_messages() {
     let cluster = Cluster::joined(3);
     let (mut app, mut writer) = (
         APP.connect(cluster.hub(0)),

@@ -86,7 +86,7 @@ fn queue_of_ended_session_moves_to_another_member(storage: &Storage) {
 }
 
 #[test]
-fn eligible_messages_are_redelivered_only_to_remote_member() {
+fn unacked_messages_are_redelivered_within_group_across_servers() {
     let cluster = Cluster::joined(2);
     let mut member = Connect {
         properties: &[RECEIVE_MAXIMUM, 0, 2],
@@ -153,7 +153,7 @@ fn eligible_messages_are_redelivered_only_to_remote_member() {
 }
 
 #[test]
-fn unstored_message_survives_session_discarded_by_peer() {
+fn in_flight_message_is_redelivered_after_clean_start_on_peer() {
     let cluster = Cluster::joined(2);
     let member = Connect {
         id: "member",
@@ -310,7 +310,7 @@ fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
 }
 
 #[test]
-fn redelivery_follows_members_regrouped_by_acl_change() {
+fn message_is_redelivered_after_permissions_of_members_change() {
     let hub = Hub::start();
     let mut admin = hub.operator();
     for line in [

@@ -381,7 +381,7 @@ fn tui_handles_login_and_revoked_access() {
 }
 
 #[test]
-fn saved_user_login_overrides_operator_token_and_error_explains_it() {
+fn saved_login_takes_precedence_over_operator_token() {
     let hub = team_hub();
     run_as_operator(&hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
     let add = ["account", "add", "dan", "--no-password"];
@@ -450,7 +450,7 @@ fn https_login_sets_default_server_until_logout() {
             .args(args);
         Program::start(command)
     };
-    let url = format!("https://{}", hub.port("http"));
+    let url = format!("https://{}", hub.protocol_addr("http"));
 
     let untrusted = ann(&["login", &url]).finish();
     let (_, suggestion) = untrusted

@@ -163,7 +163,7 @@ fn concurrent_publishers_can_share_name() {
 }
 
 #[test]
-fn dash_publishes_each_stdin_line_separately() {
+fn dash_argument_publishes_each_stdin_line_separately() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
     reader.call("subscribe ops").ok();

@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// Starts `hubbub sub ops --raw …` with `state` as its state directory, and waits until it has
 /// subscribed.
-fn sub(servers: &str, state: &Path, args: &[&str]) -> Program {
+fn start_subscriber(servers: &str, state: &Path, args: &[&str]) -> Program {
     let mut command = hubbub_command();
     command
         .env("XDG_STATE_HOME", state)
@@ -44,9 +44,9 @@ fn since_replays_history() {
     let (state, addr) = (tempfile::tempdir().unwrap(), hub.addr().to_string());
     publish(&hub, 1..=3);
     let id = hub.client(Encoding::Json).call("history ops").json()["messages"][1]["id"].clone();
-    let mut since_age = sub(&addr, state.path(), &["--since", "1h"]);
+    let mut since_age = start_subscriber(&addr, state.path(), &["--since", "1h"]);
     expect_numbers(&mut since_age, 1..=3);
-    let mut since_id = sub(
+    let mut since_id = start_subscriber(
         &addr,
         state.path(),
         &["--since", id.as_str().unwrap(), "--count", "2"],
@@ -70,7 +70,7 @@ fn resume_continues_after_client_and_server_crashes() {
     let addr = hub.addr().to_string();
     publish(&hub, 1..=3);
     let resume_args = ["--resume", "mailer"];
-    let mut first = sub(&addr, state.path(), &resume_args);
+    let mut first = start_subscriber(&addr, state.path(), &resume_args);
     let mut command = hubbub_command();
     command
         .env("XDG_STATE_HOME", state.path())
@@ -109,7 +109,7 @@ fn resume_continues_after_client_and_server_crashes() {
     let hub = hub::builder().name("alpha").data_dir(data.path()).start();
     publish(&hub, 10..=10);
     let addr = hub.addr().to_string();
-    let mut second = sub(&addr, state.path(), &["--resume", "mailer", "--count", "4"]);
+    let mut second = start_subscriber(&addr, state.path(), &["--resume", "mailer", "--count", "4"]);
     expect_numbers(&mut second, 7..=10);
     second.finish().ok();
 
@@ -117,14 +117,14 @@ fn resume_continues_after_client_and_server_crashes() {
     // The cursor advances past a message only after the `--exec` command has exited. This command
     // kills `hubbub` at message 12, so that message is delivered again.
     let command = "read n; test $n = 12 && kill -9 $PPID; echo did $n";
-    let mut third = sub(
+    let mut third = start_subscriber(
         &addr,
         state.path(),
         &["--resume", "mailer", "--exec", command],
     );
     assert_eq!(third.expect_line(), "did 11");
     third.finish();
-    let mut fourth = sub(&addr, state.path(), &["--resume", "mailer", "--count", "1"]);
+    let mut fourth = start_subscriber(&addr, state.path(), &["--resume", "mailer", "--count", "1"]);
     expect_numbers(&mut fourth, 12..=12);
     fourth.finish().ok();
 }
@@ -140,7 +140,7 @@ fn subscriber_misses_nothing_across_server_crashes() {
             .start()
     };
     let mut hub = start(&hubbub_tests::port::reserve().to_string());
-    let mut subscriber = sub(&hub.addr().to_string(), state.path(), &[]);
+    let mut subscriber = start_subscriber(&hub.addr().to_string(), state.path(), &[]);
     for round in 0..5 {
         publish(&hub, 100 * round + 1..=100 * round + 50);
         expect_numbers(&mut subscriber, 100 * round + 1..=100 * round + 50);
@@ -160,7 +160,7 @@ fn failover_under_load_delivers_each_message_once() {
     let state = tempfile::tempdir().unwrap();
     // The subscriber uses the first two servers, and the publishers use the third.
     let servers = format!("{},{}", cluster.hub(0).addr(), cluster.hub(1).addr());
-    let mut subscriber = sub(&servers, state.path(), &["--resume", "mover"]);
+    let mut subscriber = start_subscriber(&servers, state.path(), &["--resume", "mover"]);
     let mut publishers = ["a", "b"].map(|name| {
         let mut publisher = Program::hubbub(cluster.hub(2), ["pub", "ops", "-"]);
         (name, publisher.stdin(), publisher)
@@ -197,7 +197,7 @@ fn failover_under_load_delivers_each_message_once() {
 }
 
 #[test]
-fn checkpoint_directory_follows_xdg() {
+fn cursor_file_is_stored_in_xdg_state_directory() {
     let hub = Hub::start();
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| root.path().join(name);

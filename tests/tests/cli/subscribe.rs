@@ -66,7 +66,7 @@ fn each_line_is_flushed_immediately() {
 }
 
 #[test]
-fn count_exits_successfully_before_timeout() {
+fn exits_successfully_once_count_is_reached() {
     let hub = Hub::start();
     let program = sub(&hub, &["ops", "--count", "1", "--timeout", "20s"]);
     hub.client(Encoding::Json).call("publish ops hi").ok();
@@ -169,7 +169,7 @@ fn message_payload_cannot_inject_shell_commands() {
 }
 
 #[test]
-fn new_group_starts_at_since() {
+fn since_sets_start_position_of_new_group() {
     let hub = Hub::start();
     let mut publisher = hub.client(Encoding::Json);
     let args = ["sub", "jobs", "--group", "workers", "--since", "1h"];

@@ -60,7 +60,7 @@ fn acl_applies_on_every_server() {
 }
 
 #[test]
-fn revoked_token_is_disconnected_on_every_server() {
+fn revoking_token_disconnects_its_client_on_another_server() {
     let cluster = Cluster::joined(3);
     deny_anonymous_access(&cluster);
     let (mut ann, id) = login_with_new_token(&cluster, 2, "ann");
@@ -73,7 +73,7 @@ fn revoked_token_is_disconnected_on_every_server() {
 }
 
 #[test]
-fn returning_server_applies_missed_acl_changes() {
+fn resumed_or_restarted_server_applies_missed_acl_changes() {
     let mut cluster = Cluster::joined(3);
     deny_anonymous_access(&cluster);
     let (mut ann, id) = login_with_new_token(&cluster, 1, "ann");

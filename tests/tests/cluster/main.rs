@@ -63,7 +63,7 @@ fn report_time(label: &str, time: Duration) {
 /// on duplicate or reordered messages.
 #[derive(Debug, Default)]
 struct SequenceTracker {
-    last: HashMap<(String, String), u64>,
+    last_seq: HashMap<(String, String), u64>,
     /// The number of messages skipped between received ones.
     missed: u64,
 }
@@ -73,7 +73,7 @@ impl SequenceTracker {
         let field = |key: &str| event.get(key).as_str().unwrap().to_owned();
         let seq = event.get("seq").as_u64().unwrap();
         let last = self
-            .last
+            .last_seq
             .entry((field("origin"), field("channel")))
             .or_insert(seq - 1);
         assert!(

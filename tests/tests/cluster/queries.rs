@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 in_every_encoding!(
     direct_message_finds_recipient_on_any_server,
     direct_message_reaches_all_connections_of_recipient,
-    welcome_is_shown_once_across_servers,
-    channel_unknown_to_all_servers_is_error,
+    welcome_text_of_remote_client_is_shown_once,
+    query_fails_only_if_no_server_has_channel,
 );
 
 fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
@@ -112,7 +112,7 @@ fn direct_message_reaches_all_connections_of_recipient(encoding: Encoding) {
     }
 }
 
-fn welcome_is_shown_once_across_servers(encoding: Encoding) {
+fn welcome_text_of_remote_client_is_shown_once(encoding: Encoding) {
     let cluster = Cluster::joined(2);
     let mut ann = cluster.named(0, encoding, "ann");
     let mut eve = cluster.named(0, encoding, "eve");
@@ -130,7 +130,7 @@ fn welcome_is_shown_once_across_servers(encoding: Encoding) {
     }
 }
 
-fn channel_unknown_to_all_servers_is_error(encoding: Encoding) {
+fn query_fails_only_if_no_server_has_channel(encoding: Encoding) {
     let cluster = Cluster::joined(2);
     let mut ann = cluster.named(0, encoding, "ann");
     for command in ["who room", "history room"] {
@@ -309,7 +309,7 @@ fn every_server_returns_same_results() {
 }
 
 #[test]
-fn merged_history_is_ordered_by_time_and_per_server() {
+fn merged_history_is_chronological_and_keeps_publish_order() {
     let cluster = Cluster::joined(3);
     let mut clients: Vec<Client> = (0..3)
         .map(|index| cluster.client(index, Encoding::Json))

@@ -280,7 +280,7 @@ impl Clients {
             self.record(now, &Entry::Healed { server: usize::MAX });
         }
 
-        let reading: Vec<usize> = (0..self.clients.len())
+        let polled_clients: Vec<usize> = (0..self.clients.len())
             .filter(|index| {
                 self.clients[*index]
                     .connection
@@ -289,16 +289,16 @@ impl Clients {
             })
             .collect();
         let mut fds: Vec<PollFd> = Vec::new();
-        for connection in reading
+        for connection in polled_clients
             .iter()
             .filter_map(|index| self.clients[*index].connection.as_ref())
         {
-            let wants_write = if connection.output.is_empty() {
+            let write_flag = if connection.output.is_empty() {
                 PollFlags::empty()
             } else {
                 PollFlags::OUT
             };
-            fds.push(PollFd::new(&connection.stream, PollFlags::IN | wants_write));
+            fds.push(PollFd::new(&connection.stream, PollFlags::IN | write_flag));
         }
         let timeout = Timespec {
             tv_sec: 0,
@@ -310,7 +310,7 @@ impl Clients {
         self.is_quiet = !ready.contains(&true);
 
         self.record_faults(entries);
-        for index in reading
+        for index in polled_clients
             .into_iter()
             .zip(ready)
             .filter(|(_, ready)| *ready)

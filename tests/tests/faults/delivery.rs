@@ -5,8 +5,8 @@
 //! origin is the server process that accepted the message.
 
 use crate::guarantees::{
-    CLOSING_SENT, CLUSTER_DELIVERY, GROUP_AT_MOST_ONCE, LOSS_DETECTABLE, NO_DUPLICATES, ORDER,
-    SEQ_CONTIGUOUS, SEQ_UNIQUE, SUBSCRIBER_COUNT, Violations,
+    CLOSING_AFTER_QUEUED_DATA, CLUSTER_DELIVERY, GROUP_AT_MOST_ONCE, LOSS_DETECTABLE,
+    NO_DUPLICATES, ORDER, SEQ_CONTIGUOUS, SEQ_UNIQUE, SUBSCRIBER_COUNT, Violations,
 };
 use crate::history::{CONVERGENCE_TIME, Conn, Entry, History, Time};
 use serde_json::Value;
@@ -276,7 +276,7 @@ impl DeliveryChecker {
             .map(|m| m.channel.as_str())
             .collect();
         channels.into_iter().all(|channel| {
-            let audience = self.audience(history, channel);
+            let subscribers = self.subscribers_of(history, channel);
             let mut messages = self
                 .messages
                 .iter()
@@ -285,7 +285,7 @@ impl DeliveryChecker {
                 // Records for each group (`Ok(name)`) whether any member has received the message.
                 // A client without a group is treated as a group of its own (`Err(conn)`).
                 let mut groups: HashMap<Result<&str, usize>, bool> = HashMap::new();
-                for subscriber in audience
+                for subscriber in subscribers
                     .iter()
                     .filter(|subscriber| subscriber.client.closed.is_none())
                 {
@@ -304,17 +304,17 @@ impl DeliveryChecker {
 
     pub(crate) fn finish_round(&mut self, history: &History, violations: &mut Violations) {
         let channels: BTreeSet<&str> = self.messages.values().map(|m| m.channel.as_str()).collect();
-        let audiences: HashMap<&str, Vec<Subscriber>> = channels
+        let subscribers_by_channel: HashMap<&str, Vec<Subscriber>> = channels
             .into_iter()
-            .map(|channel| (channel, self.audience(history, channel)))
+            .map(|channel| (channel, self.subscribers_of(history, channel)))
             .collect();
         let mut detected_losses = 0;
         for (id, message) in &self.messages {
             if let Some(ack) = &message.ack {
-                let audience = &audiences[message.channel.as_str()];
+                let subscribers = &subscribers_by_channel[message.channel.as_str()];
                 detected_losses +=
-                    check_subscribers(history, audience, *id, message, ack, violations);
-                check_groups(history, audience, *id, message, ack, violations);
+                    check_subscribers(history, subscribers, *id, message, ack, violations);
+                check_groups(history, subscribers, *id, message, ack, violations);
             }
         }
         self.checked += self.messages.len() as u64;
@@ -350,7 +350,7 @@ impl DeliveryChecker {
     }
 
     /// Returns the current and former subscribers of `channel`.
-    fn audience<'a>(&'a self, history: &'a History, channel: &str) -> Vec<Subscriber<'a>> {
+    fn subscribers_of<'a>(&'a self, history: &'a History, channel: &str) -> Vec<Subscriber<'a>> {
         let to_subscriber = |(conn, inbox): (&usize, &'a Inbox)| {
             let client = history.conns.get(conn)?;
             let mut subscriber = Subscriber {
@@ -392,15 +392,15 @@ impl DeliveryChecker {
             else {
                 continue;
             };
-            let unknown = last - first + 1 - ids_by_seq.len() as u64;
+            let unmatched = last - first + 1 - ids_by_seq.len() as u64;
             let unacked = self
                 .messages
                 .values()
                 .filter(|m| m.ack.is_none() && m.channel == *channel);
             let unacked = unacked.count() as u64;
-            if unknown > unacked {
+            if unmatched > unacked {
                 let details = format!(
-                    "{origin} {channel}: {unknown} sequence numbers in {first}..={last} match no \
+                    "{origin} {channel}: {unmatched} sequence numbers in {first}..={last} match no \
                      message"
                 );
                 let at = history.converged_at.unwrap_or_default();
@@ -434,7 +434,7 @@ impl Inbox {
     /// An earlier notice counts because servers detect a failure at different times. The
     /// publisher's server may still route to a member on a dead server after other servers have
     /// sent their notices.
-    fn has_recent_gap_notice(&self, message: &Message) -> bool {
+    fn has_gap_notice_near_or_after(&self, message: &Message) -> bool {
         self.gap_notices
             .iter()
             .any(|notice| *notice + DETECTION_SKEW >= message.sent_at)
@@ -453,7 +453,7 @@ impl Inbox {
 /// be able to detect its loss. Returns the number of detectable losses.
 fn check_subscribers(
     history: &History,
-    audience: &[Subscriber],
+    subscribers: &[Subscriber],
     id: u64,
     message: &Message,
     ack: &Ack,
@@ -467,7 +467,7 @@ fn check_subscribers(
         since,
         confirmed_by_timeout,
         ..
-    } in audience
+    } in subscribers
     {
         let Some(since) = since.filter(|since| *since < message.sent_at) else {
             continue;
@@ -506,9 +506,9 @@ fn check_subscribers(
             && message.sent_at < since + CONVERGENCE_TIME;
         if client.closed.is_some() {
             if must_have_been_queued(client, ack) {
-                violations.push(CLOSING_SENT, ack.at, describe());
+                violations.push(CLOSING_AFTER_QUEUED_DATA, ack.at, describe());
             }
-        } else if !history.may_lose(message.server, client.server, message.sent_at, since)
+        } else if !history.can_explain_loss(message.server, client.server, message.sent_at, since)
             && !subscription_may_be_unknown
         {
             violations.push(CLUSTER_DELIVERY, ack.at, describe());
@@ -526,7 +526,7 @@ fn check_subscribers(
 /// the acknowledgment.
 fn check_groups(
     history: &History,
-    audience: &[Subscriber],
+    subscribers: &[Subscriber],
     id: u64,
     message: &Message,
     ack: &Ack,
@@ -537,7 +537,7 @@ fn check_groups(
     let mut groups: BTreeMap<&str, (Vec<usize>, bool, bool)> = BTreeMap::new();
     let (mut min_count, mut max_count) = (0, 0);
     // Ignore clients that disconnected before the message was sent.
-    for subscriber in audience.iter().filter(|subscriber| {
+    for subscriber in subscribers.iter().filter(|subscriber| {
         subscriber
             .client
             .closed
@@ -556,7 +556,8 @@ fn check_groups(
                 receivers.extend(has_received.then_some(subscriber.conn));
                 let is_connected = subscriber.client.closed.is_none();
                 *is_stable &= is_connected && since < message.sent_at;
-                *is_detectable |= !is_connected || subscriber.inbox.has_recent_gap_notice(message);
+                *is_detectable |=
+                    !is_connected || subscriber.inbox.has_gap_notice_near_or_after(message);
             }
             _ if has_received => {
                 (min_count, max_count) = (min_count + 1, max_count + subscriber.subscription_count)

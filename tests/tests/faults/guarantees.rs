@@ -34,11 +34,11 @@ define_guarantees! {
     SEQ_UNIQUE "a `seq` never identifies two messages",
     NO_DUPLICATES "A client receives a message once, however many of its subscriptions match.",
     SUBSCRIBER_COUNT "counts the clients that the message was queued for, and each group as one.",
-    CLOSING_SENT "When the server closes a connection, it first sends the queued data and then `closing`.",
+    CLOSING_AFTER_QUEUED_DATA "When the server closes a connection, it first sends the queued data and then `closing`.",
     CLOSING_IS_LAST "`closing` is the last event on a connection.",
     CLOSING_REASON "| `draining` | server | The server is about to stop. |",
-    CLOSING_RETRY "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
-    CLOSING_TRY "`try` lists the client addresses of other servers in order of preference.",
+    CLOSING_RETRY_DELAY "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
+    CLOSING_SUGGESTS_PEERS "`try` lists the client addresses of other servers in order of preference.",
     DRAIN_COMPLETES_REQUESTS
         "It rejects new requests with `draining`, but still delivers the responses to pending \
          ones.",

@@ -219,7 +219,7 @@ impl History {
     ///
     /// The message was published on server `from` at time `sent`. The subscriber is on server `to`,
     /// and its subscription was confirmed at time `since`.
-    pub(crate) fn may_lose(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
+    pub(crate) fn can_explain_loss(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
         let is_cause = |incident: &Incident| {
             let has_started = match incident.fault {
                 // A draining server delivers everything before it exits. Messages can be lost only

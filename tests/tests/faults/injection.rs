@@ -98,12 +98,12 @@ pub(crate) fn inject(
                 server,
                 peers,
             });
-            begin(step, cluster, network);
+            begin_fault(step, cluster, network);
             if matches!(fault, Fault::Kill | Fault::Drain) {
                 log.record(Entry::Exited { server });
             }
         } else {
-            end(step, cluster, network);
+            end_fault(step, cluster, network);
             if matches!(step.fault, Fault::Kill | Fault::Drain) {
                 log.record(started_entry(cluster, step.server));
             }
@@ -124,7 +124,7 @@ pub(crate) fn started_entry(cluster: &Cluster, server: usize) -> Entry {
     }
 }
 
-fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
+fn begin_fault(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
     match step.fault {
         Fault::Kill => cluster.kill(step.server),
         Fault::Drain => cluster.terminate(step.server),
@@ -148,7 +148,7 @@ fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
     }
 }
 
-fn end(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
+fn end_fault(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
     match step.fault {
         Fault::Kill | Fault::Drain => cluster.restart_in_place(step.server),
         Fault::Pause | Fault::Hang => cluster.resume(step.server),

@@ -3,9 +3,9 @@
 
 use crate::delivery::DeliveryChecker;
 use crate::guarantees::{
-    CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_SENT, CLOSING_TRY,
-    DRAIN_COMPLETES_REQUESTS, Guarantee, LIST_DEADLINE, ONE_REPLY, REQUEST_DEADLINE,
-    REQUEST_FAILOVER, SUBSCRIBE_DEADLINE, Violations,
+    CLOSING_AFTER_QUEUED_DATA, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY_DELAY,
+    CLOSING_SUGGESTS_PEERS, DRAIN_COMPLETES_REQUESTS, Guarantee, LIST_DEADLINE, ONE_REPLY,
+    REQUEST_DEADLINE, REQUEST_FAILOVER, SUBSCRIBE_DEADLINE, Violations,
 };
 use crate::history::{Conn, Entry, Fault, History, Time};
 use serde_json::Value;
@@ -229,7 +229,7 @@ impl ReplyChecker {
         }
         if client.closing.is_none() {
             violations.push(
-                CLOSING_SENT,
+                CLOSING_AFTER_QUEUED_DATA,
                 at,
                 format!(
                     "client {conn} of server {} was disconnected without `closing`",
@@ -324,7 +324,7 @@ fn check_closing(
         retry < 200
     };
     if !is_in_range {
-        report(CLOSING_RETRY, "retry_ms is out of range");
+        report(CLOSING_RETRY_DELAY, "retry_ms is out of range");
     }
 
     let peers = history.servers.iter().filter(|(peer, _)| **peer != server);
@@ -333,10 +333,13 @@ fn check_closing(
         .collect();
     for addr in &suggested {
         match peers.iter().find(|(_, peer)| peer == addr) {
-            None => report(CLOSING_TRY, &format!("{addr} is not the address of a peer")),
+            None => report(
+                CLOSING_SUGGESTS_PEERS,
+                &format!("{addr} is not the address of a peer"),
+            ),
             Some((peer, _)) if history.is_known_dead(*peer, at) => {
                 report(
-                    CLOSING_TRY,
+                    CLOSING_SUGGESTS_PEERS,
                     &format!("{addr} has been down for a long time"),
                 );
             }
@@ -347,6 +350,9 @@ fn check_closing(
         .iter()
         .any(|(peer, _)| history.should_reach(server, *peer, at));
     if suggested.is_empty() && reachable {
-        report(CLOSING_TRY, "`try` is empty although peers are reachable");
+        report(
+            CLOSING_SUGGESTS_PEERS,
+            "`try` is empty although peers are reachable",
+        );
     }
 }

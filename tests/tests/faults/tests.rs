@@ -62,52 +62,66 @@ const INVALID: &[(Guarantee, &str)] = &[
     ),
     (
         guarantees::SUBSCRIBER_COUNT,
-        "converged\n1 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
-         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":2}}\ndeliver 2 5 1",
+        r#"converged
+               1 > {"op":"publish","channel":"room","data":"5","id":5}
+               1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":2}}
+               deliver 2 5 1"#,
     ),
-    (guarantees::CLOSING_SENT, "end 2"),
+    (guarantees::CLOSING_AFTER_QUEUED_DATA, "end 2"),
     (
-        guarantees::CLOSING_SENT,
-        "fault Drain 1\n\
-         2 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
-         2 < {\"re\":5,\"ok\":{\"origin\":\"b-1\",\"seq\":1,\"subscribers\":1}}\n\
-         2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2",
+        guarantees::CLOSING_AFTER_QUEUED_DATA,
+        r#"fault Drain 1
+               2 > {"op":"publish","channel":"room","data":"5","id":5}
+               2 < {"re":5,"ok":{"origin":"b-1","seq":1,"subscribers":1}}
+               2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+               end 2"#,
     ),
     (
         guarantees::CLOSING_IS_LAST,
-        "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\ndeliver 2 5 1",
+        r#"fault Drain 1
+               2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+               deliver 2 5 1"#,
     ),
     (
         guarantees::CLOSING_REASON,
         r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#,
     ),
     (
-        guarantees::CLOSING_RETRY,
-        "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":900,\"try\":[\"a\"]}",
+        guarantees::CLOSING_RETRY_DELAY,
+        r#"fault Drain 1
+               2 < {"event":"closing","code":"draining","retry_ms":900,"try":["a"]}"#,
     ),
     (
-        guarantees::CLOSING_TRY,
-        "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":900,\"try\":[]}",
+        guarantees::CLOSING_SUGGESTS_PEERS,
+        r#"fault Drain 1
+               2 < {"event":"closing","code":"draining","retry_ms":900,"try":[]}"#,
     ),
     (
-        guarantees::CLOSING_TRY,
-        "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"b\"]}",
+        guarantees::CLOSING_SUGGESTS_PEERS,
+        r#"fault Drain 1
+               2 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}"#,
     ),
     (
         guarantees::DRAIN_COMPLETES_REQUESTS,
-        "1 > {\"op\":\"ping\",\"id\":9}\nwait 3\nfault Drain 0\n\
-         1 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"b\"]}\nend 1",
+        r#"1 > {"op":"ping","id":9}
+               wait 3
+               fault Drain 0
+               1 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}
+               end 1"#,
     ),
     (
         guarantees::REQUEST_FAILOVER,
-        "2 > {\"op\":\"serve\",\"service\":\"s\",\"id\":7}\n2 < {\"re\":7,\"ok\":{}}\nwait 20\n\
-         1 > {\"op\":\"request\",\"service\":\"s\",\"id\":8}\n\
-         1 < {\"re\":8,\"error\":{\"code\":\"no-responders\"}}",
+        r#"2 > {"op":"serve","service":"s","id":7}
+               2 < {"re":7,"ok":{}}
+               wait 20
+               1 > {"op":"request","service":"s","id":8}
+               1 < {"re":8,"error":{"code":"no-responders"}}"#,
     ),
     (
         guarantees::REQUEST_DEADLINE,
-        "1 > {\"op\":\"request\",\"service\":\"s\",\"timeout_ms\":1000,\"id\":8}\nwait 20\n\
-         1 < {\"re\":8,\"error\":{\"code\":\"timeout\"}}",
+        r#"1 > {"op":"request","service":"s","timeout_ms":1000,"id":8}
+               wait 20
+               1 < {"re":8,"error":{"code":"timeout"}}"#,
     ),
     (
         guarantees::CLUSTER_EVENTS,

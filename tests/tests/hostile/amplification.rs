@@ -55,7 +55,7 @@ fn overlapping_patterns_deliver_one_copy() {
         let patterns: Vec<String> = (0..1000)
             .map(|bits: u32| {
                 (0..10)
-                    .map(|t| if bits >> t & 1 == 1 { "*" } else { "a" })
+                    .map(|segment| if bits >> segment & 1 == 1 { "*" } else { "a" })
                     .collect::<Vec<_>>()
                     .join(".")
             })

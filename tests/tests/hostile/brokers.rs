@@ -146,7 +146,8 @@ fn corrupted_input_does_not_affect_other_clients() {
     ];
     run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
         for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {
-            let (mut bytes, mut socket) = (seed.to_vec(), Socket::connect(hub.port(protocol)));
+            let (mut bytes, mut socket) =
+                (seed.to_vec(), Socket::connect(hub.protocol_addr(protocol)));
             // Flip two random bits.
             for damage in noise(round, 4).chunks(2) {
                 bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8);
@@ -182,7 +183,7 @@ fn client_that_never_acknowledges_is_disconnected() {
 }
 
 #[test]
-fn retained_messages_are_limited_and_deletable_when_full() {
+fn retained_message_quota_is_enforced_and_freed_by_deletion() {
     run_attack(&Hub::with(["--max-memory", "128MiB"]), 128 << 20, |hub| {
         let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
         // Publish retained messages until the reply is Quota Exceeded (0x97).

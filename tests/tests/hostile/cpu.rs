@@ -6,7 +6,7 @@ use serde_json::json;
 use std::time::Instant;
 
 /// The most expensive request allowed: the 1,000,000th Fibonacci number.
-const HEAVY: &str = "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":3600000}\n";
+const HEAVY_REQUEST: &str = "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":3600000}\n";
 
 #[test]
 fn light_requests_overtake_running_heavy_request() {
@@ -16,7 +16,7 @@ fn light_requests_overtake_running_heavy_request() {
         light_client.call("subscribe ops").ok();
         let mut attackers: Vec<Socket> = (0..4).map(|_| hub.socket()).collect();
         for attacker in &mut attackers {
-            attacker.send(HEAVY.repeat(100));
+            attacker.send(HEAVY_REQUEST.repeat(100));
         }
 
         // If light requests had to wait for the single worker, a heavy request would complete
@@ -62,7 +62,7 @@ fn heavy_request_flood_leaves_capacity_for_others() {
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut flood = hub.socket();
         let started = Instant::now();
-        flood.send(HEAVY.repeat(11_000));
+        flood.send(HEAVY_REQUEST.repeat(11_000));
         // One caller may fill only half of the server's request slots, so the rest of the flood is
         // rejected. A few more are accepted as earlier requests complete.
         let rejected = (0..11_000 - 8_500)
@@ -87,8 +87,8 @@ fn connections_from_one_host_share_request_quota() {
         .args(["--workers", "1", "--legacy", "blob=127.0.0.1:0"])
         .start();
     // Each connection holds buffers and a pending request.
-    let bound = MEMORY_SLACK + (64 << 20);
-    run_attack(&hub, bound, |hub| {
+    let max_growth = MEMORY_SLACK + (64 << 20);
+    run_attack(&hub, max_growth, |hub| {
         let flood: Vec<Socket> = (0..4_500)
             .map(|_| {
                 let mut socket = hub.legacy("blob");

@@ -71,7 +71,7 @@ fn descriptor_exhaustion_does_not_spin_accept_loop() {
 }
 
 #[test]
-fn full_log_device_does_not_stop_server() {
+fn server_keeps_running_when_log_writes_fail() {
     let dir = tempfile::tempdir().unwrap();
     let ready = dir.path().join("ready.json");
     let mut child = Command::new(binaries::hubbubd())

@@ -28,17 +28,17 @@ const MEMORY_SLACK: u64 = 32 << 20;
 
 /// Runs `attack`, then asserts that the canary was unaffected, that peak memory grew by at most
 /// `bound` bytes, and that the hub still serves new clients.
-fn run_attack<T>(hub: &Hub, bound: u64, attack: impl FnOnce(&Hub) -> T) -> T {
+fn run_attack<T>(hub: &Hub, max_growth: u64, attack: impl FnOnce(&Hub) -> T) -> T {
     let canary = Canary::start(hub);
     let before = hub.process().rss();
     let result = attack(hub);
     let growth = hub.process().peak_rss().saturating_sub(before);
     let report = canary.assert_healthy();
     assert!(
-        growth <= bound,
+        growth <= max_growth,
         "grew by {} KiB, more than {} KiB",
         growth >> 10,
-        bound >> 10
+        max_growth >> 10
     );
     println!("{report:?}, grew by {} KiB", growth >> 10);
     wait::until("a new client to be served", || {

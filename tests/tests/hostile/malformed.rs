@@ -195,7 +195,7 @@ fn every_invalid_command_in_flood_gets_error() {
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut socket = hub.socket();
         let reader = socket.stream().try_clone().unwrap();
-        let error_count = std::thread::spawn(move || {
+        let error_counter = std::thread::spawn(move || {
             use std::io::BufRead;
             std::io::BufReader::new(reader)
                 .lines()
@@ -207,12 +207,12 @@ fn every_invalid_command_in_flood_gets_error() {
             socket.send("xyzzy\npublish\nname -\n\u{7f}\nsubscribe a..b\n".repeat(20));
         }
         socket.shutdown_write();
-        assert_eq!(error_count.join().unwrap(), 20_000);
+        assert_eq!(error_counter.join().unwrap(), 20_000);
     });
 }
 
 #[test]
-fn connection_without_first_command_times_out() {
+fn connection_that_sends_no_command_times_out() {
     let hub = hub::builder().args(["--idle-timeout", "1s"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let silent: Vec<Socket> = (0..20).map(|_| hub.socket()).collect();
@@ -252,16 +252,18 @@ fn connection_without_first_command_times_out() {
             );
         }
 
-        let mut quiet = hub.client(Encoding::Json);
-        quiet.call("subscribe ops").ok();
-        let mut late = hub.client(Encoding::Frame);
-        late.call("ping").ok();
+        let mut idle_subscriber = hub.client(Encoding::Json);
+        idle_subscriber.call("subscribe ops").ok();
+        let mut idle_publisher = hub.client(Encoding::Frame);
+        idle_publisher.call("ping").ok();
         // After its first command, a client may stay idle indefinitely. Wait for twice the timeout.
         assert_eq!(
-            quiet.socket().line_within(Duration::from_millis(2200)),
+            idle_subscriber
+                .socket()
+                .line_within(Duration::from_millis(2200)),
             None
         );
-        late.call("publish ops hi").ok();
-        assert_eq!(quiet.event().get("data"), "hi");
+        idle_publisher.call("publish ops hi").ok();
+        assert_eq!(idle_subscriber.event().get("data"), "hi");
     });
 }

@@ -77,10 +77,10 @@ fn fill_output_queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 
 /// Sends most of a 1 MiB frame on each connection, and never completes it.
 fn send_incomplete_frames(hub: &Hub, _: usize) -> (Vec<Client>, usize) {
-    let start = [&[0, 15, 255, 255][..], &vec![b' '; 900_000]].concat();
+    let partial_frame = [&[0, 15, 255, 255][..], &vec![b' '; 900_000]].concat();
     let attackers = (0..100).map(|_| {
         let mut client = hub.client(Encoding::Frame);
-        let _ = client.socket().try_send(&start);
+        let _ = client.socket().try_send(&partial_frame);
         client
     });
     (attackers.collect(), 0)
@@ -125,7 +125,7 @@ fn hoard_channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 }
 
 #[test]
-fn combined_load_respects_memory_limit_and_is_released() {
+fn memory_stays_below_limit_and_is_released_after_attacks() {
     wait::allow_long_operations();
     raise_descriptor_limit();
     let hub = hub::builder()

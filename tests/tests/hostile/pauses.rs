@@ -35,7 +35,7 @@ fn suspended_server_resumes_without_loss() {
 }
 
 #[test]
-fn heartbeats_survive_server_suspension() {
+fn server_suspension_does_not_trigger_heartbeat_timeout() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     client

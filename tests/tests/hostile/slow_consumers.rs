@@ -117,15 +117,15 @@ fn slow_reader_making_progress_stays_connected() {
 }
 
 #[test]
-fn stalled_readers_stay_within_total_queue_limits() {
+fn queue_limit_bounds_memory_of_many_stalled_readers() {
     raise_descriptor_limit();
     const READERS: u64 = 1000;
-    const QUEUE: u64 = 64 << 10;
+    const QUEUE_LIMIT: u64 = 64 << 10;
     let hub = hub::builder()
         .args(["--max-queue", "64KiB", "--max-clients", "2000"])
         .start();
-    let bound = READERS * QUEUE + READERS * QUEUE / 10 + MEMORY_SLACK;
-    run_attack(&hub, bound, |hub| {
+    let max_growth = READERS * QUEUE_LIMIT + READERS * QUEUE_LIMIT / 10 + MEMORY_SLACK;
+    run_attack(&hub, max_growth, |hub| {
         let readers: Vec<Socket> = (0..READERS)
             .map(|_| stalled_subscriber(hub, "flood"))
             .collect();

@@ -28,26 +28,26 @@ fn native_halves() -> (&'static [Workload], &'static [Workload]) {
 }
 
 #[test]
-fn largest_native_operations_yield_first_half() {
+fn first_half_of_native_workloads_causes_no_stall() {
     assert_no_stall(native_halves().0);
 }
 
 #[test]
-fn largest_native_operations_yield_second_half() {
+fn second_half_of_native_workloads_causes_no_stall() {
     assert_no_stall(native_halves().1);
 }
 
 #[test]
-fn largest_http_operations_yield() {
+fn http_workloads_cause_no_stall() {
     assert_no_stall(Protocol::Http.workloads());
 }
 
 #[test]
-fn largest_mqtt_operations_yield() {
+fn mqtt_workloads_cause_no_stall() {
     assert_no_stall(Protocol::Mqtt.workloads());
 }
 
 #[test]
-fn largest_nats_operations_yield() {
+fn nats_workloads_cause_no_stall() {
     assert_no_stall(Protocol::Nats.workloads());
 }

@@ -38,7 +38,7 @@ fn ambiguous_request_is_rejected_and_closes_connection() {
 }
 
 #[test]
-fn streams_are_chunked_except_for_http_10() {
+fn streams_are_chunked_except_in_http_1_0() {
     let hub = Hub::start();
     hub.http("POST /ops", &[], "one").ok();
     let poll = |version: &str| {

@@ -306,7 +306,7 @@ fn matrix_pushes_and_webhook_templates_are_supported() {
 }
 
 #[test]
-fn field_templates_override_built_in_template() {
+fn templates_in_headers_override_built_in_template() {
     let hub = Hub::start();
     let headers = [
         "Title: Oven {{.id}}",

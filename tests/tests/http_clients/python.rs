@@ -82,7 +82,7 @@ fn apprise_authenticates_with_password_or_token() {
 }
 
 #[test]
-fn home_assistant_sets_up_listens_and_publishes() {
+fn home_assistant_logs_in_subscribes_and_publishes() {
     let open = "event=open; topic=ops,alarms\n";
     let rest = "\
 event=message; topic=alarms; sequence_id=cellar; title=Leck; message=Wasser im Keller: **2 cm**; priority=5; \

@@ -201,7 +201,7 @@ fn concurrent_requests_are_all_served_fairly() {
 }
 
 #[test]
-fn bare_json_request_gets_line_response() {
+fn bare_json_request_gets_newline_terminated_response() {
     let hub = super::with_legacy("blob");
     assert_eq!(
         exchange(&hub, "{\"reverse\": 1}\n"),

@@ -28,7 +28,7 @@ fn former_option_name_works_in_config_and_environment() {
 }
 
 #[test]
-fn port_conflict_error_names_owning_process() {
+fn port_conflict_error_identifies_process_using_port() {
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let listener = format!("blob={}", occupied.local_addr().unwrap());
     let stderr = builder()

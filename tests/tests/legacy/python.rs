@@ -443,7 +443,7 @@ fn loopback_client_shuts_down_server_when_allowed() {
 }
 
 /// Starts a `normalize` worker and waits until the hub has registered it.
-fn worker(hub: &Hub, args: &[&str]) -> Program {
+fn start_worker(hub: &Hub, args: &[&str]) -> Program {
     let mut worker = start("normalize_worker.py", hub.addr(), args);
     assert_eq!(worker.expect_line(), "serving");
     worker
@@ -480,7 +480,7 @@ fn external_worker_overrides_built_in_normalize() {
         "Jane O'Neill",
         "expected the built-in service"
     );
-    let first = worker(&hub, &["--name", "first"]);
+    let first = start_worker(&hub, &["--name", "first"]);
     for format_flags in [&[][..], &["--pickle"]] {
         let response = normalize(format_flags);
         assert_eq!(
@@ -507,7 +507,7 @@ fn request_fails_over_when_worker_is_killed() {
         return;
     }
     let hub = Hub::start();
-    let mut unresponsive = worker(&hub, &["--hold"]);
+    let mut unresponsive = start_worker(&hub, &["--hold"]);
     // Start the second worker now and connect it later, so that its startup does not count toward
     // the request timeout.
     let mut second = start(
@@ -551,7 +551,7 @@ fn request_fails_over_when_worker_is_killed() {
     assert_eq!(caller.finish().code, Some(0));
 
     // With no worker left, the built-in service responds.
-    let mut last = worker(&hub, &["--hold"]);
+    let mut last = start_worker(&hub, &["--hold"]);
     second.process().signal(Signal::KILL);
     drop(second);
     let mut caller = start(

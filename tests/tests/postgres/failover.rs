@@ -44,14 +44,14 @@ fn pause_replication(primary: &Postgres) {
 /// Set `HUBBUB_FAILOVERS` to run more than the default two failovers.
 #[test]
 fn failover_loses_no_acknowledged_message() {
-    for run in 0..std::env::var("HUBBUB_FAILOVERS").map_or(2, |runs| runs.parse().unwrap()) {
-        fail_over(1_000 + run * 377 % 1_000, run % 2 == 1);
+    for round in 0..std::env::var("HUBBUB_FAILOVERS").map_or(2, |count| count.parse().unwrap()) {
+        fail_over(1_000 + round * 377 % 1_000, round % 2 == 1);
     }
 }
 
-/// Kills the primary after `after_messages` messages, promotes the replica, and checks that no
+/// Kills the primary after `messages_before_kill` messages, promotes the replica, and checks that no
 /// acknowledged message is lost. If `replica_lags` is set, replication is paused before the kill.
-fn fail_over(after_messages: u64, replica_lags: bool) {
+fn fail_over(messages_before_kill: u64, replica_lags: bool) {
     let Some((mut primary, replica, url)) = start_replicated() else {
         return;
     };
@@ -74,7 +74,7 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
             scope.spawn(move || load.publish(n, |text| publish_with_retry(&mut client, text)))
         };
         let publishers: Vec<_> = (0..24).map(publisher).collect();
-        guard.wait_for_messages(after_messages);
+        guard.wait_for_messages(messages_before_kill);
         if replica_lags {
             pause_replication(&primary);
             // If the hub did not wait for the replica, it would acknowledge many messages during
@@ -130,13 +130,13 @@ fn publish_is_not_acknowledged_until_replicated() {
     let mut bob = hub.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
 
-    let receiver = Process(
+    let wal_receiver = Process(
         replica
             .sql("postgres", "SELECT pid FROM pg_stat_wal_receiver")
             .parse()
             .unwrap(),
     );
-    receiver.pause();
+    wal_receiver.pause();
     // Cancel the wait for the replica, twice. The second attempt must also fail, although the
     // primary has already committed the message locally.
     for _ in 0..2 {
@@ -152,7 +152,7 @@ fn publish_is_not_acknowledged_until_replicated() {
         });
         assert_eq!(reply.code(), "storage");
     }
-    receiver.resume();
+    wal_receiver.resume();
     assert_eq!(publish_with_retry(&mut bob, "second"), 2);
 
     replica.kill();
@@ -170,7 +170,7 @@ fn publish_is_not_acknowledged_until_replicated() {
 }
 
 #[test]
-fn subscribers_continue_after_lossy_async_failover() {
+fn delivery_continues_after_async_failover_loses_message() {
     let Some((mut primary, replica, url)) = start_replicated() else {
         return;
     };
@@ -205,7 +205,7 @@ fn subscribers_continue_after_lossy_async_failover() {
 }
 
 #[test]
-fn caches_reload_when_promoted_replica_reuses_versions() {
+fn caches_reload_after_failover_despite_equal_versions() {
     let Some((mut primary, replica, url)) = start_replicated() else {
         return;
     };

@@ -15,34 +15,34 @@ use std::thread;
 ///
 /// The proxy breaks the first connection that sends `marker`. It drops the response to that
 /// connection's next `COMMIT` and closes the hub's side, but keeps PostgreSQL's side open.
-fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
-    let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port());
-    let (port, was_seen) = (
+fn start_faulty_proxy(pg: &Postgres, marker: &'static str) -> u16 {
+    let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), pg.port());
+    let (port, marker_seen) = (
         listener.local_addr().unwrap().port(),
         Arc::new(AtomicBool::new(false)),
     );
     thread::spawn(move || {
-        for hub in listener.incoming().flatten() {
+        for hub_stream in listener.incoming().flatten() {
             let connection = Arc::new((
-                hub,
+                hub_stream,
                 TcpStream::connect(("127.0.0.1", database_port)).unwrap(),
                 AtomicBool::new(false),
             ));
-            let (upstream, was_seen) = (connection.clone(), was_seen.clone());
+            let (upstream, marker_seen) = (connection.clone(), marker_seen.clone());
             thread::spawn(move || {
-                let (hub, database, is_marked) = &*upstream;
-                forward(hub, database, marker, || {
-                    is_marked.fetch_or(!was_seen.swap(true, Ordering::SeqCst), Ordering::SeqCst);
+                let (hub_stream, database_stream, is_marked) = &*upstream;
+                forward(hub_stream, database_stream, marker, || {
+                    is_marked.fetch_or(!marker_seen.swap(true, Ordering::SeqCst), Ordering::SeqCst);
                     true
                 })
             });
             thread::spawn(move || {
-                let (hub, database, is_marked) = &*connection;
-                forward(database, hub, "COMMIT", || {
+                let (hub_stream, database_stream, is_marked) = &*connection;
+                forward(database_stream, hub_stream, "COMMIT", || {
                     !is_marked.load(Ordering::SeqCst)
                 })?;
-                hub.shutdown(Shutdown::Both)?;
-                io::copy(&mut &*database, &mut io::sink())
+                hub_stream.shutdown(Shutdown::Both)?;
+                io::copy(&mut &*database_stream, &mut io::sink())
             });
         }
     });
@@ -73,23 +73,23 @@ fn forward(
 
 /// Installs a trigger that runs `statement` before inserting a durable message whose payload
 /// contains `marker`.
-fn on_insert(server: &Postgres, url: &str, marker: &str, statement: &str) {
+fn on_insert(pg: &Postgres, url: &str, marker: &str, statement: &str) {
     let sql = format!(
         "CREATE FUNCTION trouble() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {statement}; RETURN new; END $$;
          CREATE TRIGGER trouble BEFORE INSERT ON hubbub.message FOR EACH ROW
          WHEN (new.payload LIKE '%{marker}%' AND new.origin = 1) EXECUTE FUNCTION trouble()"
     );
-    server.sql(url, &sql);
+    pg.sql(url, &sql);
 }
 
 #[test]
 fn in_doubt_commit_is_stored_and_delivered_once() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database().replace(
-        &server.port().to_string(),
-        &start_faulty_proxy(server, "break-connection").to_string(),
+    let url = pg.create_database().replace(
+        &pg.port().to_string(),
+        &start_faulty_proxy(pg, "break-connection").to_string(),
     );
     let hub = with_postgres(&url, hub::builder()).start();
     let mut readers = ["logs.shop", "logs.shop group=workers ack=on in_flight=9"]
@@ -129,14 +129,14 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
 
 #[test]
 fn slow_database_blocks_only_durable_channels() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     // Block the insert until the test creates a table named `go`.
     on_insert(
-        server,
+        pg,
         &url,
         "slow",
         "WHILE NOT EXISTS (SELECT FROM pg_tables WHERE tablename = 'go') LOOP PERFORM \
@@ -155,7 +155,7 @@ fn slow_database_blocks_only_durable_channels() {
                     .contains("may or may not be stored")
             )
         });
-        server.wait_for(
+        pg.wait_for(
             &url,
             "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = \
              current_database()",
@@ -165,7 +165,7 @@ fn slow_database_blocks_only_durable_channels() {
     });
 
     wait_for_durability(&hub, "unavailable");
-    server.sql(&url, "CREATE TABLE go ()");
+    pg.sql(&url, "CREATE TABLE go ()");
     wait_for_durability(&hub, "one-machine");
     assert_eq!(publish_with_retry(&mut bob, "slow"), 1);
     assert_eq!(eve.event().get("data"), "slow");
@@ -175,12 +175,12 @@ fn slow_database_blocks_only_durable_channels() {
 /// Simulates the full disk by raising PostgreSQL's `disk_full` error.
 #[test]
 fn full_disk_rejects_publish_without_consuming_sequence_number() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
-    on_insert(server, &url, "large", "RAISE disk_full");
+    on_insert(pg, &url, "large", "RAISE disk_full");
     let mut bob = hub.client(Encoding::Json);
     assert!(
         bob.call_json(keyed_publish("large"))
@@ -192,17 +192,17 @@ fn full_disk_rejects_publish_without_consuming_sequence_number() {
 }
 
 #[test]
-fn server_hanging_in_transaction_releases_channel_lock() {
-    let Some(server) = postgres::shared() else {
+fn channel_lock_is_released_if_server_hangs_in_transaction() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let [hanging, other] =
         ["alpha", "beta"].map(|name| with_postgres(&url, hub::builder().name(name)).start());
     let mut bob = hanging.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
 
-    let mut lock_holder = hubbub_tests::Program::start(server.psql(&url));
+    let mut lock_holder = hubbub_tests::Program::start(pg.psql(&url));
     let mut input = lock_holder.stdin();
     writeln!(
         input,
@@ -211,7 +211,7 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     .unwrap();
     lock_holder.expect_line();
     bob.send_json(keyed_publish("never"));
-    server.wait_for(
+    pg.wait_for(
         &url,
         "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = \
          current_database()",
@@ -224,7 +224,7 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     // The suspended server was also responsible for messages published with the SQL function
     // `hubbub_publish`, so the other server must take that over.
     let mut eve = subscriber(&other, "orders");
-    server.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
+    pg.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
     assert_eq!(
         publish_with_retry(&mut other.client(Encoding::Json), "second"),
         2
@@ -234,12 +234,12 @@ fn server_hanging_in_transaction_releases_channel_lock() {
 
 #[test]
 fn shutdown_exits_with_error_if_flush_fails() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let mut hub = with_postgres(&url, hub::builder()).start();
-    server.sql(
+    pg.sql(
         &url,
         "ALTER TABLE hubbub.message ADD CHECK (payload NOT LIKE '%unsaved%')",
     );

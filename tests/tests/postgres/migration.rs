@@ -42,10 +42,10 @@ fn stop(mut hub: Hub) {
 
 #[test]
 fn migration_round_trip_preserves_all_data() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
+    let (url, dir) = (pg.create_database(), tempfile::tempdir().unwrap());
     let (path, group) = (dir.path().to_str().unwrap(), "jobs group=workers ack=on");
     let alpha = || hub::builder().name("alpha").data_dir(dir.path());
     let migrate = |direction| {
@@ -103,7 +103,7 @@ fn migration_round_trip_preserves_all_data() {
     assert!(migrate("--to").failed(2).contains("stop it first"));
     stop(hub);
 
-    let marker = std::fs::read(dir.path().join("store")).unwrap();
+    let store_file = std::fs::read(dir.path().join("store")).unwrap();
     let migration = migrate("--to");
     assert!(
         migration.ok().contains("schedules (1), other jobs (1)")
@@ -111,11 +111,11 @@ fn migration_round_trip_preserves_all_data() {
         "{migration:?}"
     );
     assert!(migrate("--to").failed(2).contains("already"));
-    std::fs::write(dir.path().join("store"), marker).unwrap();
+    std::fs::write(dir.path().join("store"), store_file).unwrap();
     assert!(migrate("--to").failed(2).contains("use an empty database"));
 
     // Simulate an interrupted copy.
-    server.sql(&url, "UPDATE hubbub.hub SET copying_from = origin");
+    pg.sql(&url, "UPDATE hubbub.hub SET copying_from = origin");
     assert!(
         with_postgres(&url, hub::builder())
             .try_start()
@@ -125,7 +125,7 @@ fn migration_round_trip_preserves_all_data() {
     );
     migrate("--to").ok();
     assert_eq!(
-        server.sql(
+        pg.sql(
             &url,
             "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"
         ),
@@ -158,14 +158,14 @@ fn migration_round_trip_preserves_all_data() {
         publish_with_retry(&mut beta.client(Encoding::Json), "from beta"),
         5_102
     );
-    let reports = "logs.reports group=mailers ack=on";
-    drop(subscriber(&hub, reports));
+    let reports_group = "logs.reports group=mailers ack=on";
+    drop(subscriber(&hub, reports_group));
     beta.operator().call("publish logs.reports from beta").ok();
     let before = contents(&hub);
     stop(beta);
     stop(hub);
 
-    server.wait_for(&url, ALL_DISCONNECTED);
+    pg.wait_for(&url, ALL_DISCONNECTED);
     assert!(
         migrate("--from")
             .ok()
@@ -187,16 +187,19 @@ fn migration_round_trip_preserves_all_data() {
         5_103
     );
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
-    assert_eq!(subscriber(&hub, reports).event().get("data"), "from beta");
+    assert_eq!(
+        subscriber(&hub, reports_group).event().get("data"),
+        "from beta"
+    );
     hub.client(Encoding::Json).call(&login).ok();
 }
 
 #[test]
 fn migration_waits_for_lingering_session() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
+    let (url, dir) = (pg.create_database(), tempfile::tempdir().unwrap());
     let path = dir.path().to_str().unwrap();
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
     assert!(migrate().failed(2).contains("contains no Hubbub data"));
@@ -206,7 +209,7 @@ fn migration_waits_for_lingering_session() {
     let linger =
         "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
         LOOP PERFORM pg_sleep(0.01); END LOOP; END $$";
-    let mut psql = server.psql(&url);
+    let mut psql = pg.psql(&url);
     psql.args([
         "-c",
         "SELECT pg_advisory_lock(7411, number), 'locked' FROM hubbub.server",
@@ -219,21 +222,21 @@ fn migration_waits_for_lingering_session() {
 }
 
 #[test]
-fn all_local_servers_follow_migration_back_to_sqlite() {
-    let Some(server) = postgres::shared() else {
+fn local_servers_share_sqlite_file_after_migration_from_postgres() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, home) = (server.create_database(), tempfile::tempdir().unwrap());
-    let (run_dir, elsewhere) = (home.path().join("run"), home.path().join("elsewhere"));
-    let unnamed = || {
+    let (url, home) = (pg.create_database(), tempfile::tempdir().unwrap());
+    let (run_dir, custom_dir) = (home.path().join("run"), home.path().join("elsewhere"));
+    let with_default_dir = || {
         hub::builder()
             .default_data_dir(home.path())
             .run_dir(&run_dir)
     };
-    let explicit = || {
+    let with_custom_dir = || {
         hub::builder()
             .name("explicit")
-            .data_dir(&elsewhere)
+            .data_dir(&custom_dir)
             .run_dir(&run_dir)
     };
     let migrate = |directory: Option<&Path>| {
@@ -245,7 +248,8 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
         Program::start(command).finish()
     };
 
-    let hubs = [unnamed(), unnamed(), explicit()].map(|hub| with_postgres(&url, hub).start());
+    let hubs = [with_default_dir(), with_default_dir(), with_custom_dir()]
+        .map(|hub| with_postgres(&url, hub).start());
     assert_eq!(
         publish_with_retry(&mut hubs[1].client(Encoding::Json), "on postgres"),
         1
@@ -253,16 +257,16 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
     for hub in hubs {
         stop(hub);
     }
-    server.wait_for(&url, ALL_DISCONNECTED);
+    pg.wait_for(&url, ALL_DISCONNECTED);
     migrate(None).ok();
 
-    let hubs = [unnamed(), unnamed()].map(hub::Builder::start);
+    let hubs = [with_default_dir(), with_default_dir()].map(hub::Builder::start);
     assert_eq!(
         publish_with_retry(&mut hubs[1].client(Encoding::Json), "on sqlite"),
         2
     );
     assert!(
-        explicit()
+        with_custom_dir()
             .try_start()
             .err()
             .unwrap()
@@ -275,9 +279,9 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
     // The SQLite file is now newer than the PostgreSQL database, so neither invocation may
     // overwrite it.
     assert!(migrate(None).failed(2).contains("may be newer"));
-    assert!(migrate(Some(&elsewhere)).ok().contains("nothing copied"));
+    assert!(migrate(Some(&custom_dir)).ok().contains("nothing copied"));
     assert_eq!(
-        history(&explicit().start(), "logs.shop"),
+        history(&with_custom_dir().start(), "logs.shop"),
         ["on postgres", "on sqlite"]
     );
 }

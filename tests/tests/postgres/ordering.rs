@@ -18,7 +18,7 @@ const MESSAGES: u64 = 300;
 pub(crate) fn assert_same_history(
     mut acknowledged: Vec<(u64, String)>,
     subscriptions: &[TimedStream<Delivery>],
-    server: &Postgres,
+    pg: &Postgres,
     database: &str,
 ) {
     acknowledged.sort();
@@ -39,7 +39,7 @@ pub(crate) fn assert_same_history(
         assert_eq!(mismatch, None, "reader {n}");
     }
 
-    let stored = server.sql(
+    let stored = pg.sql(
         database,
         "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY place",
     );
@@ -66,11 +66,11 @@ fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64
 }
 
 #[test]
-fn history_stays_consistent_while_each_server_is_killed() {
-    let Some(server) = postgres::shared() else {
+fn history_stays_consistent_as_servers_are_killed_in_turn() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let mut cluster = start_cluster(&url);
     let readers: Vec<_> = (0..3)
         .map(|n| library_client(&cluster.addrs(n), &format!("reader{n}")))
@@ -105,16 +105,16 @@ fn history_stays_consistent_while_each_server_is_killed() {
             .flat_map(|publisher| publisher.join().unwrap())
             .collect()
     });
-    assert_same_history(acknowledged, &subscriptions, server, &url);
+    assert_same_history(acknowledged, &subscriptions, pg, &url);
 }
 
 /// Uses raw clients, because the library would hide duplicates.
 #[test]
-fn subscriber_resumes_exactly_on_another_server_under_load() {
-    let Some(server) = postgres::shared() else {
+fn resuming_on_another_server_causes_no_gaps_or_duplicates() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let (cluster, load) = (start_cluster(&server.create_database()), &Load::default());
+    let (cluster, load) = (start_cluster(&pg.create_database()), &Load::default());
     thread::scope(|scope| {
         let guard = LoadGuard(load);
         for n in 0..6 {
@@ -144,11 +144,11 @@ fn subscriber_resumes_exactly_on_another_server_under_load() {
 }
 
 #[test]
-fn no_echo_applies_to_messages_read_from_database() {
-    let Some(server) = postgres::shared() else {
+fn disabling_echo_also_suppresses_messages_read_from_database() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let cluster = start_cluster(&server.create_database());
+    let cluster = start_cluster(&pg.create_database());
     thread::scope(|scope| {
         for n in 0..6 {
             let (mut client, name) = (cluster.client(n % 3, Encoding::Json), format!("p{n}"));
@@ -172,11 +172,11 @@ fn no_echo_applies_to_messages_read_from_database() {
 }
 
 #[test]
-fn history_page_starts_after_id_from_another_server() {
-    let Some(server) = postgres::shared() else {
+fn history_paging_accepts_id_from_another_server() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let cluster = start_cluster(&server.create_database());
+    let cluster = start_cluster(&pg.create_database());
     for (from, to) in [(0, 1), (1, 0)] {
         let id = cluster
             .client(from, Encoding::Json)
@@ -192,11 +192,11 @@ fn history_page_starts_after_id_from_another_server() {
 }
 
 #[test]
-fn history_outlives_accepting_server() {
-    let Some(server) = postgres::shared() else {
+fn history_outlives_server_that_accepted_messages() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let mut cluster = start_cluster(&server.create_database());
+    let mut cluster = start_cluster(&pg.create_database());
     let mut bob = cluster.named(0, Encoding::Json, "bob");
     for text in ["kept", "too"] {
         bob.call(&format!("publish logs.shop {text}")).ok();

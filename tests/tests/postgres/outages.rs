@@ -22,10 +22,10 @@ fn next_texts<const N: usize>(subscription: &TimedStream<Delivery>) -> [String; 
 }
 
 /// Allows or forbids new connections to the database at `url`, and returns the database's name.
-fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &'a str {
+fn allow_connections<'a>(pg: &Postgres, url: &'a str, is_allowed: bool) -> &'a str {
     let name = url.rsplit('/').next().unwrap();
-    server.sql(
-        &server.url("postgres"),
+    pg.sql(
+        &pg.url("postgres"),
         &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {is_allowed}"),
     );
     name
@@ -33,21 +33,21 @@ fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &
 
 /// Closes all connections to the database, blocks new ones, and waits until `hub` reports the
 /// outage.
-fn start_outage(server: &Postgres, url: &str, hub: &Hub) {
-    let name = allow_connections(server, url, /* is_allowed */ false);
+fn start_outage(pg: &Postgres, url: &str, hub: &Hub) {
+    let name = allow_connections(pg, url, /* is_allowed */ false);
     let terminate = format!(
         "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'"
     );
-    server.sql(&server.url("postgres"), &terminate);
+    pg.sql(&pg.url("postgres"), &terminate);
     wait_for_durability(hub, "unavailable");
 }
 
 #[test]
 fn cached_history_is_not_reported_as_complete_during_outage() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let mut hub = with_postgres(&url, hub::builder()).start();
     hub.client(Encoding::Json).call("publish chat stored").ok();
     hub.terminate();
@@ -55,7 +55,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
 
     let mut hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
-    start_outage(server, &url, &hub);
+    start_outage(pg, &url, &hub);
     bob.call("publish chat unsaved").ok();
 
     assert_eq!(bob.call("history chat").code(), "storage");
@@ -101,11 +101,11 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
 }
 
 #[test]
-fn live_delivery_continues_during_outage_and_durable_catches_up() {
-    let Some(server) = postgres::shared() else {
+fn outage_delays_only_durable_messages() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     let (mut bob, reader) = (
         hub.client(Encoding::Json),
@@ -117,7 +117,7 @@ fn live_delivery_continues_during_outage_and_durable_catches_up() {
         .unwrap();
     publish_with_retry(&mut bob, "missed");
 
-    start_outage(server, &url, &hub);
+    start_outage(pg, &url, &hub);
 
     // A cursor records the position in durable channels separately, so the server can replay them
     // later. A plain message ID does not, so it is rejected during the outage.
@@ -132,17 +132,17 @@ fn live_delivery_continues_during_outage_and_durable_catches_up() {
     bob.call("publish chat live").ok();
     assert_eq!(next_texts(&subscription), ["live"]);
 
-    allow_connections(server, &url, /* is_allowed */ true);
+    allow_connections(pg, &url, /* is_allowed */ true);
     publish_with_retry(&mut bob, "later");
     assert_eq!(next_texts(&subscription), ["missed", "later"]);
 }
 
 #[test]
-fn reused_sequence_numbers_are_delivered_after_restore() {
-    let Some(server) = postgres::shared() else {
+fn message_reusing_sequence_number_is_delivered_after_restore() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     let reader = library_client(&hub.addr().to_string(), "reader");
     let (mut bob, subscription) = (hub.client(Encoding::Json), reader.subscribe("logs.>"));
@@ -161,7 +161,7 @@ fn reused_sequence_numbers_are_delivered_after_restore() {
         "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
         UPDATE hubbub.channel SET last_seq = 1 WHERE name = 'logs.shop';
         UPDATE hubbub.durable_position SET position = (SELECT place FROM hubbub.message WHERE server = 0)";
-    server.sql(&url, restore);
+    pg.sql(&url, restore);
     let hub = with_postgres(&url, hub::builder().name("restored").listen(addr)).start();
     assert_eq!(
         publish_with_retry(&mut hub.client(Encoding::Json), "new"),

@@ -11,10 +11,10 @@ fn fresh_server(url: &str, name: &str) -> Hub {
 
 #[test]
 fn new_server_loads_accounts_acls_and_revocations() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let first = fresh_server(&url, "alpha");
     let mut admin = first.operator();
     for line in [
@@ -46,10 +46,10 @@ fn new_server_loads_accounts_acls_and_revocations() {
 
 #[test]
 fn schedule_outlives_its_server() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let first = fresh_server(&url, "alpha");
     first
         .named(Encoding::Json, "bob")
@@ -57,7 +57,7 @@ fn schedule_outlives_its_server() {
         .ok();
     first.kill();
     // Simulate the passing of two hours.
-    server.sql(&url, "UPDATE hubbub.job SET due_ms = due_ms - 7200000");
+    pg.sql(&url, "UPDATE hubbub.job SET due_ms = due_ms - 7200000");
     let second = fresh_server(&url, "beta");
     let mut eve = subscriber(&second, "ops since=1h");
     eve.set_timeout(2 * wait::DEFAULT_TIMEOUT);
@@ -74,10 +74,10 @@ fn schedule_outlives_its_server() {
 
 #[test]
 fn job_outlives_its_server() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, group) = (server.create_database(), "logs.shop group=workers ack=on");
+    let (url, group) = (pg.create_database(), "logs.shop group=workers ack=on");
     let first = fresh_server(&url, "alpha");
     drop(subscriber(&first, group));
     publish_with_retry(&mut first.client(Encoding::Json), "resize");
@@ -92,10 +92,10 @@ fn job_outlives_its_server() {
 
 #[test]
 fn database_url_is_reported_without_password() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.url("absent").replace('@', ":sesame@") + "?password=sesame";
+    let url = pg.url("absent").replace('@', ":sesame@") + "?password=sesame";
     let log = with_postgres(&url, hub::builder())
         .try_start()
         .err()
@@ -112,11 +112,11 @@ fn database_url_is_reported_without_password() {
 }
 
 #[test]
-fn only_keep_none_removes_retention() {
-    let Some(server) = postgres::shared() else {
+fn retention_is_removed_only_by_explicit_keep_none() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     for (hub, line, expected_row) in [
         (&alpha, "create o keep=1h", "t|3600000"),
@@ -125,7 +125,7 @@ fn only_keep_none_removes_retention() {
     ] {
         hub.operator().call(line).ok();
         assert_eq!(
-            server.sql(
+            pg.sql(
                 &url,
                 "SELECT kept, keep_ms FROM hubbub.channel WHERE name = 'o'"
             ),
@@ -137,15 +137,15 @@ fn only_keep_none_removes_retention() {
 
 #[test]
 fn resumed_server_delivers_new_channel_from_first_message() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     let mut reader = subscriber(&beta, "logs.>");
     beta.process().pause();
     publish_with_retry(&mut alpha.client(Encoding::Json), "first");
-    server.wait_for(
+    pg.wait_for(
         &url,
         "SELECT 1 FROM hubbub.history WHERE message = 'first' AND time < now() - interval '6s'",
     );
@@ -154,11 +154,11 @@ fn resumed_server_delivers_new_channel_from_first_message() {
 }
 
 #[test]
-fn evicted_channels_do_not_redeliver_messages() {
-    let Some(server) = postgres::shared() else {
+fn channel_eviction_causes_no_duplicate_deliveries() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let alpha = fresh_server(&url, "alpha");
     let beta = with_postgres(&url, hub::builder().name("beta"))
         .args(["--max-channels", "20"])
@@ -176,10 +176,10 @@ fn evicted_channels_do_not_redeliver_messages() {
 
 #[test]
 fn channels_of_stopped_server_are_listed() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let [mut alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     for channel in ["ops.b", "ops.a", "ops-x", "web"] {
         alpha

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn publish_is_atomic_with_application_transaction() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let cluster = start_cluster(&url);
-    server.sql(
+    pg.sql(
         &url,
         "CREATE TABLE orders (id int, state text); INSERT INTO orders VALUES (7, 'new')",
     );
@@ -23,12 +23,12 @@ fn publish_is_atomic_with_application_transaction() {
         for reader in &mut readers {
             reader.call(&format!("subscribe {channel}"));
         }
-        let update_order = |state: &str, end: &str| {
+        let update_order = |state: &str, commit_or_rollback: &str| {
             let sql = format!(
                 "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
-                 SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{{\"title\": \"Shop\"}}'); {end}"
+                 SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{{\"title\": \"Shop\"}}'); {commit_or_rollback}"
             );
-            server.sql(&url, &sql);
+            pg.sql(&url, &sql);
         };
         update_order("lost", "ROLLBACK");
         update_order("paid", "COMMIT");
@@ -40,18 +40,18 @@ fn publish_is_atomic_with_application_transaction() {
             );
         }
     }
-    assert_eq!(server.sql(&url, "SELECT state FROM orders"), "paid");
+    assert_eq!(pg.sql(&url, "SELECT state FROM orders"), "paid");
 }
 
 #[test]
 fn application_message_is_delivered_promptly() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let cluster = start_cluster(&url);
     let mut reader = subscriber(cluster.hub(2), "logs.orders");
-    let mut application = Program::start(server.psql(&url));
+    let mut application = Program::start(pg.psql(&url));
     let mut input = application.stdin();
 
     let mut latencies = [0; 41].map(|_| {
@@ -78,10 +78,10 @@ fn application_message_is_delivered_promptly() {
 #[test]
 fn messages_are_published_once_in_order_despite_crashes() {
     const BATCH_SIZE: u64 = 2_000;
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let mut cluster = start_cluster(&url);
     let publish = |batch: u64| {
         let numbers = format!(
@@ -89,7 +89,7 @@ fn messages_are_published_once_in_order_despite_crashes() {
             batch * BATCH_SIZE + 1,
             (batch + 1) * BATCH_SIZE
         );
-        server.sql(
+        pg.sql(
             &url,
             &format!("SELECT count(hubbub_publish('logs.n', to_jsonb(n))) FROM {numbers} AS n"),
         );
@@ -101,7 +101,7 @@ fn messages_are_published_once_in_order_despite_crashes() {
     // Publish while no server is running.
     publish(3);
     cluster.restart(0);
-    server.wait_for(
+    pg.wait_for(
         &url,
         "SELECT 1 WHERE NOT EXISTS (SELECT FROM hubbub.incoming)",
     );
@@ -113,11 +113,11 @@ fn messages_are_published_once_in_order_despite_crashes() {
 }
 
 #[test]
-fn invalid_message_fails_in_transaction() {
-    let Some(server) = postgres::shared() else {
+fn invalid_arguments_raise_sql_error() {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     for (arguments, expected) in [
         ("'a..b', 'x'", "such as alerts.disk"),
@@ -134,18 +134,19 @@ fn invalid_message_fails_in_transaction() {
         ),
         ("'a', 'x', sender => ''", "invalid sender"),
     ] {
-        let error = server
+        let error = pg
             .try_sql(&url, &format!("SELECT hubbub_publish({arguments})"))
             .unwrap_err();
         assert!(error.contains(expected), "{arguments}: {error}");
     }
 
     let mut eve = subscriber(&hub, "a.>");
-    server.sql(&url, "CREATE ROLE shop LOGIN");
-    let longest = "SELECT hubbub_publish(repeat('a.', 31) || repeat('ü', 481), 'x')";
-    let publish = || server.try_sql(&url.replace("hubbub@", "shop@"), longest);
+    pg.sql(&url, "CREATE ROLE shop LOGIN");
+    let publish_to_longest_name =
+        "SELECT hubbub_publish(repeat('a.', 31) || repeat('ü', 481), 'x')";
+    let publish = || pg.try_sql(&url.replace("hubbub@", "shop@"), publish_to_longest_name);
     assert!(publish().unwrap_err().contains("permission denied"));
-    server.sql(
+    pg.sql(
         &url,
         "GRANT EXECUTE ON FUNCTION hubbub_publish(text, text, jsonb, text) TO shop",
     );
@@ -157,10 +158,10 @@ fn invalid_message_fails_in_transaction() {
 /// `hubbub.incoming` forever.
 #[test]
 fn sql_function_and_server_agree_on_valid_names() {
-    let Some(server) = postgres::shared() else {
+    let Some(pg) = postgres::shared() else {
         return;
     };
-    let url = server.create_database();
+    let url = pg.create_database();
     let _hub = with_postgres(&url, hub::builder()).start();
     let names = [
         "büro",
@@ -199,7 +200,7 @@ fn sql_function_and_server_agree_on_valid_names() {
             "SELECT string_agg(hubbub.is_channel(name)::int::text, '' ORDER BY n)
             FROM json_array_elements_text('{list}') WITH ORDINALITY AS names (name, n)"
         );
-        let verdicts = server.sql(&url, &select);
+        let verdicts = pg.sql(&url, &select);
         assert_eq!(verdicts.len(), names.len());
         for (name, verdict) in names.iter().zip(verdicts.chars()) {
             assert_eq!(

@@ -140,8 +140,8 @@ fn whois_matches_whoami(encoding: Encoding) {
     bob.call("subscribe ops").ok();
     bob.call("welcome hello").ok();
     let mut eve = hub.named(encoding, "eve");
-    let own = hubbub_tests::client::codec::fields(bob.call("whoami").rows());
-    let other = hubbub_tests::client::codec::fields(eve.call("whois BOB").rows());
+    let whoami_fields = hubbub_tests::client::codec::fields(bob.call("whoami").rows());
+    let whois_fields = hubbub_tests::client::codec::fields(eve.call("whois BOB").rows());
     for key in [
         "client_id",
         "name",
@@ -152,10 +152,13 @@ fn whois_matches_whoami(encoding: Encoding) {
         "channels",
         "welcome",
     ] {
-        assert_eq!(own[key], other[key], "{key}");
+        assert_eq!(whoami_fields[key], whois_fields[key], "{key}");
     }
     assert_eq!(
-        (own["channels"].as_str(), own["welcome"].as_str()),
+        (
+            whoami_fields["channels"].as_str(),
+            whoami_fields["welcome"].as_str()
+        ),
         ("ops", "hello")
     );
 }
@@ -206,7 +209,7 @@ fn list_is_truncated_at_limit() {
 }
 
 #[test]
-fn list_exceeding_outbox_is_truncated_without_disconnect() {
+fn list_larger_than_outbox_is_truncated_without_disconnect() {
     let hub = Hub::with(["--max-queue", "64KiB"]);
     let _others: Vec<Client> = (0..300)
         .map(|n| hub.named(Encoding::Json, &format!("client-00{n}")))

@@ -333,9 +333,12 @@ fn ip_and_connected_match_whoami(encoding: Encoding) {
     let mut client = hub.client(encoding);
     assert_eq!(client.call("ip").rows(), ["  ip: 127.0.0.1"]);
     let connected = client.call("connected");
-    let at = client.whoami("connected_at");
-    let at = at.split_once(" (").unwrap().0;
-    assert!(connected.rows()[0].contains(at), "{connected:?} and {at}");
+    let connected_at = client.whoami("connected_at");
+    let connected_at = connected_at.split_once(" (").unwrap().0;
+    assert!(
+        connected.rows()[0].contains(connected_at),
+        "{connected:?} and {connected_at}"
+    );
     let port = client.socket().local_addr().port().to_string();
     assert_eq!(client.whoami("port"), port);
     assert_eq!(client.whoami("ip"), "127.0.0.1");

@@ -74,7 +74,7 @@ fn command_without_id_gets_reply_only_on_error() {
 #[test]
 fn malformed_command_is_rejected_without_disconnect() {
     let hub = Hub::start();
-    let deep = |n: usize| format!("{}1{}", "[".repeat(n), "]".repeat(n));
+    let nested_arrays = |n: usize| format!("{}1{}", "[".repeat(n), "]".repeat(n));
     let cases = [
         ("{", "bad-json"),
         ("{}", "bad-command"),
@@ -109,13 +109,16 @@ fn malformed_command_is_rejected_without_disconnect() {
             "bad-json",
         ),
         (
-            &format!(r#"{{"op":"publish","channel":"a","data":{}}}"#, deep(32)),
+            &format!(
+                r#"{{"op":"publish","channel":"a","data":{}}}"#,
+                nested_arrays(32)
+            ),
             "too-deep",
         ),
         (
             &format!(
                 r#"{{"op":"publish","channel":"a","data":{}}}"#,
-                deep(100_000)
+                nested_arrays(100_000)
             ),
             "too-deep",
         ),
@@ -144,7 +147,7 @@ fn malformed_command_is_rejected_without_disconnect() {
         &hub,
         &format!(
             r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#,
-            deep(31)
+            nested_arrays(31)
         ),
     );
     assert!(

@@ -7,7 +7,7 @@ in_every_encoding!(
     default_name_is_anon_with_hex_suffix,
     names_are_exclusive_and_case_insensitive,
     name_is_released_when_last_connection_closes,
-    direct_message_reaches_all_connections_of_name,
+    direct_message_reaches_all_connections_sharing_name,
     client_names_are_validated,
     server_suffix_must_match,
 );
@@ -82,7 +82,7 @@ fn name_is_released_when_last_connection_closes(encoding: Encoding) {
     );
 }
 
-fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
+fn direct_message_reaches_all_connections_sharing_name(encoding: Encoding) {
     let hub = Hub::with(["--name", "alpha"]);
     let mut bobs: Vec<_> = ["bob", "Bob", "BOB"]
         .map(|name| hub.named(encoding, name))

@@ -6,7 +6,7 @@ use hubbub_tests::{Client, Encoding, Hub, wait};
 pub(crate) const PASSWORD: &str = "correct-horse";
 
 /// Adds the admin account `ann` and returns an operator connection.
-pub(crate) fn with_admin(hub: &Hub) -> Client {
+pub(crate) fn add_admin(hub: &Hub) -> Client {
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
     operator
@@ -14,7 +14,7 @@ pub(crate) fn with_admin(hub: &Hub) -> Client {
 
 /// Runs `token create` with these arguments, and returns the secret.
 #[track_caller]
-pub(crate) fn token(issuer: &mut Client, arguments: &str) -> String {
+pub(crate) fn create_token(issuer: &mut Client, arguments: &str) -> String {
     issuer.call(&format!("token create {arguments}")).json()["token"]
         .as_str()
         .unwrap()
@@ -23,11 +23,11 @@ pub(crate) fn token(issuer: &mut Client, arguments: &str) -> String {
 
 /// Adds an account with these rules and [`PASSWORD`], and returns a token for it.
 #[track_caller]
-pub(crate) fn account(operator: &mut Client, name: &str, rules: &str) -> String {
+pub(crate) fn add_account(operator: &mut Client, name: &str, rules: &str) -> String {
     operator
         .call(&format!("account add {name} can={rules} {PASSWORD}"))
         .ok();
-    token(operator, name)
+    create_token(operator, name)
 }
 
 /// Logs in with a token, or with a name and a password. Returns `None` if the login is rejected.

@@ -65,7 +65,7 @@ fn links_and_images_cannot_publish() {
 }
 
 #[test]
-fn links_cannot_use_ambient_credentials() {
+fn links_cannot_use_credentials_cached_by_browser() {
     let hub = Hub::start();
     hub.operator()
         .call("account add ann role=admin correct-horse")

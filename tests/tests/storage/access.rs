@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 on_every_store!(
     change_applies_on_peer_before_reply,
-    racing_servers_keep_one_admin_and_one_account_per_name,
+    concurrent_changes_preserve_last_admin_and_unique_names,
     deleted_account_leaves_only_reserved_name,
     restored_backup_is_reloaded_and_anonymous_access_stays_denied,
     welcome_and_token_last_use_survive_restart,
     failed_commit_changes_nothing,
-    later_import_merges_without_restoring_deleted_accounts,
+    second_legacy_import_does_not_restore_deleted_accounts,
     offline_message_is_delivered_once_after_connection_reset,
 );
 
@@ -77,7 +77,7 @@ fn change_applies_on_peer_before_reply(storage: &Storage) {
     assert!(eve.expect_close("not-allowed").contains("revoked"));
 }
 
-fn racing_servers_keep_one_admin_and_one_account_per_name(storage: &Storage) {
+fn concurrent_changes_preserve_last_admin_and_unique_names(storage: &Storage) {
     let alpha = storage.hub().start();
     let beta = start_peer(storage, &alpha);
     add_accounts(&alpha);
@@ -197,7 +197,7 @@ fn failed_commit_changes_nothing(storage: &Storage) {
     assert_eq!(count_rows(storage, "job"), 1);
 }
 
-fn later_import_merges_without_restoring_deleted_accounts(storage: &Storage) {
+fn second_legacy_import_does_not_restore_deleted_accounts(storage: &Storage) {
     // Writes a record in an earlier version's format. The server imports these at startup, and a
     // null entry is a deletion.
     let stage = |key: &str, at_ms: i64, entry: Value| {

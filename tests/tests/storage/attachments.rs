@@ -84,7 +84,7 @@ fn attachment_survives_crash_but_not_channel_deletion(storage: &Storage) {
     );
 }
 
-fn send_chunk(socket: &mut Socket, bytes: &[u8]) {
+fn send_http_chunk(socket: &mut Socket, bytes: &[u8]) {
     socket.send([format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat());
 }
 
@@ -129,7 +129,7 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
     let begin_upload = |framing: &str| {
         let mut socket = request(framing);
         if framing == CHUNKED {
-            send_chunk(&mut socket, &content[..800_000]);
+            send_http_chunk(&mut socket, &content[..800_000]);
         } else {
             socket.send(&content[..800_000]);
         }
@@ -158,21 +158,21 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
     wait_for_rows(1, 2);
 
     let mut too_large = begin_upload(CHUNKED);
-    send_chunk(&mut too_large, &content[..(5 << 18) - 800_000]);
+    send_http_chunk(&mut too_large, &content[..(5 << 18) - 800_000]);
     assert_eq!(http::read(&mut too_large).code(), BODY_TOO_LARGE);
     wait_for_rows(1, 2);
 
     let mut denied = begin_upload(CHUNKED);
     hub.operator().call("deny everyone new").ok();
-    send_chunk(&mut denied, &content[..(4 << 18) - 800_000]);
+    send_http_chunk(&mut denied, &content[..(4 << 18) - 800_000]);
     assert_eq!(http::read(&mut denied).status, 403);
     wait_for_rows(1, 2);
     assert!(download(&hub, &old).is_some());
 
     hub.operator().call("allow everyone new read-write").ok();
     let mut complete = begin_upload(CHUNKED);
-    send_chunk(&mut complete, &content[800_000..]);
-    send_chunk(&mut complete, b"");
+    send_http_chunk(&mut complete, &content[800_000..]);
+    send_http_chunk(&mut complete, b"");
     let response = http::read(&mut complete).ok();
     let name = response["attachment"]["url"]
         .as_str()

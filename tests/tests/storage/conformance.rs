@@ -1,7 +1,7 @@
 //! Conformance tests for the store crate, run against SQLite and PostgreSQL without a server.
 
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId, Usage};
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{Database, Durability, Error, Record, Transaction, Value, WriteIntent};
 use hubbub_tests::{Storage, on_every_store};
@@ -47,10 +47,10 @@ fn claim(database: &mut dyn Database, id: QueueId, jobs: usize, lease: Duration)
         queue::claim(
             sql,
             id,
-            Claim {
-                jobs,
-                bytes: usize::MAX,
-                lease,
+            ClaimLimits {
+                max_jobs: jobs,
+                max_bytes: usize::MAX,
+                lease_duration: lease,
             },
         )
     })

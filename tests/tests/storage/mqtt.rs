@@ -10,12 +10,12 @@ use hubbub_tests::{Cluster, Hub, Storage, hub, hubbub, on_every_store, wait};
 on_every_store!(
     retained_messages_are_binary_and_deleted_with_channel,
     expired_retained_messages_free_quota,
-    acknowledged_messages_survive_when_subscriber_server_crashes,
+    queued_messages_survive_crash_of_server_holding_session,
     takeover_resends_only_unacknowledged_messages,
     new_subscription_receives_retained_message_buffered_on_peer,
-    shared_subscription_queues_once_all_members_are_offline,
+    shared_subscription_queues_only_when_all_members_are_offline,
     servers_reload_only_changed_subscriptions,
-    qos2_publish_writes_only_packet_id,
+    qos2_publish_stores_packet_id_without_rewriting_session,
     early_pubrel_does_not_overtake_packet_id_write,
     peer_publishes_delayed_will_and_expires_session,
     admins_list_and_discard_sessions,
@@ -134,7 +134,7 @@ fn start_pair(storage: &Storage) -> Cluster {
     cluster
 }
 
-fn acknowledged_messages_survive_when_subscriber_server_crashes(storage: &Storage) {
+fn queued_messages_survive_crash_of_server_holding_session(storage: &Storage) {
     let mut cluster = start_pair(storage);
     let mut app = APP.connect(cluster.hub(0));
     app.subscribe("a", 1);
@@ -194,7 +194,7 @@ fn new_subscription_receives_retained_message_buffered_on_peer(storage: &Storage
     }
 }
 
-fn shared_subscription_queues_once_all_members_are_offline(storage: &Storage) {
+fn shared_subscription_queues_only_when_all_members_are_offline(storage: &Storage) {
     let hub = storage.hub().start();
     let (mut offline, mut online, mut sender) = (APP.connect(&hub), client(&hub), client(&hub));
     assert_eq!(
@@ -239,7 +239,7 @@ fn servers_reload_only_changed_subscriptions(storage: &Storage) {
     );
 }
 
-fn qos2_publish_writes_only_packet_id(storage: &Storage) {
+fn qos2_publish_stores_packet_id_without_rewriting_session(storage: &Storage) {
     let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     app.subscribe("in", 1);
@@ -361,7 +361,7 @@ fn packet_id_of_failed_publish_is_never_stored() {
 }
 
 #[test]
-fn durable_message_is_not_stored_without_packet_id() {
+fn durable_message_and_packet_id_are_stored_atomically() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let mut app = APP.connect(&hub);
@@ -387,7 +387,7 @@ fn durable_message_is_not_stored_without_packet_id() {
 }
 
 #[test]
-fn message_is_not_queued_for_session_without_packet_id() {
+fn queued_message_and_packet_id_are_stored_atomically() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
     let mut offline = OFFLINE.connect(&hub);
@@ -581,7 +581,7 @@ fn anonymous_sessions_are_capped_at_connection_limit() {
 }
 
 #[test]
-fn full_disk_fails_puback_but_delivers_live() {
+fn full_disk_yields_error_puback_but_message_is_delivered() {
     let dir = tempfile::tempdir().unwrap();
     let Some(tmpfs) = Tmpfs::mount(dir.path(), 4 << 20) else {
         return;
@@ -746,7 +746,7 @@ fn delivery_continues_after_database_loses_commits() {
 
 #[test]
 fn session_queues_remote_messages_without_shared_database() {
-    let cluster = Cluster::with(2, |_, builder| builder.live_only());
+    let cluster = Cluster::with(2, |_, builder| builder.in_memory());
     cluster.wait_joined();
     let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
     app.subscribe("a", 1);

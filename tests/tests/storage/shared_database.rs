@@ -395,7 +395,7 @@ fn eviction_spares_channel_with_remote_subscribers() {
 }
 
 #[test]
-fn data_directory_records_cluster_database() {
+fn data_directory_records_path_of_shared_database() {
     let mut cluster = Cluster::joined(2);
     cluster.hub(0).operator().call("publish chat hello").ok();
     let file = cluster.hub(0).data_dir().join("hubbub.db");
@@ -420,7 +420,7 @@ fn data_directory_records_cluster_database() {
 }
 
 #[test]
-fn server_with_own_database_cannot_split_local_cluster() {
+fn local_server_with_different_database_fails_to_start() {
     let (cluster, storage) = (Cluster::joined(1), Backend::Sqlite.storage().unwrap());
     stop(&mut storage.hub().start());
 
@@ -467,7 +467,7 @@ fn default_database_path_depends_only_on_cluster_name() {
 }
 
 #[test]
-fn backup_locates_database_or_explains_its_absence() {
+fn backup_finds_database_or_explains_why_none_exists() {
     let home = tempfile::tempdir().unwrap();
     let (run_dir, copy) = (home.path().join("run"), home.path().join("copy.db"));
     let unnamed = || {
@@ -638,7 +638,7 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
     }
     assert!(!standalone.data_dir().join("hubbub.db").exists());
 
-    let cluster = Cluster::with(2, |_, hub| hub.live_only());
+    let cluster = Cluster::with(2, |_, hub| hub.in_memory());
     cluster.wait_joined();
     for command in commands {
         let reply = cluster.hub(0).operator().call(command);

@@ -113,7 +113,7 @@ fn input_history_persists_without_secrets() {
 }
 
 #[test]
-fn conversations_switch_by_number_arrow_search_and_click() {
+fn keys_search_and_click_switch_conversations() {
     let hub = Hub::start();
     let bob = ops_terminal(&hub, "bob")
         .args(["--join", "dev", "--join", "web"])

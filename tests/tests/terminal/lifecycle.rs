@@ -53,7 +53,7 @@ fn connection_failure_prints_address_without_starting_ui() {
 }
 
 #[test]
-fn taken_name_fails_without_starting_ui() {
+fn name_conflict_fails_without_starting_ui() {
     let hub = Hub::start();
     let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else {
         return;

@@ -29,12 +29,12 @@ fn self_signed_hub<const N: usize>(args: [&str; N]) -> Hub {
 
 /// Returns the options that make a hub serve `certificate`.
 fn certificate_args(certificate: &Path, key: &Path) -> [String; 4] {
-    let text = |path: &Path| path.to_str().unwrap().to_owned();
+    let to_string = |path: &Path| path.to_str().unwrap().to_owned();
     [
         "--tls-cert".into(),
-        text(certificate),
+        to_string(certificate),
         "--tls-key".into(),
-        text(key),
+        to_string(key),
     ]
 }
 

@@ -381,7 +381,7 @@ pub(crate) async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), 
             }
             let empty = lines.is_empty();
             out.bytes(&lines)?;
-            warn_missing(&list.missing);
+            warn_missing_servers(&list.missing);
             if list.truncated {
                 print_notice("older messages omitted; use --export to get all of them");
             }
@@ -410,7 +410,7 @@ pub(crate) fn print_list(
     missing_servers: &[String],
 ) -> Result<(), Failure> {
     out.text(table)?;
-    warn_missing(missing_servers);
+    warn_missing_servers(missing_servers);
     if truncated {
         print_notice("list truncated; use a pattern to narrow it");
     }
@@ -418,7 +418,7 @@ pub(crate) fn print_list(
 }
 
 /// Warns about servers that did not respond. A partial list does not fail the command.
-fn warn_missing(servers: &[String]) {
+fn warn_missing_servers(servers: &[String]) {
     if let Some(warning) = render::missing_servers_warning(servers) {
         print_error(&warning);
     }

@@ -68,7 +68,7 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
         Some(previous)
             if from_password
                 && previous.from_password
-                && is_valid(&globals, previous, &account).await =>
+                && is_login_valid(&globals, previous, &account).await =>
         {
             previous.clone()
         }
@@ -114,7 +114,7 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
 }
 
 /// Returns `true` if the hub still accepts `login` for `account`.
-async fn is_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
+async fn is_login_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
     let globals = Globals {
         token: Some(login.token.clone()),
         ..globals.clone()

@@ -98,7 +98,7 @@ pub(super) async fn select_address(
         return Ok(*only);
     }
 
-    let mut last_failure = resolve_failure(&at, "no addresses found");
+    let mut last_failure = resolution_failure(&at, "no addresses found");
     for addr in addrs {
         match with_timeout(timeout, async {
             Ok(Async::<TcpStream>::connect(addr).await?)
@@ -120,12 +120,12 @@ pub(super) async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAdd
     with_timeout(timeout, async { Ok(lookup.await?.collect()) })
         .await
         .map_err(|error| match error {
-            RequestError::Io(error) => resolve_failure(at, &error.to_string()),
+            RequestError::Io(error) => resolution_failure(at, &error.to_string()),
             error => error.into_failure(escape_text(at)),
         })
 }
 
-fn resolve_failure(at: &str, reason: &str) -> Failure {
+fn resolution_failure(at: &str, reason: &str) -> Failure {
     let hint = "expected HOST, HOST:PORT or a local port, such as 127.0.0.1:9500 or 9500";
     Failure::new(
         Exit::NoConnection,

@@ -46,7 +46,7 @@ fn every_message_is_accounted_for() {
 }
 
 #[test]
-fn rejected_publishes_fail_without_report() {
+fn rejected_publish_fails_benchmark_and_prints_no_report() {
     let hub = Hub::start("alpha");
     for extra_args in [&[][..], &["--ack"], &["--subs", "1", "--window", "9"]] {
         let output = run(

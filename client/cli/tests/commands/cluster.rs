@@ -69,7 +69,7 @@ fn clients_are_listed_with_their_servers() {
 }
 
 #[test]
-fn publish_follows_redirects_but_server_query_does_not() {
+fn pub_command_follows_redirects_but_servers_command_does_not() {
     run(async {
         let (alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
         // Beta has capacity for 100 clients, so alpha redirects clients to it.

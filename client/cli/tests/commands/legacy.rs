@@ -334,7 +334,7 @@ fn points_rejects_malformed_responses() {
 }
 
 #[test]
-fn load_test_compares_two_servers() {
+fn points_load_test_compares_with_blocking_server() {
     let server = points_server(points_response());
     let dir = tempfile::tempdir().unwrap();
     let svg = dir.path().join("points.svg");
@@ -370,7 +370,7 @@ fn load_test_compares_two_servers() {
 }
 
 #[test]
-fn load_test_reports_failures() {
+fn points_load_test_reports_failures() {
     let stderr = expect_failure(
         points_server(points_response()[..40].to_vec()),
         "points --clients 5 --no-comparison",

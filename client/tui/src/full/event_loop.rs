@@ -123,7 +123,7 @@ pub(crate) async fn run(
         running_lines: FuturesUnordered::new(),
         queued_queries: VecDeque::new(),
         running_queries: FuturesUnordered::new(),
-        exclusive: false,
+        exclusive_running: false,
         exclusive_line: None,
         restored: false,
         dirty: true,
@@ -195,12 +195,12 @@ fn now() -> i64 {
 }
 
 fn identity(session: &Session) -> Identity {
-    let hello = session.client().server_info();
+    let info = session.client().server_info();
     Identity {
-        name: hello.name,
-        account: hello.account,
-        server: hello.server,
-        origin: hello.origin,
+        name: info.name,
+        account: info.account,
+        server: info.server,
+        origin: info.origin,
     }
 }
 
@@ -248,7 +248,7 @@ struct EventLoop {
     queued_queries: VecDeque<Query>,
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
     /// Whether a line is running that blocks all later lines.
-    exclusive: bool,
+    exclusive_running: bool,
     /// The text of the line that blocks later lines. It is reported if the user quits before it
     /// completes.
     exclusive_line: Option<String>,
@@ -263,7 +263,7 @@ struct EventLoop {
 impl EventLoop {
     fn join(&mut self, channels: Vec<Pattern>) {
         let (line, target, source) = (String::new(), None, ConversationKind::Hub);
-        self.exclusive = true;
+        self.exclusive_running = true;
         let names: Vec<String> = channels
             .iter()
             .map(|pattern| pattern.as_str().to_owned())
@@ -296,7 +296,7 @@ impl EventLoop {
                 self.draw()?;
             }
 
-            let frame = if self.dirty {
+            let frame_timer = if self.dirty {
                 Timer::at(self.next_frame_at)
             } else {
                 Timer::never()
@@ -315,7 +315,7 @@ impl EventLoop {
                     self.dirty = true;
                 }
                 _ = tick.next().fuse() => self.tick(),
-                _ = FutureExt::fuse(frame) => {}
+                _ = FutureExt::fuse(frame_timer) => {}
                 incoming = self.session.inbox.next().fuse() => self.handle_incoming(incoming),
             }
             // Batch all ready events into the same frame.
@@ -470,7 +470,7 @@ impl EventLoop {
     }
 
     fn can_start_line(&self) -> bool {
-        !self.exclusive && !self.queued_lines.is_empty()
+        !self.exclusive_running && !self.queued_lines.is_empty()
     }
 
     /// Starts the next queued line. Returns `true` if it is `/quit`.
@@ -498,7 +498,7 @@ impl EventLoop {
             source = self.app.active().kind.clone();
         }
 
-        self.exclusive |= exclusive;
+        self.exclusive_running |= exclusive;
         if exclusive {
             self.exclusive_line = Some(line.clone());
             self.app.sending_since = Some(self.app.now());
@@ -528,7 +528,7 @@ impl EventLoop {
 
         let added = self.sync_channels();
         if completed.exclusive {
-            self.exclusive = false;
+            self.exclusive_running = false;
             self.exclusive_line = None;
             self.app.sending_since = None;
             let target = self.session.target().filter(|_| target_changed).cloned();

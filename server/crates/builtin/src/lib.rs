@@ -64,7 +64,7 @@ pub const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "palindrome",
         about: "checks whether a string is a palindrome, ignoring whitespace",
-        cost: |task| task.inline_up_to(4 << 10),
+        cost: |task| task.cost_by_size(4 << 10),
         handler: text::palindrome,
         replaceable: false,
     },
@@ -78,14 +78,14 @@ pub const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "reverse",
         about: "reverses a string by grapheme cluster",
-        cost: |task| task.inline_up_to(512),
+        cost: |task| task.cost_by_size(512),
         handler: text::reverse,
         replaceable: false,
     },
     Builtin {
         name: "uuid",
         about: "returns a new UUID, with the request's title",
-        cost: |task| task.inline_up_to(4 << 10),
+        cost: |task| task.cost_by_size(4 << 10),
         handler: random::uuid,
         replaceable: false,
     },

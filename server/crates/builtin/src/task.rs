@@ -73,7 +73,7 @@ impl<'a> Task<'a> {
 
     /// Returns [`Cost::Inline`] for a payload of at most `bytes` bytes, and [`Cost::Short`]
     /// otherwise.
-    pub(crate) fn inline_up_to(&self, bytes: usize) -> Cost {
+    pub(crate) fn cost_by_size(&self, bytes: usize) -> Cost {
         if self.payload.len() <= bytes {
             Cost::Inline
         } else {

@@ -457,7 +457,7 @@ impl Hub {
     pub fn send_direct(
         &self,
         recipient: &Arc<Client>,
-        content: DirectRef<'_>,
+        direct: DirectRef<'_>,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
         if !recipient.accepts_direct() {
@@ -476,7 +476,7 @@ impl Hub {
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
 
-        if !self.send(recipient, &Outgoing::Direct(content), 1, turn) {
+        if !self.send(recipient, &Outgoing::Direct(direct), 1, turn) {
             let message = format!(
                 "{} is a slow consumer and is being disconnected",
                 recipient.name()

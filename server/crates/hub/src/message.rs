@@ -110,7 +110,7 @@ impl<'a> MessageBatch<'a> {
     pub(crate) fn skip(&self, count: usize) -> MessageBatch<'a> {
         MessageBatch {
             first_seq: self.first_seq + count as u64,
-            first_id: self.first_id.after(count),
+            first_id: self.first_id.offset_by(count),
             items: &self.items[count..],
             idempotency_keys: &[],
             ..*self
@@ -135,7 +135,7 @@ impl PublishOutcome {
     pub fn advanced_by(self, n: usize) -> PublishOutcome {
         PublishOutcome {
             first_seq: self.first_seq + n as u64,
-            first_id: self.first_id.after(n),
+            first_id: self.first_id.offset_by(n),
             ..self
         }
     }

@@ -193,7 +193,7 @@ fn main() {
         |(reader, _)| {
             let mut count = 0;
             reader
-                .channels(&mut |channel| count += channel.name.len().min(1))
+                .for_each_channel(&mut |channel| count += channel.name.len().min(1))
                 .unwrap();
             assert_eq!(count, 1_000_000);
         },

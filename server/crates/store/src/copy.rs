@@ -52,7 +52,7 @@ pub fn copy(
     let total = reader.query_one(select, &[])?.get::<u64>(0)?;
     let mut stats = CopyStats::default();
     let mut result = Ok(());
-    channel_reader.channels(&mut |channel| {
+    channel_reader.for_each_channel(&mut |channel| {
         if result.is_ok() {
             stats.channels += 1;
             result = copy_channel(&mut *reader, &channel, target, &mut |messages| {
@@ -67,7 +67,7 @@ pub fn copy(
     let schema = Sqlite::in_memory(usize::MAX >> 32)?;
     for table in tables() {
         let rows =
-            TableCopier::describe(&mut *schema.reader()?, table)?.copy(&mut *reader, target)?;
+            TableCopier::for_table(&mut *schema.reader()?, table)?.copy(&mut *reader, target)?;
         if rows > 0 {
             stats.tables.push((table, rows));
         }
@@ -184,7 +184,7 @@ struct TableCopier {
 }
 
 impl TableCopier {
-    fn describe(schema: &mut dyn Sql, table: &str) -> Result<TableCopier, Error> {
+    fn for_table(schema: &mut dyn Sql, table: &str) -> Result<TableCopier, Error> {
         let rows = schema.query(
             "SELECT name, pk FROM pragma_table_info($1) ORDER BY pk = 0, pk, cid",
             &[&table],

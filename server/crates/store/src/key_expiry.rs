@@ -9,7 +9,7 @@
 const LIFETIME_MS: i64 = 150_000;
 /// A longer gap between two cleanups counts as a database outage. A shorter outage needs no special
 /// handling, because clients retry before their keys expire.
-const MAX_PAUSE_MS: i64 = 100_000;
+const MAX_CLEANUP_GAP_MS: i64 = 100_000;
 
 /// Tracks how long the database has been continuously available. Must be reset if a cleanup fails.
 ///
@@ -22,7 +22,7 @@ impl KeyExpiry {
     /// or 0 if none may expire yet.
     pub(crate) fn cutoff_ms(&mut self, now_ms: i64) -> i64 {
         let first_ms = match self.0 {
-            Some((first_ms, last_ms)) if (now_ms - last_ms).abs() <= MAX_PAUSE_MS => first_ms,
+            Some((first_ms, last_ms)) if (now_ms - last_ms).abs() <= MAX_CLEANUP_GAP_MS => first_ms,
             _ => now_ms,
         };
         self.0 = Some((first_ms, now_ms));

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_in_keys_are_converted() {
+    fn converts_names_in_keys() {
         for (old, new) in [
             (
                 "rule/ann/service:%24SRV.b%C3%BCro",
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn record_names_are_converted_except_in_payloads() {
+    fn converts_names_in_json_but_not_in_payloads() {
         let record = |name: &str| {
             let message = format!(r#"{{"data":{{"channel":"a%20b"}},"reply":"{name}"}}"#);
             format!(

@@ -83,7 +83,7 @@ impl Page {
     }
 
     /// Sorts the messages and keeps the last `limit` of them.
-    pub(crate) fn finish(&mut self, limit: usize) {
+    pub(crate) fn sort_and_keep_last(&mut self, limit: usize) {
         self.rows.sort_by_key(|(id, _)| *id);
         self.rows.drain(..self.rows.len().saturating_sub(limit));
     }

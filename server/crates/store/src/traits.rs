@@ -1,6 +1,7 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
-use crate::repository::queue::{NewJob, QueueId};
+use crate::repository::groups::GroupId;
+use crate::repository::queue::NewJob;
 use crate::{Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql};
 use std::time::Duration;
 
@@ -104,7 +105,7 @@ pub trait Transaction: Sql {
     fn last_position(&mut self) -> Result<u64, Error>;
     /// Returns the HLC value of a channel's last message, or 0. New messages must have a greater
     /// one.
-    fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error>;
+    fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error>;
     /// Starts a channel's durable sequence numbers after `seq`, unless any have already been
     /// assigned.
     fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
@@ -140,7 +141,7 @@ pub trait Transaction: Sql {
     /// the row with SQL.
     fn flush_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Replaces a channel's row with an empty one that continues its sequence numbers, leaving the
-    /// old messages to [`Database::clean`]. Used by [`crate::repository::channels::delete`].
+    /// old messages to [`Database::clean`]. Used by [`crate::repository::for_each_channel::delete`].
     fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Removes a channel that was evicted from memory, unless it is permanent, durable, marked as
     /// deleted or used by other servers.
@@ -171,7 +172,7 @@ pub trait Transaction: Sql {
     fn sessions_version(&mut self) -> Result<i64, Error>;
     /// Adds jobs to each consumer group, skipping keys that the group already has. This is on the
     /// publish path, so a backend may buffer the write and report errors later.
-    fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
+    fn enqueue_for_groups(&mut self, groups: &[GroupId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         crate::repository::groups::enqueue(self, groups, jobs)
     }
     /// Dequeues the oldest messages that applications have published to `channels` through SQL, and
@@ -216,7 +217,7 @@ pub trait Reader: Sql + Send {
     /// Returns the value last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].
     fn expiry(&self) -> Expiry;
     /// Calls `visit` for every channel, including deleted ones.
-    fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error>;
+    fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error>;
 }
 
 /// The replication state of the database, which determines the failures that a commit survives.
@@ -242,7 +243,7 @@ pub trait Watch: Send {
     fn wait(&mut self, timeout: Duration) -> Result<(), Error>;
     /// Returns the channels of the oldest `limit` messages published through SQL, if this server
     /// should process them.
-    fn incoming(&mut self, limit: usize) -> Result<Vec<String>, Error>;
+    fn incoming_channels(&mut self, limit: usize) -> Result<Vec<String>, Error>;
     /// Returns the current replication state.
     fn replication(&mut self) -> Result<Replication, Error>;
 }

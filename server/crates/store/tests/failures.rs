@@ -186,7 +186,7 @@ fn writes_resume_after_disk_failure() {
 }
 
 #[test]
-fn writes_resume_after_full_disk_is_freed() {
+fn writes_resume_after_disk_space_is_freed() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = temp_dir.path();
     let Some(_disk) = Tmpfs::mount(dir, 3 << 20) else {
@@ -327,7 +327,7 @@ fn concurrent_writers_share_database_and_sequence_numbers() {
 }
 
 #[test]
-fn newer_and_foreign_files_are_rejected_unmodified() {
+fn file_from_newer_version_or_other_program_is_rejected() {
     for (change, reason) in [
         ("PRAGMA user_version = 99", "newer"),
         ("PRAGMA application_id = 5", "another program"),

@@ -316,7 +316,7 @@ impl Model {
     fn compare(&self, database: &Sqlite, reader: &mut dyn Reader) {
         let mut channels = BTreeMap::new();
         reader
-            .channels(&mut |channel| {
+            .for_each_channel(&mut |channel| {
                 let index = CHANNELS
                     .iter()
                     .position(|name| *name == channel.name)

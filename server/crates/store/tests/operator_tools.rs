@@ -170,7 +170,7 @@ fn check_reports_contents_of_open_database() {
 }
 
 #[test]
-fn backup_is_complete_and_never_overwrites() {
+fn backup_is_complete_and_does_not_overwrite_existing_file() {
     let dir = tempfile::tempdir().unwrap();
     let mut database = create_database(dir.path());
     let backup_dir = tempfile::tempdir().unwrap();

@@ -112,7 +112,7 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut counts = Vec::new();
     reader
-        .channels(&mut |channel| {
+        .for_each_channel(&mut |channel| {
             counts.push((channel.name.to_owned(), channel.last_seq, channel.published))
         })
         .unwrap();

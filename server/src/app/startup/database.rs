@@ -71,16 +71,16 @@ pub(super) fn open(
             }
             opened
         }
-        StoreConfig::Postgres(address) => {
+        StoreConfig::Postgres(url) => {
             let was_postgres = matches!(location, Some(Location::Postgres(_)));
             let open = || {
                 if was_postgres {
-                    Postgres::open_existing((**address).clone(), name)
+                    Postgres::open_existing((**url).clone(), name)
                 } else {
-                    Postgres::open((**address).clone(), name)
+                    Postgres::open((**url).clone(), name)
                 }
             };
-            let add_recovery_hint = |error| with_recovery_hint(error, data_dir, Some(address));
+            let add_recovery_hint = |error| with_recovery_hint(error, data_dir, Some(url));
             let mut database = retry(open).map_err(add_recovery_hint)?;
             if let Some((file, had_acl)) = ignored_sqlite_file(config, data_dir, location)? {
                 upgrade::run(&mut database).map_err(add_recovery_hint)?;
@@ -96,12 +96,7 @@ pub(super) fn open(
                      them with `hubbubd migrate`"
                 );
             }
-            prepare(
-                Box::new(database),
-                data_dir,
-                Some(address),
-                address.to_string(),
-            )?
+            prepare(Box::new(database), data_dir, Some(url), url.to_string())?
         }
         StoreConfig::Memory | StoreConfig::MemoryCluster => {
             if let Some((file, true)) = ignored_sqlite_file(config, data_dir, location)? {
@@ -159,9 +154,9 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
     let location = marker
         .location()
         .with_context(|| format!("cannot read {}", marker.path().display()))?;
-    if let (Some(Location::Postgres(address)), None) = (&location, config.store.postgres()) {
+    if let (Some(Location::Postgres(url)), None) = (&location, config.store.postgres()) {
         bail!(
-            "this server's data is in {address}: start it with --store, or copy the data back \
+            "this server's data is in {url}: start it with --store, or copy the data back \
              with `hubbubd migrate --from`, listing the data directories of all servers. To start \
              without that data and its accounts, delete {}",
             marker.path().display()
@@ -191,9 +186,7 @@ fn prepare(
             "the database has lost its accounts and rules",
         )));
     }
-    let location = postgres.map_or(Location::Own, |address| {
-        Location::Postgres(address.to_string())
-    });
+    let location = postgres.map_or(Location::Own, |url| Location::Postgres(url.to_string()));
     marker
         .set_location(&location)
         .with_context(marker_context)?;

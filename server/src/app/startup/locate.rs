@@ -55,7 +55,7 @@ pub(super) fn locate(
         }
         (Some(directory), ..) => {
             crate::files::create_private_dir(directory)?;
-            upgrade::adopt_default_directories(directory, data_dir)?;
+            upgrade::adopt_per_server_file(directory, data_dir)?;
             if config.name.is_default {
                 upgrade::check_default_file(&config.data_dir.value, directory, data_dir)?;
             }

@@ -144,8 +144,8 @@ impl Balancer {
         // Fall back to servers without a report. They are new and probably have capacity.
         let unreported = peers
             .iter()
-            .filter(|candidate| is_unreported(&candidate.load) && is_reachable(candidate));
-        targets.extend(unreported.map(|candidate| candidate.addr.to_string()));
+            .filter(|peer| is_unreported(&peer.load) && is_reachable(peer));
+        targets.extend(unreported.map(|peer| peer.addr.to_string()));
         targets.truncate(MAX_TARGETS);
         targets
     }
@@ -183,8 +183,8 @@ impl Balancer {
     fn score_servers(&self, own: &Load, peers: &[PeerLoad]) -> Scores {
         let eligible: Vec<(&PeerLoad, u32)> = peers
             .iter()
-            .map(|candidate| (candidate, self.estimated_clients(candidate)))
-            .filter(|(candidate, clients)| is_target(candidate, *clients))
+            .map(|peer| (peer, self.estimated_clients(peer)))
+            .filter(|(peer, clients)| is_target(peer, *clients))
             .collect();
 
         // A draining server does not count toward the fair share.
@@ -227,13 +227,12 @@ impl Balancer {
     }
 
     /// Returns a peer's reported client count plus the clients redirected to it since that report.
-    fn estimated_clients(&self, candidate: &PeerLoad) -> u32 {
+    fn estimated_clients(&self, peer: &PeerLoad) -> u32 {
         let redirects = self
             .redirects
-            .get(&candidate.id)
-            .filter(|redirects| redirects.report_seq == candidate.load.seq);
-        candidate
-            .load
+            .get(&peer.id)
+            .filter(|redirects| redirects.report_seq == peer.load.seq);
+        peer.load
             .clients
             .saturating_add(redirects.map_or(0, |redirects| redirects.clients))
     }
@@ -242,7 +241,7 @@ impl Balancer {
     fn prune_redirects(&mut self, peers: &[PeerLoad]) {
         if self.redirects.len() > peers.len() {
             self.redirects
-                .retain(|id, _| peers.iter().any(|candidate| candidate.id == *id));
+                .retain(|id, _| peers.iter().any(|peer| peer.id == *id));
         }
     }
 }
@@ -279,12 +278,12 @@ fn is_unreported(load: &Load) -> bool {
 
 /// Returns `true` if clients may be redirected to `candidate`. A server without a report counts as
 /// full.
-fn is_target(candidate: &PeerLoad, clients: u32) -> bool {
-    is_reachable(candidate) && !candidate.load.draining && !is_full(&candidate.load, clients)
+fn is_target(peer: &PeerLoad, clients: u32) -> bool {
+    is_reachable(peer) && !peer.load.draining && !is_full(&peer.load, clients)
 }
 
-fn is_reachable(candidate: &PeerLoad) -> bool {
-    !candidate.addr.ip().is_unspecified() && candidate.addr.port() != 0
+fn is_reachable(peer: &PeerLoad) -> bool {
+    !peer.addr.ip().is_unspecified() && peer.addr.port() != 0
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ fn load(clients: u32) -> Load {
 }
 
 /// Returns server `n`, with the address `10.0.0.n:7411`.
-fn candidate(n: u8, load: Load) -> PeerLoad {
+fn peer(n: u8, load: Load) -> PeerLoad {
     PeerLoad {
         id: Uuid::from_u128(u128::from(n) << 8),
         addr: SocketAddr::from(([10, 0, 0, n], 7411)),
@@ -28,7 +28,7 @@ fn candidate(n: u8, load: Load) -> PeerLoad {
 fn peers_with(clients: &[u32]) -> Vec<PeerLoad> {
     (1..)
         .zip(clients)
-        .map(|(n, clients)| candidate(n, load(*clients)))
+        .map(|(n, clients)| peer(n, load(*clients)))
         .collect()
 }
 
@@ -147,14 +147,14 @@ fn cpu_and_queued_bytes_raise_score() {
         "CPU usage does not matter with so few clients"
     );
     let peers = [
-        candidate(
+        peer(
             1,
             Load {
                 cpu: 1000,
                 ..load(100)
             },
         ),
-        candidate(2, load(110)),
+        peer(2, load(110)),
     ];
     assert_eq!(
         place_once(load(300), &peers),
@@ -175,12 +175,12 @@ fn full_draining_and_unreported_servers_are_skipped() {
     };
     let unreachable = PeerLoad {
         addr: "0.0.0.0:7411".parse().unwrap(),
-        ..candidate(4, load(0))
+        ..peer(4, load(0))
     };
     let peers = [
-        candidate(1, full),
-        candidate(2, draining),
-        candidate(3, Load::default()),
+        peer(1, full),
+        peer(2, draining),
+        peer(3, Load::default()),
         unreachable,
     ];
     assert!(place_once(load(500), &peers).is_empty());
@@ -190,7 +190,7 @@ fn full_draining_and_unreported_servers_are_skipped() {
         [3],
         "a draining server falls back to unreported servers"
     );
-    let with_capacity = [candidate(3, Load::default()), candidate(5, load(500))];
+    let with_capacity = [peer(3, Load::default()), peer(5, load(500))];
     assert_eq!(
         server_numbers(&balancer.drain_targets(&with_capacity)),
         [5, 3],
@@ -219,14 +219,14 @@ fn full_server_redirects_even_to_busier_servers() {
 
 #[test]
 fn full_server_is_excluded_from_fair_share() {
-    let small = candidate(
+    let small = peer(
         1,
         Load {
             max_clients: 10,
             ..load(10)
         },
     );
-    assert!(place_once(load(500), &[small, candidate(2, load(490))]).is_empty());
+    assert!(place_once(load(500), &[small, peer(2, load(490))]).is_empty());
 }
 
 #[test]
@@ -298,12 +298,12 @@ fn drain_fills_least_loaded_server_then_rotates() {
     );
     let later: Vec<PeerLoad> = peers_with(&[1000, 0, 990])
         .into_iter()
-        .map(|candidate| PeerLoad {
+        .map(|peer| PeerLoad {
             load: Load {
                 seq: 2,
-                ..candidate.load
+                ..peer.load
             },
-            ..candidate
+            ..peer
         })
         .collect();
     assert_eq!(drain(&later, 1010), [0, 0, 1000, 10, 0]);
@@ -313,7 +313,7 @@ fn drain_fills_least_loaded_server_then_rotates() {
 fn redirect_counts_are_bounded() {
     let mut balancer = Balancer::new(OWN_ID);
     for n in 1..=200 {
-        balancer.drain_targets(&[candidate(n, load(1))]);
+        balancer.drain_targets(&[peer(n, load(1))]);
         assert!(balancer.redirects.len() <= 2);
     }
 }
@@ -338,22 +338,19 @@ struct Cluster {
 
 impl Cluster {
     fn new(servers: u8) -> Self {
-        let reported: Vec<PeerLoad> = (0..servers).map(|n| candidate(n, load(0))).collect();
+        let reported: Vec<PeerLoad> = (0..servers).map(|n| peer(n, load(0))).collect();
         Cluster {
             loads: vec![load(0); usize::from(servers)],
-            balancers: reported
-                .iter()
-                .map(|candidate| Balancer::new(candidate.id))
-                .collect(),
+            balancers: reported.iter().map(|peer| Balancer::new(peer.id)).collect(),
             reported,
             redirected: 0,
         }
     }
 
     fn report(&mut self) {
-        for (candidate, load) in self.reported.iter_mut().zip(&self.loads) {
-            candidate.load = Load {
-                seq: candidate.load.seq + 1,
+        for (peer, load) in self.reported.iter_mut().zip(&self.loads) {
+            peer.load = Load {
+                seq: peer.load.seq + 1,
                 ..*load
             };
         }
@@ -366,7 +363,7 @@ impl Cluster {
             .iter()
             .enumerate()
             .filter(|(n, _)| *n != server)
-            .map(|(_, candidate)| *candidate)
+            .map(|(_, peer)| *peer)
             .collect();
         let target = place(&mut self.balancers[server], &self.loads[server], &peers)
             .first()
@@ -412,9 +409,10 @@ proptest! {
     ) {
         let mut balancer = Balancer::new(OWN_ID);
         for (own, loads) in rounds {
-            let peers: Vec<PeerLoad> = (1..).zip(loads).map(|(n, load)| candidate(n, load)).collect();
+                        let peers: Vec<PeerLoad> = (1..).zip(loads).map(|(n, load)| peer(n, load)).collect();
             let scores = balancer.score_servers(&own, &peers);
-            let expected: Vec<u32> = peers.iter().map(|candidate| balancer.estimated_clients(candidate)).collect();
+                        let expected: Vec<u32> =
+                            peers.iter().map(|peer| balancer.estimated_clients(peer)).collect();
             let Placement::Redirect(targets) = balancer.place(&own, &peers) else { continue };
             prop_assert!(!targets.is_empty() && targets.len() <= MAX_TARGETS);
             let forced = own.draining || is_full(&own, own.clients);
@@ -448,7 +446,8 @@ proptest! {
             max_clients: u32::MAX,
             ..load(0)
         };
-        let peers: Vec<PeerLoad> = (1..).zip(&excess[1..]).map(|(n, fraction)| candidate(n, load(*fraction))).collect();
+                let peers: Vec<PeerLoad> =
+                    (1..).zip(&excess[1..]).map(|(n, fraction)| peer(n, load(*fraction))).collect();
         prop_assert!(place_once(load(excess[0]), &peers).is_empty());
     }
 }
@@ -486,8 +485,12 @@ proptest! {
         }
         let margin = (1500.0 / servers as f64 * MARGIN_PER_MILLE / 1000.0).max(MIN_MARGIN);
         let allowed = 2.0 * margin + report_interval as f64;
-        prop_assert!(f64::from(cluster.spread()) <= allowed, "{} of {allowed}: {:?}", cluster.spread(),
-            cluster.loads.iter().map(|l| l.clients).collect::<Vec<_>>());
+                prop_assert!(
+                    f64::from(cluster.spread()) <= allowed,
+                    "{} of {allowed}: {:?}",
+                    cluster.spread(),
+                    cluster.loads.iter().map(|load| load.clients).collect::<Vec<_>>()
+                );
     }
 
     /// Clients connect round-robin.
@@ -506,7 +509,7 @@ proptest! {
     /// A load that oscillates by one client toggles redirecting at most once.
     #[test]
     fn redirecting_does_not_flap(own in 0u32..2_000, peers in prop::collection::vec(0u32..2_000, 1..5)) {
-        let peers: Vec<PeerLoad> = (1..).zip(peers).map(|(n, clients)| candidate(n, load(clients))).collect();
+        let peers: Vec<PeerLoad> = (1..).zip(peers).map(|(n, clients)| peer(n, load(clients))).collect();
         let mut balancer = Balancer::new(OWN_ID);
         let (mut toggles, mut previous) = (0, None);
         for n in 0..50u32 {

@@ -134,7 +134,7 @@ impl RuntimeDir {
     /// file yet.
     pub(crate) fn remove_stale(&self, _guard: &DirLock) -> io::Result<()> {
         for entry in self.entries()? {
-            let path = self.0.join(&entry.file);
+            let path = self.0.join(&entry.file_name);
             if open(&path).is_ok_and(|file| is_locked(&file).is_ok_and(|locked| !locked)) {
                 log::debug!(file:% = path.display(); "removed the run file of a crashed server");
                 let _ = fs::remove_file(&path);
@@ -173,7 +173,7 @@ impl RuntimeDir {
         if entry.is_temporary {
             return None;
         }
-        let path = self.0.join(&entry.file);
+        let path = self.0.join(&entry.file_name);
         let skip = |reason: String| {
             log::debug!(file:% = path.display(), reason; "ignoring a file in the runtime directory");
             None
@@ -211,21 +211,21 @@ impl Drop for Registration {
 
 /// A directory entry that is named like a run file.
 struct Entry {
-    file: String,
+    file_name: String,
     id: String,
     /// Whether the file has not been renamed to its final name.
     is_temporary: bool,
 }
 
 impl Entry {
-    fn parse(file: &str) -> Option<Entry> {
-        let (id, rest) = file.split_once(RUN_FILE_SUFFIX)?;
+    fn parse(file_name: &str) -> Option<Entry> {
+        let (id, rest) = file_name.split_once(RUN_FILE_SUFFIX)?;
         // The file is named after the server's run ID, a UUID. Accept only the canonical format, so
         // that each ID maps to one file.
         let is_canonical = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
         let temporary = rest.ends_with(files::TEMPORARY_SUFFIX);
         (is_canonical && (rest.is_empty() || temporary)).then(|| Entry {
-            file: file.into(),
+            file_name: file_name.into(),
             id: id.into(),
             is_temporary: temporary,
         })

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of packets processed before yielding to other tasks.
-const PACKETS_PER_TURN: usize = 64;
+const PACKETS_PER_YIELD: usize = 64;
 /// The maximum number of concurrent inbound handshakes. It is lower than the number of file
 /// descriptors that the server reserves for purposes other than clients.
 ///
@@ -33,8 +33,8 @@ pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
                 if handshakes.len() >= MAX_HANDSHAKES {
                     handshakes.pop_front();
                 }
-                let (handshake, aborted) = oneshot::channel();
-                handshakes.push_back(handshake);
+                let (abort_handle, aborted) = oneshot::channel();
+                handshakes.push_back(abort_handle);
                 let driver = driver.clone();
                 rt::spawn(async move {
                     let authenticated =
@@ -67,7 +67,7 @@ pub(super) async fn receive_gossip(driver: Arc<Driver>) {
         handle_datagram(&driver, &packet, received);
         // `recv_from` does not yield while packets are pending, so read a bounded number and yield
         // explicitly.
-        for _ in 0..PACKETS_PER_TURN {
+        for _ in 0..PACKETS_PER_YIELD {
             match driver.udp.get_ref().recv_from(&mut packet) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
                 received => handle_datagram(&driver, &packet, received),

@@ -173,37 +173,37 @@ impl Codec {
     const MAX_KEY_LEN: usize = 1 + 16 + 2 + 18;
 
     fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
-        let m = &*id.member;
-        let version = m
+        let member = &*id.member;
+        let version = member
             .version
-            .get(..m.version.len().min(MAX_VERSION_BYTES))
+            .get(..member.version.len().min(MAX_VERSION_BYTES))
             .unwrap_or_default();
-        if m.name.len() > MAX_NAME_BYTES {
+        if member.name.len() > MAX_NAME_BYTES {
             return Err(CodecError("name too long"));
         }
-        if buf.remaining_mut() < Self::MAX_FULL_LEN + m.name.len() + version.len() {
+        if buf.remaining_mut() < Self::MAX_FULL_LEN + member.name.len() + version.len() {
             return Err(CodecError("packet is full"));
         }
 
-        let same_ip = m.client_addr.ip() == m.peer_addr.ip();
+        let same_ip = member.client_addr.ip() == member.peer_addr.ip();
         let flag = |on: bool, flag: u8| {
             if on { flag } else { 0 }
         };
         buf.put_u8(
-            flag(m.peer_addr.is_ipv6(), V6_PEER)
-                | flag(m.client_addr.is_ipv6(), V6_CLIENT)
+            flag(member.peer_addr.is_ipv6(), V6_PEER)
+                | flag(member.client_addr.is_ipv6(), V6_CLIENT)
                 | flag(same_ip, SAME_IP),
         );
-        buf.put_slice(m.id.as_bytes());
-        buf.put_u16(m.generation);
-        buf.put_u32(m.pid);
-        put_ip(buf, m.peer_addr.ip());
-        buf.put_u16(m.peer_addr.port());
+        buf.put_slice(member.id.as_bytes());
+        buf.put_u16(member.generation);
+        buf.put_u32(member.pid);
+        put_ip(buf, member.peer_addr.ip());
+        buf.put_u16(member.peer_addr.port());
         if !same_ip {
-            put_ip(buf, m.client_addr.ip());
+            put_ip(buf, member.client_addr.ip());
         }
-        buf.put_u16(m.client_addr.port());
-        for text in [&m.name, version] {
+        buf.put_u16(member.client_addr.port());
+        for text in [&member.name, version] {
             buf.put_u8(text.len() as u8);
             buf.put_slice(text.as_bytes());
         }

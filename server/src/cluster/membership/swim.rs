@@ -34,7 +34,9 @@ impl Membership {
             match notice {
                 Notice::Up(id) => has_new_member |= self.on_member_up(now, &id),
                 Notice::Down(id) => self.on_member_down(now, id.addr, id.left),
-                Notice::Renamed(new) => has_new_member |= self.on_identity_replaced(now, &new),
+                Notice::IdentityReplaced(new) => {
+                    has_new_member |= self.on_identity_replaced(now, &new)
+                }
                 Notice::Rejoined(id) => {
                     self.me = id.member;
                     self.effects

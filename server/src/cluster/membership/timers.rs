@@ -165,7 +165,7 @@ impl LocalHealth {
 pub(super) enum Notice {
     Up(Identity),
     Down(Identity),
-    Renamed(Identity),
+    IdentityReplaced(Identity),
     Rejoined(Identity),
     ProbeFailed,
     /// foca received a `Feed` message.
@@ -188,7 +188,7 @@ impl foca::Runtime<Identity> for BufferedRuntime {
         self.notices.push(match notification {
             Notification::MemberUp(id) => Notice::Up(id.clone()),
             Notification::MemberDown(id) => Notice::Down(id.clone()),
-            Notification::Rename(_, new) => Notice::Renamed(new.clone()),
+            Notification::Rename(_, new) => Notice::IdentityReplaced(new.clone()),
             Notification::Rejoin(id) => {
                 self.incarnation = 0;
                 Notice::Rejoined(id.clone())

@@ -251,7 +251,7 @@ impl Peers {
                 .take()
                 .and_then(|snapshot| snapshot.pending_heartbeat);
             if let Some(sent_us) = heartbeat {
-                acknowledge(hub, peer, sent_us, turn);
+                send_heartbeat_ack(hub, peer, sent_us, turn);
             }
             return;
         };
@@ -329,7 +329,7 @@ impl Peers {
     ) {
         let removed = self.directory.lock().remove_server(id);
         for (client_id, row) in removed {
-            announce_closed(hub, name, &client_id, &row, None, reason, turn);
+            publish_client_closed(hub, name, &client_id, &row, None, reason, turn);
         }
     }
 
@@ -501,7 +501,7 @@ impl Peers {
                 hub.channels.history.observe(id_clock);
                 match &mut *peer.snapshot.lock() {
                     Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
-                    None => acknowledge(hub, peer, sent_us, turn),
+                    None => send_heartbeat_ack(hub, peer, sent_us, turn),
                 }
 
                 let mut replicas = peer.replicas.lock();
@@ -620,7 +620,7 @@ impl Peers {
             Row::Closed(id, closed) => {
                 let row = self.directory.lock().remove_client(peer.member.id, &id);
                 if let Some(row) = row {
-                    announce_closed(
+                    publish_client_closed(
                         hub,
                         &peer.name,
                         &id,
@@ -639,7 +639,7 @@ impl Peers {
         self.withdraw(hub, peer, patterns.iter(), services.iter());
         let removed = self.directory.lock().end_snapshot(peer.member.id);
         for (id, row) in removed {
-            announce_closed(
+            publish_client_closed(
                 hub,
                 &peer.name,
                 &id,
@@ -696,7 +696,7 @@ impl LocalTables {
 }
 
 /// Acknowledges the heartbeat with the timestamp `sent_us`.
-fn acknowledge(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
+fn send_heartbeat_ack(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
     let is_new = hub.counters.clients_total.get() == 0;
     send(peer, &Control::HeartbeatAck { sent_us, is_new }, turn);
 }
@@ -791,7 +791,7 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &m
             origin: Some(peer.origin.clone()),
             published: PublishOutcome {
                 first_seq,
-                first_id: batch.first_id.after(segment.messages.start),
+                first_id: batch.first_id.offset_by(segment.messages.start),
                 receivers,
             },
         };
@@ -826,7 +826,7 @@ fn deliver_range(
         from: batch.from,
         at: &at,
         first_seq: batch.first_seq + range.start as u64,
-        first_id: batch.first_id.after(range.start),
+        first_id: batch.first_id.offset_by(range.start),
         items: &batch.items[range],
         idempotency_keys: &[],
         previous_position: batch.previous_position,
@@ -852,7 +852,7 @@ fn deliver_range(
     }
 }
 
-fn announce_closed(
+fn publish_client_closed(
     hub: &Hub,
     server: &str,
     id: &str,

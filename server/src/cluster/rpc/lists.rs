@@ -133,9 +133,9 @@ pub(crate) fn clients(
 ) -> Listing<ClientsReply> {
     let (include_open, include_closed) = (state != "closed", state != "open");
     let mut rows = BoundedRows::new(limit.min(MAX_LIST_ROWS));
-    let mut iters = None;
+    let mut remaining = None;
     Box::new(move |hub, _, turn| {
-        let (open, closed) = iters.get_or_insert_with(|| {
+        let (open, closed) = remaining.get_or_insert_with(|| {
             let open = if include_open {
                 hub.clients.all()
             } else {
@@ -210,7 +210,7 @@ pub(crate) fn literal_prefix(pattern: &Pattern) -> &str {
 
 /// Returns the name after which a channel scan starts. Without a prefix, the scan skips the system
 /// channels: they begin with `$`, which sorts just before `%`.
-pub(crate) fn list_start(prefix: &str) -> &'static str {
+pub(crate) fn scan_start(prefix: &str) -> &'static str {
     if prefix.is_empty() { "%" } else { "" }
 }
 
@@ -219,12 +219,12 @@ pub(crate) fn list_start(prefix: &str) -> &'static str {
 pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<ChannelsReply> {
     let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
-    let mut last: Arc<str> = list_start(&prefix).into();
-    let (first_name, mut default_retention) = (prefix.clone(), None);
+    let mut last: Arc<str> = scan_start(&prefix).into();
+    let (start_name, mut default_retention) = (prefix.clone(), None);
     Box::new(move |hub, _, turn| {
         loop {
             let from = if *last == *"" {
-                Bound::Included(&*first_name)
+                Bound::Included(&*start_name)
             } else {
                 Bound::Excluded(&*last)
             };
@@ -457,7 +457,7 @@ pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> 
                 let evicted = hub
                     .channels
                     .history
-                    .unsaved_evictions(&current, prefix)
+                    .newest_unsaved_loss(&current, prefix)
                     .filter(|evicted| *evicted > hlc);
                 page.evicted.extend(
                     evicted.map(|evicted| (current.to_string(), hub.channels.history.id(evicted))),

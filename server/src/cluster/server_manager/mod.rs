@@ -65,7 +65,7 @@ pub struct ServerManager {
     /// This server's load at the last heartbeat.
     load: Mutex<Load>,
     /// Gossip bytes received and sent.
-    gossip: [AtomicU64; 2],
+    gossip_bytes: [AtomicU64; 2],
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
     /// Whether this server began serving clients before all expected links were established.
@@ -101,7 +101,7 @@ impl ServerManager {
             members: Mutex::default(),
             balancer: Mutex::new(Balancer::new(id)),
             load: Mutex::default(),
-            gossip: Default::default(),
+            gossip_bytes: Default::default(),
             is_leaving: AtomicBool::new(false),
             started_without_all_links: AtomicBool::new(false),
             running: OnceLock::new(),
@@ -129,14 +129,14 @@ impl ServerManager {
 
     /// Updates the gossip byte counters.
     pub fn set_gossip_traffic(&self, traffic: Traffic) {
-        let [received, sent] = &self.gossip;
+        let [received, sent] = &self.gossip_bytes;
         received.store(traffic.bytes_in, Ordering::Relaxed);
         sent.store(traffic.bytes_out, Ordering::Relaxed);
     }
 
     /// Returns the gossip bytes received and sent.
     pub fn gossip_bytes(&self) -> (u64, u64) {
-        let [received, sent] = &self.gossip;
+        let [received, sent] = &self.gossip_bytes;
         (
             received.load(Ordering::Relaxed),
             sent.load(Ordering::Relaxed),

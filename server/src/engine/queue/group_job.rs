@@ -155,11 +155,11 @@ impl GroupJob {
     /// Enqueues `jobs` for each of `groups`, skipping jobs that are already in a group's queue.
     pub fn enqueue(
         transaction: &mut dyn Transaction,
-        groups: &[QueueId],
+        group_queues: &[QueueId],
         jobs: &[GroupJob],
     ) -> Result<(), Error> {
         transaction.enqueue_for_groups(
-            groups,
+            group_queues,
             &jobs.iter().map(GroupJob::to_row).collect::<Vec<_>>(),
         )
     }

@@ -11,7 +11,7 @@ use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::rt;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::queue::{self, Claim, Job, Lease, QueueId};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,7 @@ impl Engine {
         &self,
         tenant: u64,
         find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
-        claim: Claim,
+        claim: ClaimLimits,
     ) -> Result<ClaimOutcome, ProtocolError> {
         let next_due = self.store.query(tenant, move |sql| {
             let Some(id) = find(sql)? else {
@@ -157,7 +157,7 @@ impl Consumer {
     /// unavailable.
     ///
     /// If the future is dropped, any jobs already leased become due again when their leases expire.
-    pub async fn claim(&self, claim: Claim) -> Vec<Job> {
+    pub async fn claim(&self, claim: ClaimLimits) -> Vec<Job> {
         loop {
             let pause = match self.try_claim(claim).await {
                 Ok(ClaimOutcome::Jobs(jobs)) => return jobs,
@@ -169,7 +169,7 @@ impl Consumer {
     }
 
     /// Leases the jobs that are due now, earliest first. Fails with `storage`.
-    pub async fn try_claim(&self, claim: Claim) -> Result<ClaimOutcome, ProtocolError> {
+    pub async fn try_claim(&self, claim: ClaimLimits) -> Result<ClaimOutcome, ProtocolError> {
         let Queue { ref engine, name } = self.queue;
         if self.pauses_on_clock_jump && !engine.store.may_expire() {
             return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));

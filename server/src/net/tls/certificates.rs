@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn new_public_host_reissues_certificate_once_preserving_names() {
+    fn certificate_is_reissued_only_for_new_host() {
         let dir = tempfile::tempdir().unwrap();
         let chain = |names: &[&str], host| {
             let names = names.iter().map(ToString::to_string).collect();
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_file_and_cause() {
+    fn error_messages_include_file_and_cause() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (mut files, other) = (generate(one.path()), generate(two.path()));
         let certificate = files.certificate.clone();

@@ -133,7 +133,7 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
 /// Writes `changes` to the audit log, omitting secrets. `cache` must still hold the previous state.
 fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     let log = |object: String, change: &str| audit::access_changed(client, &object, change);
-    let until = |at_ms: Option<i64>| {
+    let expiry_suffix = |at_ms: Option<i64>| {
         at_ms
             .map(|at_ms| format!(" until {}", Timestamp::from_unix_ms(at_ms)))
             .unwrap_or_default()
@@ -165,7 +165,11 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
                 }),
             ) => format!("{account} logged out"),
             (None, Some(token)) => {
-                format!("created for {}{}", token.account, until(token.expires_ms))
+                format!(
+                    "created for {}{}",
+                    token.account,
+                    expiry_suffix(token.expires_ms)
+                )
             }
             (Some(token), None) => format!("revoked for {}", token.account),
             _ => continue,
@@ -182,7 +186,7 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     for (target, new) in &changes.bans {
         let change = new.as_ref().map_or_else(
             || "deleted".to_owned(),
-            |ban| format!("banned{}", until(ban.until_ms)),
+            |ban| format!("banned{}", expiry_suffix(ban.until_ms)),
         );
         log(format!("ban/{target}"), &change);
     }

@@ -36,7 +36,7 @@ impl PendingLogin {
                 .login
                 .take()
                 .expect("a correct password implies an account");
-            server.accept_audited(client, login, "password", turn)
+            server.accept_and_audit(client, login, "password", turn)
         }))
     }
 }
@@ -63,14 +63,14 @@ impl Server {
             }
             let login = login.expect("a cached password implies an account");
             return self
-                .accept_audited(client, login, "password", turn)
+                .accept_and_audit(client, login, "password", turn)
                 .map(|()| None);
         }
 
         // Tokens cannot be guessed, so failed attempts are not throttled.
         if let Some(login) = self.access.authenticate_token(secret) {
             return self
-                .accept_audited(client, login, "token", turn)
+                .accept_and_audit(client, login, "token", turn)
                 .map(|()| None);
         }
         let message = "the token is unknown or was revoked; log in with NAME PASSWORD, or with \
@@ -82,7 +82,7 @@ impl Server {
 
     /// Accepts a login whose credential has been verified, and records the outcome in the audit
     /// log.
-    fn accept_audited(
+    fn accept_and_audit(
         &self,
         client: &Arc<Client>,
         login: Login,
@@ -143,7 +143,7 @@ impl Server {
         };
         // If the account's name was reused, reject certificates that were issued to the earlier
         // account.
-        let certificate_is_for_this_account = |account: &&Account| {
+        let is_certificate_holder = |account: &&Account| {
             account
                 .name_reused_ms
                 .is_none_or(|ms| ms < 1000 * not_before_s as i64)
@@ -152,7 +152,7 @@ impl Server {
             .access
             .cache()
             .account(&name)
-            .filter(certificate_is_for_this_account)
+            .filter(is_certificate_holder)
             .map(Account::id);
         let Some(account) = account else {
             let message = "the certificate names no account, or predates the deletion of an account of this \
@@ -165,7 +165,7 @@ impl Server {
         let login = self
             .access
             .login(Principal::Account(account, Credential::External));
-        self.accept_audited(client, login, "certificate", turn)
+        self.accept_and_audit(client, login, "certificate", turn)
             .is_ok()
     }
 

@@ -448,7 +448,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
             logged_out: false,
             created_ms: now.unix_ms,
         };
-        if !memory::may_hold(bytes + token.bytes()) {
+        if !memory::may_hold(bytes + token.memory_size()) {
             return Err(memory::exhausted_error());
         }
         let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
@@ -595,7 +595,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     }
 
     let Some(permission) = command.text("right")? else {
-        return list(call, grantee.map(Cow::into_owned));
+        return list_access(call, grantee.map(Cow::into_owned));
     };
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
@@ -615,7 +615,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
 
 /// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
 /// `None`.
-fn list(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
+fn list_access(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let server = call.server;
     let (engine, acl, access) = (
         server.engine().ok().cloned(),
@@ -625,7 +625,7 @@ fn list(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let tenant = server.tenant_of(call.caller).id;
     let listing = async move {
         let last_used = match engine {
-            Some(engine) => acl.last_used(&engine, tenant, account.clone()).await,
+            Some(engine) => acl.token_last_used(&engine, tenant, account.clone()).await,
             None => HashMap::new(),
         };
         rt::unblock(move || build_list(&access, account.as_deref(), &last_used)).await

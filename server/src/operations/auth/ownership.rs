@@ -194,7 +194,7 @@ impl Server {
             .groups
             .find(key)?
             .owner()
-            .filter(|owner| self.access.cache().check_current(owner).is_ok())
+            .filter(|owner| self.access.cache().check_credential_exists(owner).is_ok())
     }
 
     /// Returns the internal name of a group without acknowledgments: a NATS queue group or an MQTT

@@ -30,12 +30,12 @@ pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
         .as_deref()
         .map(Pattern::parse)
         .transpose()?;
-    let mut local = lists::channels(
+    let mut list_local = lists::channels(
         pattern.clone(),
         Visibility::new(&call.server.access, call.caller.login.clone()),
     );
     run_incrementally(call, move |ctx| {
-        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?.unwrap_or_default();
+        let list = list_local(&ctx.server.hub, &ctx.server.services, ctx.turn)?.unwrap_or_default();
         Some(gather_channels(ctx, pattern.clone(), list))
     })
 }
@@ -94,7 +94,7 @@ impl StoredChannelsQuery {
     /// Reads pages until the list is full. Queries of other tenants can run between pages.
     async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
         let (mut list, mut bytes) = (ChannelsReply::default(), 0);
-        let mut next = Some(lists::list_start(self.prefix()).to_owned());
+        let mut next = Some(lists::scan_start(self.prefix()).to_owned());
         while let Some(after) = next {
             let query = self.clone();
             let page = store.query(tenant, move |sql| {
@@ -142,7 +142,7 @@ impl StoredChannelsQuery {
             return None;
         }
 
-        let durable = retention.map(|stored| Retention {
+        let durable_retention = retention.map(|stored| Retention {
             seconds: stored.max_age_ms.map(|ms| ms / 1000),
             bytes: stored.max_bytes,
         });
@@ -152,8 +152,9 @@ impl StoredChannelsQuery {
             subscribers: 0,
             messages,
             created_at: Timestamp::from_unix_ms(created_ms).to_string(),
-            durable: durable.is_some(),
-            retention: durable.map_or_else(|| self.default_retention.clone(), retention::format),
+            durable: durable_retention.is_some(),
+            retention: durable_retention
+                .map_or_else(|| self.default_retention.clone(), retention::format),
         })
     }
 }

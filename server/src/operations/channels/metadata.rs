@@ -17,7 +17,7 @@ use hubbub_shared::names::{is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_CREATED_CHANNELS, MAX_CREATED_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
+    MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
 use hubbub_shared::protocol::reply::{Reply, TopicReply};
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
@@ -335,12 +335,12 @@ impl UpdatePlan {
         let Some((charged, owned)) = usage else {
             return Ok(());
         };
-        if self.privileges.is_anonymous && owned >= MAX_CREATED_CHANNELS {
+        if self.privileges.is_anonymous && owned >= MAX_ANONYMOUS_CHANNELS {
             let message =
-                format!("you have created {MAX_CREATED_CHANNELS} channels; delete some first");
+                format!("you have created {MAX_ANONYMOUS_CHANNELS} channels; delete some first");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
-        if charged >= MAX_CREATED_PER_TENANT
+        if charged >= MAX_CHANNELS_PER_TENANT
             || !self
                 .tenant
                 .may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)

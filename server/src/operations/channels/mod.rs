@@ -69,7 +69,11 @@ impl super::Server {
                 .handler
                 .as_ref()
                 .is_some_and(|handler| handler.filter().is_some());
-            if is_filtered && self.access.can_read_subset(login.as_deref(), pattern) {
+            if is_filtered
+                && self
+                    .access
+                    .may_read_some_channels(login.as_deref(), pattern)
+            {
                 return Ok(());
             }
             self.access.authorize(

@@ -42,7 +42,7 @@ pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
     });
     let after = match since {
         Since::AfterId(id) => id,
-        Since::Time(at_ms) => MessageId::before(at_ms),
+        Since::Time(at_ms) => MessageId::last_before(at_ms),
         Since::Start | Since::AfterSeq(0) => MessageId::default(),
         Since::AfterSeq(_) => {
             let message =

@@ -82,9 +82,10 @@ impl Server {
                 .to_channel()
                 .filter(|name| can_notify(name.as_str()));
             turn.consume_budget(ENTRY_COST);
-            let sources = channel.and_then(|name| hub.channels.subscriber_sets(name.as_str()));
-            for source in sources.unwrap_or_default() {
-                let clients = source.clients(scan_budget);
+            let subscriber_sets =
+                channel.and_then(|name| hub.channels.subscriber_sets(name.as_str()));
+            for set in subscriber_sets.unwrap_or_default() {
+                let clients = set.clients(scan_budget);
                 scan_budget = scan_budget.saturating_sub(1 + clients.len());
                 recipients.extend(clients.into_iter().map(|client| (client.key, client)));
             }
@@ -344,9 +345,11 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let connections = resolve_name(&call, &to);
     // Accounts are cluster-wide, so the server suffix is irrelevant to offline delivery.
     let account = to.split('@').next().unwrap_or_default();
-    let idempotency_key =
-        call.server
-            .scoped_key(call.caller, &fold_case(account), call.command.text("once")?)?;
+    let idempotency_key = call.server.scoped_idempotency_key(
+        call.caller,
+        &fold_case(account),
+        call.command.text("once")?,
+    )?;
     let is_offline_everywhere = || account == to || is_offline(&resolve_name(&call, account));
     if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere()
     {
@@ -389,7 +392,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         return direct_reply(local, &mut no_responses, &client).map(Outcome::Reply);
     }
 
-    let fallback = call.server.access.is_account(account).then(|| {
+    let offline_fallback = call.server.access.is_account(account).then(|| {
         (
             account.to_owned(),
             payload.to_buf(),
@@ -406,7 +409,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     });
     let collect =
         move |mut gathered: GatheredResponses<'_>| direct_reply(local, &mut gathered, &client);
-    let Some((account, payload, idempotency_key)) = fallback else {
+    let Some((account, payload, idempotency_key)) = offline_fallback else {
         return scatter_gather(call.into_context(), &request, remote, collect);
     };
     let timeout = request.timeout(call.server.cluster.peer_timeout);

@@ -66,7 +66,7 @@ pub struct Server {
     pub passwords: PasswordVerifier,
     /// A dedicated thread for rendering templates, so that notifications do not wait behind other
     /// work.
-    pub templates: WorkerPool,
+    pub template_pool: WorkerPool,
     /// The database, or `None` if the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
@@ -109,7 +109,7 @@ impl Server {
             acl: AclSync::new(cluster.clone()).into(),
             inboxes: Arc::default(),
             passwords: PasswordVerifier::default(),
-            templates: WorkerPool::new(Priority::Normal),
+            template_pool: WorkerPool::new(Priority::Normal),
             schedules: OnceLock::new(),
             engine: store.clone().map(|store| Engine {
                 store,
@@ -232,7 +232,7 @@ pub struct Caller {
     pub rate: Option<Arc<RateLimiter>>,
     /// Set if the client has asked for its durable publishes to stay in order. Once a commit fails,
     /// this receipt records the failure, and the publishes queued behind that commit fail too.
-    pub fence: Option<CommitReceipt>,
+    pub pipeline_receipt: Option<CommitReceipt>,
 }
 
 impl Caller {
@@ -243,7 +243,7 @@ impl Caller {
             login: client.login(),
             rate: client.rate_limiter(),
             client: Some(client),
-            fence: None,
+            pipeline_receipt: None,
         }
     }
 
@@ -271,7 +271,7 @@ impl Caller {
             login: Some(login),
             client: None,
             rate: None,
-            fence: None,
+            pipeline_receipt: None,
         })
     }
 

@@ -87,7 +87,7 @@ impl PendingJoin {
         let (access, login) = (&server.access, caller.login.as_deref());
         let (engine, has_accounts) = (server.engine()?.clone(), access.has_accounts());
 
-        let mut missing = Vec::new();
+        let mut to_write = Vec::new();
         for key in &self.keys {
             let group = server.hub.groups.find(key);
             // An account needs only read access to create a group. Joining an existing group is
@@ -97,10 +97,10 @@ impl PendingJoin {
                 server.authorize_join(login, key)?;
             }
             if group.is_none() || has_accounts && server.group_owner(key).is_none() {
-                missing.push((key.clone(), group.map(|group| group.definition())));
+                to_write.push((key.clone(), group.map(|group| group.definition())));
             }
         }
-        if missing.is_empty() {
+        if to_write.is_empty() {
             return self.propagate(ctx);
         }
         if attempts_left == 0 {
@@ -113,7 +113,7 @@ impl PendingJoin {
         let is_limited = has_accounts && !access.is_admin(login);
         let owner = has_accounts.then(|| caller.principal().without_credential());
         let request = CreateGroups {
-            groups: missing,
+            groups: to_write,
             owner: owner.map(|owner| owner.to_json()),
             // The remaining capacity is reserved for admins.
             max_groups: if is_limited {
@@ -156,17 +156,17 @@ impl PendingJoin {
             .filter(|group| now < group.added_at + PROPAGATION_DELAY)
             .collect();
         let targets = server.cluster.all_targets();
-        let polled_at = recent
+        let loaded_by = recent
             .iter()
             .map(|group| group.added_at + PROPAGATION_DELAY)
             .max();
-        let Some(polled_at) =
-            polled_at.filter(|_| !targets.servers.is_empty() || !targets.missing.is_empty())
+        let Some(loaded_by) =
+            loaded_by.filter(|_| !targets.servers.is_empty() || !targets.missing.is_empty())
         else {
             return (self.join)(ctx);
         };
         if !targets.missing.is_empty() {
-            return join_at(polled_at, self.join, ctx);
+            return join_at(loaded_by, self.join, ctx);
         }
 
         let request =
@@ -184,7 +184,7 @@ impl PendingJoin {
                 if is_confirmed {
                     (self.join)(ctx)
                 } else {
-                    join_at(polled_at, self.join, ctx)
+                    join_at(loaded_by, self.join, ctx)
                 }
             },
         )
@@ -280,7 +280,7 @@ impl CreateGroups {
                     sql,
                     &row,
                     None,
-                    MessageId::before(since_ms).hlc,
+                    MessageId::last_before(since_ms).hlc,
                     until,
                 )?);
             }

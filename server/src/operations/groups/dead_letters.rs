@@ -93,18 +93,21 @@ impl Server {
             .all()
             .into_iter()
             .filter(|other| other.key.1 == *name);
-        let owners = same_name
+        let owner_count = same_name
             .map(|other| other.owner())
             .collect::<HashSet<_>>()
             .len() as u64;
         let retention = self.hub.channels.retention(&format!("$dead.{name}"));
         if let Some(bytes) = retention
             .and_then(|retention| retention.bytes)
-            .filter(|_| owners > 1)
+            .filter(|_| owner_count > 1)
         {
             // The share is halved, because the channel can hold dead letters from two consecutive
             // quota periods.
-            quotas.push((format!("{}/{name}", owner.namespace()), bytes / owners / 2));
+            quotas.push((
+                format!("{}/{name}", owner.namespace()),
+                bytes / owner_count / 2,
+            ));
         }
         DeadLetterQuotas(quotas)
     }

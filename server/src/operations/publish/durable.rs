@@ -61,8 +61,8 @@ pub(crate) struct DurableBatch {
     /// rejected if another connection has taken over the session.
     session: Option<(Fence, Vec<Change>)>,
     /// Shared by the batches of a publisher that must stay in order. See
-    /// [`DurableBatch::with_fence`].
-    fence: Option<CommitReceipt>,
+    /// [`DurableBatch::with_pipeline_receipt`].
+    pipeline_receipt: Option<CommitReceipt>,
     /// Receives the result of a single-message batch.
     result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
 }
@@ -109,15 +109,21 @@ impl DurableBatch {
             groups: Vec::new(),
             job: None,
             session: None,
-            fence: None,
+            pipeline_receipt: None,
             result_tx: None,
         }
     }
 
     /// Makes the batch fail if an earlier batch with the same `fence` has failed, so that a
     /// publisher's messages are never committed out of order.
-    pub(crate) fn with_fence(self, fence: Option<CommitReceipt>) -> DurableBatch {
-        DurableBatch { fence, ..self }
+    pub(crate) fn with_pipeline_receipt(
+        self,
+        pipeline_receipt: Option<CommitReceipt>,
+    ) -> DurableBatch {
+        DurableBatch {
+            pipeline_receipt,
+            ..self
+        }
     }
 
     /// Commits changes to the publisher's MQTT session together with the batch.
@@ -127,7 +133,7 @@ impl DurableBatch {
 
     /// Submits a single-message batch. The future resolves after the commit, to `None` if the lease
     /// on `job` was lost.
-    pub(crate) fn commit(
+    pub(crate) fn submit_and_wait(
         self,
         job: Option<Lease>,
         server: &Server,
@@ -346,7 +352,7 @@ impl WriteOp for DurableBatch {
     }
 
     fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
-        self.fence.as_ref()
+        self.pipeline_receipt.as_ref()
     }
 
     fn write_intents(&self) -> Vec<WriteIntent> {
@@ -396,7 +402,7 @@ impl WriteOp for DurableBatch {
         // channel has only just become durable.
         let (history, mut previous_position) =
             (&hub.channels.history, transaction.last_position()?);
-        history.observe(previous_position.max(transaction.last_hlc_of(name)?));
+        history.observe(previous_position.max(transaction.channel_last_hlc(name)?));
         self.first_id = MessageId::durable(
             history
                 .next_id(Now::read().unix_ms, self.messages.len())
@@ -433,7 +439,7 @@ impl WriteOp for DurableBatch {
                 continue;
             }
 
-            let position = self.first_id.after(index).hlc;
+            let position = self.first_id.offset_by(index).hlc;
             let record = store::Record {
                 hlc: position,
                 server: Some(MessageId::DURABLE),
@@ -450,7 +456,7 @@ impl WriteOp for DurableBatch {
             match segments.last_mut().filter(|last| !last.is_duplicate) {
                 Some(last) => last.messages.end = index + 1,
                 None => {
-                    let first_id = self.first_id.after(index);
+                    let first_id = self.first_id.offset_by(index);
                     segments.push(Segment {
                         messages: index..index + 1,
                         is_duplicate: false,
@@ -474,7 +480,7 @@ impl WriteOp for DurableBatch {
                     number: keys.number,
                     count: keys.count as u64,
                     seq: segment.first_seq + keys.index as u64,
-                    hlc: segment.first_id.after(keys.index).hlc,
+                    hlc: segment.first_id.offset_by(keys.index).hlc,
                     server: Some(MessageId::DURABLE),
                 };
                 transaction.save_dedup_record(name, &keys.prefix, &stored, self.at.unix_ms())?;
@@ -486,7 +492,7 @@ impl WriteOp for DurableBatch {
             .clone()
             .filter(|_| segments.iter().any(|segment| !segment.is_duplicate))
         {
-            let positions = self.first_id.hlc..self.first_id.after(self.messages.len()).hlc;
+            let positions = self.first_id.hlc..self.first_id.offset_by(self.messages.len()).hlc;
             let publisher = LocalPublisher {
                 positions,
                 name: self.from.shared(),

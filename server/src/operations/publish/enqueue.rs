@@ -33,12 +33,12 @@ pub(crate) fn matching_groups(
     if version == Some(transaction.groups_version()?) {
         return Ok(cached);
     }
-    let covers = |group: &groups::Group| {
+    let matches_channel = |group: &groups::Group| {
         Pattern::parse(&group.pattern).is_ok_and(|pattern| pattern.matches(channel))
     };
     Ok(groups::candidates(transaction, channel)?
         .into_iter()
-        .filter(covers)
+        .filter(matches_channel)
         .map(|group| group.queue)
         .collect())
 }
@@ -124,7 +124,7 @@ impl EnqueueJobs {
     }
 
     /// Like [`EnqueueJobs::submit`], for a publisher without a connection. Also acknowledges `job`.
-    pub(crate) fn commit(
+    pub(crate) fn submit_and_wait(
         self,
         job: Option<Lease>,
         server: &Server,
@@ -266,7 +266,7 @@ impl WriteOp for EnqueueJobs {
             .filter(|(index, _)| !is_duplicate[*index]);
         let jobs = new_messages.map(|(index, (_, record))| {
             let record = to_stored_record(first.first_seq + index as u64, origin, &record);
-            let MessageId { hlc, server } = self.first_id.after(index);
+            let MessageId { hlc, server } = self.first_id.offset_by(index);
             GroupJob::new(&self.channel, &store::Record { hlc, ..record }, server)
         });
         GroupJob::enqueue(transaction, &self.groups, &jobs.collect::<Vec<_>>())

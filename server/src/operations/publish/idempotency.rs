@@ -30,7 +30,7 @@ impl Server {
     ///
     /// # Errors
     /// `bad-argument` if the key is malformed.
-    pub(crate) fn scoped_key(
+    pub(crate) fn scoped_idempotency_key(
         &self,
         caller: &Caller,
         target: &str,

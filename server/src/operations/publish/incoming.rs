@@ -72,7 +72,7 @@ impl WriteOp for PublishIncoming {
                 return log::warn!(channel = name; "dropping a message in hubbub.incoming: invalid sender");
             };
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
-            batches.push(DurableBatch::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
+            batches.push(DurableBatch::new(channel, &publisher, &from, &[to_item(&record)], Vec::new(), at));
         })?;
         batches
             .iter_mut()
@@ -102,7 +102,7 @@ impl WriteOp for PublishIncoming {
     }
 }
 
-fn item<'a>(record: &Record<'a>) -> Item<'a> {
+fn to_item<'a>(record: &Record<'a>) -> Item<'a> {
     let payload = match record.payload {
         // PostgreSQL allows more deeply nested JSON than clients can parse. Send such a payload as
         // text.

@@ -284,7 +284,7 @@ impl Server {
             }
 
             let accepted =
-                self.publish_keyed(caller, grant, messages, &keys, || acks(&range), turn);
+                self.publish_with_keys(caller, grant, messages, &keys, || acks(&range), turn);
             let to_receipt = |published| PublishReceipt {
                 origin: None,
                 published,
@@ -406,7 +406,7 @@ impl Server {
         acks: impl FnOnce() -> Vec<PublishAck>,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
-        self.publish_keyed(caller, grant, messages, &[], acks, turn)
+        self.publish_with_keys(caller, grant, messages, &[], acks, turn)
             .map(|accepted| accepted.immediate_result())
     }
 
@@ -460,7 +460,7 @@ impl Server {
                 Vec::new(),
                 turn.timestamp,
             );
-            return Ok(batch.commit(job, self).boxed());
+            return Ok(batch.submit_and_wait(job, self).boxed());
         }
 
         let items = [item];
@@ -484,7 +484,7 @@ impl Server {
                 turn,
             );
             return Ok(jobs
-                .commit(job, self)
+                .submit_and_wait(job, self)
                 .map(move |result| result.map(|()| Some(published)))
                 .boxed());
         }
@@ -511,7 +511,7 @@ impl Server {
     }
 
     #[inline]
-    fn publish_keyed(
+    fn publish_with_keys(
         &self,
         caller: &Caller,
         grant: &PublishGrant,
@@ -522,7 +522,7 @@ impl Server {
     ) -> Result<PublishState, ProtocolError> {
         if grant.acl_version != self.access.acl_version(caller.login.as_ref()) {
             let renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
-            return self.publish_keyed(caller, &renewed, messages, keys, acks, turn);
+            return self.publish_with_keys(caller, &renewed, messages, keys, acks, turn);
         }
 
         // Authorization consumes no work budget. Count this publish as a command instead, so that
@@ -586,9 +586,9 @@ impl Server {
                 // After a failed commit, the fence rejects all publishes until the client retries.
                 // Clients retry only publishes with idempotency keys, so the fence applies only to
                 // those.
-                let fence = caller.fence.clone().filter(|_| !keys.is_empty());
+                let pipeline_receipt = caller.pipeline_receipt.clone().filter(|_| !keys.is_empty());
                 return batch
-                    .with_fence(fence)
+                    .with_pipeline_receipt(pipeline_receipt)
                     .with_session(session.cloned())
                     .submit(self)
                     .map(|()| PublishState::Committing);

@@ -19,9 +19,9 @@ pub(crate) struct MemoryPages {
     collected: Page,
     /// `collected` contains every message up to this time, which is a value of the hybrid logical
     /// clock (HLC) in message ids.
-    until: u64,
+    scanned_until: u64,
     /// The HLC value after which the last page started.
-    after: u64,
+    last_page_start: u64,
 }
 
 impl MemoryPages {
@@ -38,28 +38,28 @@ impl MemoryPages {
         services: &Services,
         turn: &mut TurnContext,
     ) -> Option<Page> {
-        let is_reused = self.listing.is_none() && self.after < hlc && hlc < self.until;
+        let is_reused =
+            self.listing.is_none() && self.last_page_start < hlc && hlc < self.scanned_until;
         if !is_reused {
             let listing = self.listing.get_or_insert_with(|| {
-                self.until = hub.channels.history.next_id(turn.now.unix_ms, 1).hlc;
+                self.scanned_until = hub.channels.history.next_id(turn.now.unix_ms, 1).hlc;
                 lists::messages_after(patterns.to_vec(), hlc)
             });
             self.collected = listing(hub, services, turn)?.unwrap_or_default();
             self.collected
                 .truncate(usize::MAX, memory::fair_share() / 2);
-            self.until = self
-                .collected
-                .until
-                .map_or(self.until, |until| self.until.min(until.hlc));
+            self.scanned_until = self.collected.until.map_or(self.scanned_until, |until| {
+                self.scanned_until.min(until.hlc)
+            });
             self.listing = None;
         }
-        self.after = hlc;
+        self.last_page_start = hlc;
 
         let messages = &mut self.collected.messages;
         messages
             .drain(..messages.partition_point(|message| message.id.is_none_or(|id| id.hlc <= hlc)));
         let scan_end = MessageId {
-            hlc: self.until,
+            hlc: self.scanned_until,
             server: u16::MAX,
         };
         let until = if is_reused {

@@ -72,7 +72,7 @@ impl ReplayStart {
             ReplayStart::AfterClientCursor(cursor) | ReplayStart::AfterLocalCursor(cursor) => {
                 cursor.id
             }
-            ReplayStart::At(at_ms) => MessageId::before(at_ms),
+            ReplayStart::At(at_ms) => MessageId::last_before(at_ms),
         }
     }
 
@@ -300,7 +300,7 @@ impl Replay {
                         .database_position
                         .is_some_and(|target| self.live_position < target)
                 {
-                    hub.channels.tail.request_read();
+                    hub.channels.tail.request_catch_up();
                 } else if page.until.is_none() && self.mode == ReplayMode::Poll {
                     self.report_missing(client, hub, ctx.turn);
                     return Ok(Some(Outcome::Deferred));
@@ -382,10 +382,10 @@ impl Replay {
         turn: &mut TurnContext,
     ) -> Option<usize> {
         let live_position = self.live_position;
-        let is_live =
+        let is_beyond_live_position =
             |message: &Message| message.id.and_then(MessageId::position) > Some(live_position);
         let last = page.messages.iter().position(|message| {
-            !is_live(message)
+            !is_beyond_live_position(message)
                 && self.send(message, client, hub, turn)
                 && client.outbox.is_backlogged()
         });
@@ -412,7 +412,7 @@ impl Replay {
         self.live_position = hub.channels.tail.lock().position();
 
         let all_durable = patterns.iter().all(|pattern| is_durable(pattern, hub));
-        let servers = if all_durable {
+        let peers = if all_durable {
             GatherTargets::default()
         } else {
             server.cluster.all_targets()
@@ -424,7 +424,7 @@ impl Replay {
             position: self.sent_position,
             include_evicted: self.gap_cursor.is_some(),
         });
-        let targets = GatherTargets { lookup, ..servers };
+        let targets = GatherTargets { lookup, ..peers };
         if targets.is_empty() {
             *self.response.lock() = Some((Page::merge([local]), targets.missing));
             return;
@@ -498,7 +498,7 @@ impl Replay {
         // Holding this lock pauses the delivery of durable messages, so that all patterns switch at
         // the same position.
         let mut tail = hub.channels.tail.lock();
-        if !buffer.close() {
+        if !buffer.begin_flush() {
             self.page_start = rewind(self.page_start).max(self.rewind_limit);
             return false;
         }
@@ -567,11 +567,12 @@ impl Replay {
         self.gap_cursor = self
             .gap_cursor
             .map(|cursor| Cursor::advance(Some(cursor), id));
-        let covers = |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
+        let matches_channel =
+            |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
         let subscription = self
             .subscriptions
             .iter()
-            .filter(covers)
+            .filter(matches_channel)
             .min_by_key(|subscription| subscription.pattern.has_wildcards());
         let (pattern, number) = subscription.map_or((None, 0), |subscription| {
             (Some(&subscription.pattern), subscription.number)
@@ -613,7 +614,7 @@ struct BufferState {
     /// The size of all messages that have arrived, including dropped ones.
     bytes: usize,
     /// Whether the buffer is being flushed, during which no message may be dropped.
-    is_closing: bool,
+    is_flushing: bool,
 }
 
 impl ReplayBuffer {
@@ -623,13 +624,13 @@ impl ReplayBuffer {
 
     /// Prepares the buffer for flushing. If it has overflowed, resets it and returns `false`
     /// instead.
-    fn close(&self) -> bool {
+    fn begin_flush(&self) -> bool {
         let mut state = self.state.lock();
-        state.is_closing = state.bytes <= self.max_bytes;
-        if !state.is_closing {
+        state.is_flushing = state.bytes <= self.max_bytes;
+        if !state.is_flushing {
             *state = BufferState::default();
         }
-        state.is_closing
+        state.is_flushing
     }
 
     fn take_messages(&self) -> Vec<Message> {
@@ -646,7 +647,7 @@ impl Handler for ReplayBuffer {
     ) -> HandlerAction {
         let mut state = self.state.lock();
         for message in messages {
-            if state.bytes > self.max_bytes && !state.is_closing {
+            if state.bytes > self.max_bytes && !state.is_flushing {
                 state.messages = Vec::new();
                 break;
             }
@@ -699,7 +700,7 @@ fn is_durable(pattern: &Pattern, hub: &Hub) -> bool {
 /// Moves `id` back by the maximum clock skew. The result precedes every id that a peer may have
 /// assigned at the same moment.
 fn rewind(id: MessageId) -> MessageId {
-    MessageId::before(id.unix_ms() - MAX_SKEW_MS)
+    MessageId::last_before(id.unix_ms() - MAX_SKEW_MS)
 }
 
 /// Queues a replayed message for a client. `number` identifies the client's subscription, and `via`

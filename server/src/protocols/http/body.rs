@@ -15,7 +15,7 @@ use std::time::Instant;
 
 /// The number of body frames to read before yielding to other connections. Reading this many is
 /// estimated to take well under a millisecond.
-const FRAMES_PER_TURN: usize = 128;
+const FRAMES_PER_YIELD: usize = 128;
 
 /// A request body. The first read triggers the response to `Expect: 100-continue`.
 ///
@@ -116,7 +116,7 @@ impl Body {
             buffer.extend_from_slice(&data);
             self.activity.lock().last_progress = Instant::now();
             self.frames_read += 1;
-            if self.frames_read.is_multiple_of(FRAMES_PER_TURN) {
+            if self.frames_read.is_multiple_of(FRAMES_PER_YIELD) {
                 rt::acquire_time_slice().await;
             }
         }

@@ -136,7 +136,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
         let pipeline_index = activity.requests_since_read;
         activity.requests_since_read += 1;
 
-        let (session, slot) = (self.session.clone(), self.completion.clone());
+        let (session, completion_slot) = (self.session.clone(), self.completion.clone());
         Box::pin(async move {
             let is_batched = !pipeline_index.is_multiple_of(PIPELINE_BATCH);
             if pipeline_index > 0 {
@@ -147,7 +147,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
             session.is_batched = is_batched;
             let response = session.handle(request).await;
             if let Some(completion) = session.completion.take() {
-                *slot.lock() = Some(Box::pin(async move {
+                *completion_slot.lock() = Some(Box::pin(async move {
                     session.complete_response(completion).await
                 }));
             } else if pipeline_index == 0 && session.count_request() {

@@ -37,11 +37,11 @@ pub(crate) fn detect_and_reject(
     })
 }
 
-fn detect_with(bytes: &[u8], start: impl FnOnce() -> Box<dyn Protocol>) -> Detection {
+fn detect_with(bytes: &[u8], new_protocol: impl FnOnce() -> Box<dyn Protocol>) -> Detection {
     match classify_first_line(bytes) {
         FirstLine::Other => Detection::No,
         FirstLine::Incomplete => Detection::Incomplete,
-        FirstLine::Http => Detection::Yes(start()),
+        FirstLine::Http => Detection::Yes(new_protocol()),
     }
 }
 

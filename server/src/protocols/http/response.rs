@@ -150,18 +150,18 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     match outgoing {
         Outgoing::Ok(Some(fields), Reply::Schedule(reply)) => {
             let at = chrono::DateTime::parse_from_rfc3339(&reply.at).unwrap_or_default();
-            push_published(reply.id, at.timestamp_millis(), fields, out);
+            push_ntfy_reply(reply.id, at.timestamp_millis(), fields, out);
         }
         Outgoing::Ok(Some(fields), Reply::Published(reply)) => {
-            push_published(reply.id, message::published_at_ms(reply.id), fields, out);
+            push_ntfy_reply(reply.id, message::published_at_ms(reply.id), fields, out);
         }
         // A scheduled message was canceled.
         Outgoing::Ok(Some(fields), Reply::Done(_)) => {
             let now_ms = Now::read().unix_ms;
-            push_published(MessageId::before(now_ms), now_ms, fields, out);
+            push_ntfy_reply(MessageId::last_before(now_ms), now_ms, fields, out);
         }
         Outgoing::Published(Some(fields), _, published) => {
-            push_published(
+            push_ntfy_reply(
                 published.id,
                 message::published_at_ms(published.id),
                 fields,
@@ -202,7 +202,7 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     reply_header.put_u64(body.len() as u64);
 }
 
-fn push_published(id: MessageId, at_ms: i64, fields: &str, out: &mut Vec<u8>) {
+fn push_ntfy_reply(id: MessageId, at_ms: i64, fields: &str, out: &mut Vec<u8>) {
     message::push_id_and_time(id, at_ms, out);
     out.extend_from_slice(fields.as_bytes());
     out.push(b'\n');

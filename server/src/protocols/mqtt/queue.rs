@@ -101,7 +101,7 @@ impl QueueEntry {
             .as_ref()
             .map_or(0, |group| group.name.len() + group.filter.len());
         self.message.as_deref().map_or(0, |(channel, message)| {
-            OVERHEAD_BYTES + group + channel.len() + message.bytes()
+            OVERHEAD_BYTES + group + channel.len() + message.byte_len()
         })
     }
 }
@@ -275,7 +275,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_sent_once_in_order_under_any_acks(
+        fn arbitrary_acks_never_reorder_or_duplicate_messages(
             steps in prop::collection::vec((1..3_u8, prop::sample::select(vec![PUBACK, PUBREC, PUBCOMP]), 0..9_u16), 0..60),
         ) {
             let (mut queue, mut unacked) = (OutboundQueue::default(), std::collections::BTreeMap::new());

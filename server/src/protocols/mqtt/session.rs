@@ -261,7 +261,7 @@ impl Session {
             .as_ref()
             .is_some_and(|outbound| outbound.max_packet_size == usize::MAX);
         let subscription_for = |pattern| {
-            let route = Route {
+            let handler = SubscriptionHandler {
                 session: self.clone(),
                 filter: filter.clone(),
                 acl: ReadFilter::new(&self.server.access, &self.client, &pattern),
@@ -272,7 +272,7 @@ impl Session {
             Subscription {
                 group: group.clone(),
                 number: filter.number,
-                handler: Some(Arc::new(route)),
+                handler: Some(Arc::new(handler)),
                 ..Subscription::new(pattern)
             }
         };
@@ -525,7 +525,12 @@ impl Session {
 
     /// Queues entries that were read from the stored queue, and advances the cursor to `position`.
     /// No queued message is sent before the first call.
-    pub(super) fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
+    pub(super) fn load_stored(
+        &self,
+        mut entries: Vec<QueueEntry>,
+        position: i64,
+        turn: &mut TurnContext,
+    ) {
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else {
             return;
@@ -597,7 +602,7 @@ impl Session {
     ///
     /// If `is_database_failing`, the messages stay in memory instead. Their publishers then wait
     /// for this client's acknowledgment.
-    pub(super) fn save(&self, is_database_failing: bool, turn: &mut TurnContext) {
+    pub(super) fn save_if_due(&self, is_database_failing: bool, turn: &mut TurnContext) {
         let now = turn.now.instant;
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else {
@@ -619,7 +624,7 @@ impl Session {
             .entries()
             .filter_map(|entry| entry.store_at)
             .min();
-        self.push_progress(outbound, next.is_some_and(|at| at <= now), turn);
+        self.submit_progress(outbound, next.is_some_and(|at| at <= now), turn);
         if let Some(next) = next.filter(|at| *at > now) {
             self.schedule_save(outbound, next);
         }
@@ -629,13 +634,13 @@ impl Session {
     pub(super) fn save_all(&self, turn: &mut TurnContext) {
         if let Some(outbound) = &mut self.state.lock().outbound {
             turn.consume_budget(outbound.queue.entries().count());
-            self.push_progress(outbound, true, turn);
+            self.submit_progress(outbound, true, turn);
         }
     }
 
     /// Submits the queue's unsaved changes to the write buffer. Entries that have never been stored
     /// are included only if `include_new` is set.
-    pub(super) fn push_progress(
+    pub(super) fn submit_progress(
         &self,
         outbound: &mut Outbound,
         include_new: bool,
@@ -645,7 +650,7 @@ impl Session {
             return;
         };
         let progress = QueueProgress {
-            member: Some((outbound.login.clone(), self.client.tenant())),
+            subscriber: Some((outbound.login.clone(), self.client.tenant())),
             ..outbound.take_progress(include_new)
         };
         if !progress.is_empty() {
@@ -762,7 +767,7 @@ impl Session {
 }
 
 /// The hub handler that forwards one subscription's messages to its session.
-struct Route {
+struct SubscriptionHandler {
     session: Arc<Session>,
     filter: TopicFilter,
     acl: Option<ReadFilter>,
@@ -775,14 +780,14 @@ struct Route {
     is_indexed: bool,
 }
 
-impl Handler for Route {
+impl Handler for SubscriptionHandler {
     fn on_messages<'a>(
         &self,
         messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
         publisher: Option<u64>,
         turn: &mut TurnContext,
     ) -> HandlerAction {
-        let Route {
+        let SubscriptionHandler {
             session, filter, ..
         } = self;
         let mut messages = messages.peekable();
@@ -791,7 +796,7 @@ impl Handler for Route {
             .is_some_and(|first| filter.excludes(first.channel))
         {
             // Deliver none of the messages.
-            return HandlerAction::QueueFirst(0, 0);
+            return HandlerAction::Deliver(0, 0);
         }
         if filter.has_option(NO_LOCAL) && publisher == Some(session.client.key) {
             // This still counts as a match, so `PUBACK` does not report "no matching subscribers".
@@ -803,7 +808,7 @@ impl Handler for Route {
                 .peek()
                 .is_some_and(|first| session.would_fill_outbox(first.payload.len()))
         {
-            return HandlerAction::QueueFirst(
+            return HandlerAction::Deliver(
                 messages.len(),
                 message::encoding_key(
                     filter.subscription_id,

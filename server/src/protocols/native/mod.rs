@@ -102,7 +102,7 @@ const CHANNEL: usize = 0;
 const DATA: usize = 1;
 const HEADERS: usize = 2;
 const REPLY: usize = 3;
-const ONCE: usize = 4;
+const IDEMPOTENCY_KEY: usize = 4;
 const RESUME: usize = 6;
 
 impl Session {
@@ -320,7 +320,7 @@ impl Session {
             self.client.set_wants_ids(ids);
         }
         if let Some(ordered) = ordered {
-            self.caller.fence = ordered.then(Default::default);
+            self.caller.pipeline_receipt = ordered.then(Default::default);
         }
         self.echo = echo.unwrap_or(self.echo);
         self.heartbeat = heartbeat;
@@ -363,7 +363,7 @@ impl Session {
         // `resume`.
         if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
             self.flush_batch(batch, server, turn);
-            self.caller.fence = Some(Default::default());
+            self.caller.pipeline_receipt = Some(Default::default());
         }
 
         let name = match command.values[CHANNEL] {
@@ -410,7 +410,7 @@ impl Session {
             batch.begin(grant, server);
         }
 
-        if command.values[ONCE].is_some()
+        if command.values[IDEMPOTENCY_KEY].is_some()
             && !self.check_idempotency_key(command, batch, server, turn)?
         {
             // The caller sees that the peers are being awaited, and retries the command.
@@ -622,7 +622,7 @@ impl Session {
                     let published = PublishedRef {
                         origin,
                         seq: published.first_seq + (n - range.start) as u64,
-                        id: published.first_id.after(n - range.start),
+                        id: published.first_id.offset_by(n - range.start),
                         subscribers: published.receivers,
                     };
                     (self.client.format().encode_output)(

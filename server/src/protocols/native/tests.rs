@@ -97,24 +97,24 @@ impl Fixture {
 
 /// Returns the lines that the subscriber receives in two cases: when the encoded commands in
 /// `units` arrive in one read, and when they arrive one by one.
-fn received_both_ways(units: &[Vec<u8>]) -> [Vec<String>; 2] {
+fn received_both_ways(commands: &[Vec<u8>]) -> [Vec<String>; 2] {
     let [mut batched, mut one_by_one] = [Fixture::new(), Fixture::new()];
-    batched.feed(&units.concat());
-    for unit in units {
-        one_by_one.feed(unit);
+    batched.feed(&commands.concat());
+    for command in commands {
+        one_by_one.feed(command);
     }
     [batched.received_lines(), one_by_one.received_lines()]
 }
 
-fn lines(units: &[&str]) -> Vec<Vec<u8>> {
-    units
+fn lines(commands: &[&str]) -> Vec<Vec<u8>> {
+    commands
         .iter()
-        .map(|unit| format!("{unit}\n").into_bytes())
+        .map(|command| format!("{command}\n").into_bytes())
         .collect()
 }
 
 #[test]
-fn publish_in_different_form_reaches_its_own_channel() {
+fn changing_command_syntax_does_not_misroute_publishes() {
     let expected = [
         "[a] ann: 1",
         "[b] ann: 2",
@@ -141,8 +141,8 @@ fn publish_in_different_form_reaches_its_own_channel() {
         json("b", 4, ""),
         json("a", 5, ""),
     ];
-    for units in [lines(&text), lines(&json.each_ref().map(String::as_str))] {
-        for received in received_both_ways(&units) {
+    for commands in [lines(&text), lines(&json.each_ref().map(String::as_str))] {
+        for received in received_both_ways(&commands) {
             assert_eq!(received[1..], expected);
         }
     }
@@ -209,8 +209,8 @@ proptest! {
         encoding in prop::sample::select(Encoding::ALL.to_vec()),
         choices in prop::collection::vec(prop::array::uniform3(prop_oneof![Just(0usize), Just(1), 0usize..100]), 1..14),
     ) {
-        let units: Vec<_> = choices.into_iter().enumerate().map(|(n, c)| encode_command(encoding, n, c)).collect();
-        let [batched, one_by_one] = received_both_ways(&units);
+        let commands: Vec<_> = choices.into_iter().enumerate().map(|(n, c)| encode_command(encoding, n, c)).collect();
+        let [batched, one_by_one] = received_both_ways(&commands);
         prop_assert_eq!(batched, one_by_one);
     }
 }

@@ -140,7 +140,7 @@ impl Connection {
         if let Some(id) = subject.strip_prefix(RESPONSE_PREFIX) {
             if let Err(error) = self
                 .caller
-                .charge_rate_limit(1, || message.bytes(), turn.now)
+                .charge_rate_limit(1, || message.byte_len(), turn.now)
             {
                 self.send_error(
                     &permissions_violation("Publish", subject, Some(&error)),

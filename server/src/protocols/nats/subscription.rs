@@ -167,7 +167,7 @@ impl Handler for NatsSubscription {
     ) -> HandlerAction {
         let count = self.count_against_limit(messages.len());
         if let Some(sid) = self.numeric_sid {
-            return HandlerAction::QueueFirst(
+            return HandlerAction::Deliver(
                 count,
                 2 * u64::from(sid) + u64::from(self.supports_headers),
             );
@@ -180,7 +180,7 @@ impl Handler for NatsSubscription {
         HandlerAction::Handled
     }
 
-    fn accept_templates(&self, count: usize) -> Option<(usize, u64)> {
+    fn on_large_messages(&self, count: usize) -> Option<(usize, u64)> {
         Some((
             self.count_against_limit(count),
             u64::from(self.supports_headers),
@@ -189,7 +189,7 @@ impl Handler for NatsSubscription {
 
     /// Adapts a message that was encoded for another subscription by replacing its `sid`, which is
     /// the third word of `MSG` and `HMSG`.
-    fn rewrite_header(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
+    fn rewrite_prefix(&self, encoded: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);
             let (sid_start, sid_end) = spaces
@@ -201,9 +201,9 @@ impl Handler for NatsSubscription {
             sid_end
         };
         if is_websocket(&self.client) {
-            rewrite_binary(template, out, rewrite)
+            rewrite_binary(encoded, out, rewrite)
         } else {
-            rewrite(template, out)
+            rewrite(encoded, out)
         }
     }
 

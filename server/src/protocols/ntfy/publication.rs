@@ -455,14 +455,14 @@ pub(crate) fn from_matrix<'a>(
     let invalid = || HttpError::new(40019, "the body is not a Matrix push notification");
     check_json_size(body)?;
     let json: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
-    let key = json["notification"]["devices"][0]["pushkey"]
+    let pushkey = json["notification"]["devices"][0]["pushkey"]
         .as_str()
         .ok_or_else(invalid)?;
-    let Some(path) = key
+    let Some(path) = pushkey
         .strip_prefix(base_url)
         .and_then(|rest| rest.strip_prefix('/'))
     else {
-        return Ok(Err(key.to_owned()));
+        return Ok(Err(pushkey.to_owned()));
     };
     let channel = path.split('?').next().unwrap_or_default().to_owned().into();
     let text = std::str::from_utf8(body).map_err(|_| invalid())?.into();

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 /// The keepalive interval of an idle stream. ntfy's Android app times out after 77 seconds.
 const KEEPALIVE: Duration = Duration::from_secs(45);
 /// The maximum size in bytes of an incoming message on a subscriber's WebSocket.
-const MAX_FRAME: usize = 4 << 10;
+const MAX_INCOMING_MESSAGE: usize = 4 << 10;
 
 /// A stream encoding and the endpoint that serves it.
 pub(crate) struct StreamKind {
@@ -440,7 +440,8 @@ impl Protocol for Stream {
         }
 
         let mut used = 0;
-        while let Some((decoded, length)) = self.decoder.next(&unread[used..], MAX_FRAME) {
+        while let Some((decoded, length)) = self.decoder.next(&unread[used..], MAX_INCOMING_MESSAGE)
+        {
             used += length;
             self.last_activity = turn.now.instant;
             self.awaits_pong = false;

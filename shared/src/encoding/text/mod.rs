@@ -254,7 +254,7 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
 }
 
 /// Returns the output of [`push_payload`] if it is a slice of the payload.
-pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
+pub fn verbatim_payload(payload: Payload<'_>) -> Option<&str> {
     let rendered = match payload {
         Payload::Text(text) => Cow::Borrowed(text),
         Payload::Bytes(_) => return None,
@@ -288,7 +288,7 @@ pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mu
         )
         .as_bytes(),
     );
-    push_title(message.headers, out);
+    push_title_and_attachment(message.headers, out);
     push_payload(message.payload, out);
     out.push(b'\n');
 }
@@ -300,19 +300,19 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"] ");
     out.extend_from_slice(message.from.as_bytes());
     out.extend_from_slice(b": ");
-    push_title(message.headers, out);
+    push_title_and_attachment(message.headers, out);
 }
 
 /// Appends a message's title and attachment URL, if present.
 #[inline]
-pub fn push_title(headers: Option<&str>, out: &mut Vec<u8>) {
+pub fn push_title_and_attachment(headers: Option<&str>, out: &mut Vec<u8>) {
     if let Some(headers) = headers {
-        push_from_headers(headers, out);
+        push_title_and_attachment_cold(headers, out);
     }
 }
 
 #[cold] // most messages have no headers
-fn push_from_headers(headers: &str, out: &mut Vec<u8>) {
+fn push_title_and_attachment_cold(headers: &str, out: &mut Vec<u8>) {
     let headers = Headers::trusted(Some(headers));
     let notification = Notification::from_headers(&headers);
     if let Some(title) = notification.title {
@@ -435,7 +435,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             for info in &list.clients {
                 rows.client_row(info);
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(list.clients.len(), "client"),
                 list.truncated,
                 &list.missing,
@@ -479,7 +479,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     channel.name, channel.retention
                 ));
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(list.channels.len(), "channel"),
                 list.truncated,
                 &list.missing,
@@ -507,7 +507,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::History(history) => {
             for message in &history.messages {
                 let mut line = Vec::new();
-                push_title(message.headers.as_json(), &mut line);
+                push_title_and_attachment(message.headers.as_json(), &mut line);
                 push_payload(Payload::Json(message.data.get()), &mut line);
                 let text = String::from_utf8_lossy(&line);
                 rows.row(&format!(
@@ -515,7 +515,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     message.at, message.channel, message.from
                 ));
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(history.messages.len(), "message"),
                 history.truncated,
                 &history.missing,
@@ -539,7 +539,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Schedules(list) => {
             for schedule in &list.schedules {
                 let mut line = Vec::new();
-                push_title(schedule.headers.as_json(), &mut line);
+                push_title_and_attachment(schedule.headers.as_json(), &mut line);
                 push_payload(Payload::Json(schedule.data.get()), &mut line);
                 let text = String::from_utf8_lossy(&line);
                 let key = schedule
@@ -551,7 +551,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     schedule.id, schedule.at, schedule.channel, schedule.from
                 ));
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(list.schedules.len(), "schedule"),
                 list.truncated,
                 &list.missing,
@@ -570,7 +570,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     pluralize(retained.bytes as usize, "byte")
                 ));
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(list.retained.len(), "retained message"),
                 list.truncated,
                 &[],
@@ -588,7 +588,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     session.id, session.name, session.client_id, session.queued
                 ));
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(list.sessions.len(), "session"),
                 list.truncated,
                 &[],
@@ -612,7 +612,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     service.p99_us
                 ));
             }
-            note_omissions(
+            with_omission_notes(
                 pluralize(list.services.len(), "service"),
                 list.truncated,
                 &list.missing,
@@ -629,7 +629,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             {
                 rows.row(&format!("{group} channel={channel} members={members} waiting={waiting} in_flight={in_flight}"));
             }
-            note_omissions(pluralize(list.groups.len(), "group"), false, &list.missing)
+            with_omission_notes(pluralize(list.groups.len(), "group"), false, &list.missing)
         }
         Reply::Access(list) => {
             rows.access(list);
@@ -675,7 +675,7 @@ fn pluralize(n: usize, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-fn note_omissions(mut summary: String, truncated: bool, missing: &[String]) -> String {
+fn with_omission_notes(mut summary: String, truncated: bool, missing: &[String]) -> String {
     if truncated {
         summary.push_str(" (truncated); use a PATTERN to narrow the list");
     }
@@ -689,14 +689,14 @@ fn note_omissions(mut summary: String, truncated: bool, missing: &[String]) -> S
 /// split.
 pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
     let mut lines = Vec::new();
-    let (mut start, mut end, mut used) = (0, 0, 0);
+    let (mut start, mut end, mut line_width) = (0, 0, 0);
     for word in text.split_inclusive(' ') {
         let length = word.trim_end().chars().count();
-        if used > 0 && used + length > width {
+        if line_width > 0 && line_width + length > width {
             lines.push(text[start..end].trim_end());
-            (start, used) = (end, 0);
+            (start, line_width) = (end, 0);
         }
-        used += word.chars().count();
+        line_width += word.chars().count();
         end += word.len();
     }
     lines.push(text[start..].trim_end());
@@ -722,7 +722,7 @@ impl RowWriter<'_> {
             ));
         }
         for token in &list.tokens {
-            let can = token
+            let restrictions = token
                 .can
                 .iter()
                 .flatten()
@@ -735,7 +735,7 @@ impl RowWriter<'_> {
             };
             let times = time("expires", &token.expires_at) + &time("used", &token.used_at);
             self.row(&format!(
-                "token {} {}{can}{times} {}",
+                "token {} {}{restrictions}{times} {}",
                 token.id, token.account, token.label
             ));
         }

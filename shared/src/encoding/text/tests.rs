@@ -107,7 +107,7 @@ fn help_fits_into_80_columns() {
 }
 
 /// Classifies a line by its prefix, as a script would.
-fn kind(line: &str) -> &'static str {
+fn line_prefix(line: &str) -> &'static str {
     const PREFIXES: [&str; 8] = [
         "[",
         "<",
@@ -125,18 +125,18 @@ fn kind(line: &str) -> &'static str {
 }
 
 /// Encodes `item` and classifies each resulting line.
-fn kinds(item: &Outgoing<'_>) -> Vec<&'static str> {
+fn line_prefixes(item: &Outgoing<'_>) -> Vec<&'static str> {
     let mut out = Vec::new();
     Encoding::Text.push(item, &mut out);
     String::from_utf8(out)
         .expect("UTF-8")
         .lines()
-        .map(kind)
+        .map(line_prefix)
         .collect()
 }
 
 /// Builds a list reply with a single row.
-fn reply<T: serde::de::DeserializeOwned>(key: &str, row: serde_json::Value) -> T {
+fn list_reply<T: serde::de::DeserializeOwned>(key: &str, row: serde_json::Value) -> T {
     // Round-trip through a string, because `RawValue` payloads cannot be deserialized from a
     // `Value`.
     serde_json::from_str(&json!({ key: [row] }).to_string()).expect("a reply")
@@ -210,15 +210,15 @@ proptest! {
             let (channel, via, headers, reply) = (&*channel, None, Some(&*titled), None);
             push_message(&MessageRef { channel, from, seq: 1, id: None, origin, at, payload, via, headers, reply }, &mut line);
             prop_assert!(line.starts_with(b"[") && memchr::memchr(b'\n', &line) == Some(line.len() - 1));
-            prop_assert_eq!(kinds(&Outgoing::Direct(DirectRef { from, origin, at, payload })), ["<"]);
-            prop_assert_eq!(kinds(&Outgoing::Request("1", channel, from, payload)), ["request "]);
-            prop_assert_eq!(kinds(&Outgoing::Response(None, channel, payload)), ["ok"]);
+            prop_assert_eq!(line_prefixes(&Outgoing::Direct(DirectRef { from, origin, at, payload })), ["<"]);
+            prop_assert_eq!(line_prefixes(&Outgoing::Request("1", channel, from, payload)), ["request "]);
+            prop_assert_eq!(line_prefixes(&Outgoing::Response(None, channel, payload)), ["ok"]);
         }
-        prop_assert_eq!(kinds(&Outgoing::Notice("welcome", &text)), ["* "]);
-        prop_assert_eq!(kinds(&Outgoing::Closing(&error, 0, &[])), ["* closing: "]);
-        prop_assert_eq!(kinds(&Outgoing::Error(None, &error)), ["error "]);
+        prop_assert_eq!(line_prefixes(&Outgoing::Notice("welcome", &text)), ["* "]);
+        prop_assert_eq!(line_prefixes(&Outgoing::Closing(&error, 0, &[])), ["* closing: "]);
+        prop_assert_eq!(line_prefixes(&Outgoing::Error(None, &error)), ["error "]);
         let published = PublishedRef { origin: "alpha-1", seq: 1, id: MessageId::default(), subscribers: 1 };
-        prop_assert_eq!(kinds(&Outgoing::Published(None, &channel, published)), ["ok"]);
+        prop_assert_eq!(line_prefixes(&Outgoing::Published(None, &channel, published)), ["ok"]);
 
         let client = json!({
             "client_id": "c", "name": name, "ip": "::1", "port": 1, "connected_at": "2026", "duration_s": 1.0,
@@ -234,19 +234,19 @@ proptest! {
             "name": channel, "topic": text, "subscribers": 1, "messages": 1, "created_at": "2026",
         });
         for list in [
-            Reply::Clients(reply("clients", client.clone())),
-            Reply::History(reply("messages", message)),
-            Reply::Services(reply("services", service)),
-            Reply::Channels(reply("channels", topic)),
+            Reply::Clients(list_reply("clients", client.clone())),
+            Reply::History(list_reply("messages", message)),
+            Reply::Services(list_reply("services", service)),
+            Reply::Channels(list_reply("channels", topic)),
         ] {
-            prop_assert_eq!(kinds(&Outgoing::Ok(None, &list)), ["  ", "ok"]);
+            prop_assert_eq!(line_prefixes(&Outgoing::Ok(None, &list)), ["  ", "ok"]);
         }
         let whois = Reply::Whoami(serde_json::from_value(client).expect("a client"));
-        let rows = kinds(&Outgoing::Ok(None, &whois));
+        let rows = line_prefixes(&Outgoing::Ok(None, &whois));
         prop_assert!(rows.len() == 10 && rows[..9].iter().all(|row| *row == "  ") && rows[9] == "ok");
         let topic = TopicReply { channel, topic: text.clone(), set_by: Some(name), set_at: None };
         for single_line in [Reply::Topic(topic), Reply::Text(TextReply { text })] {
-            prop_assert_eq!(kinds(&Outgoing::Ok(None, &single_line)), ["ok"]);
+            prop_assert_eq!(line_prefixes(&Outgoing::Ok(None, &single_line)), ["ok"]);
         }
     }
 }

@@ -54,10 +54,10 @@ impl<'a> RequestClass<'a> {
 /// Returns `true` if `module_prefix` may precede `requests`: a module path, optionally followed by
 /// `m` or `p`.
 pub fn is_module_prefix(module_prefix: &str) -> bool {
-    let (before, letter) = module_prefix
+    let (module_path, letter) = module_prefix
         .rsplit_once('.')
         .unwrap_or(("", module_prefix));
-    let is_path_valid = !module_prefix.contains('.') || before.split('.').all(is_identifier);
+    let is_path_valid = !module_prefix.contains('.') || module_path.split('.').all(is_identifier);
     matches!(letter, "" | "m" | "p") && is_path_valid
 }
 
@@ -105,7 +105,7 @@ fn stem_to_name(stem: &str) -> String {
 /// Converts a request name to a stem. Returns `None` if the conversion is not reversible: `a-b`
 /// would become `AB`, which maps to `ab`.
 pub fn name_to_stem(name: &str) -> Option<String> {
-    let stem = |acronyms: &[&str]| {
+    let to_stem = |acronyms: &[&str]| {
         let mut stem = String::with_capacity(name.len());
         for word in name.split('-') {
             if acronyms.contains(&word) {
@@ -118,7 +118,7 @@ pub fn name_to_stem(name: &str) -> Option<String> {
         }
         Some(stem).filter(|stem| is_identifier(stem) && stem_to_name(stem) == name)
     };
-    stem(ACRONYMS).or_else(|| stem(&[]))
+    to_stem(ACRONYMS).or_else(|| to_stem(&[]))
 }
 
 /// Returns `true` if `word` is an ASCII Python identifier.

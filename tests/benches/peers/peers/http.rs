@@ -123,14 +123,14 @@ impl Protocol for WebSocket {
         }
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
+    fn is_barrier(&self, packet: &[u8]) -> bool {
         [&br#""event":"open""#[..], br#"{"re":"barrier","ok""#]
             .iter()
-            .any(|needle| memmem::find(unit, needle).is_some())
+            .any(|needle| memmem::find(packet, needle).is_some())
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
-        STREAMS.unit_len(unread)
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
+        STREAMS.packet_len(unread)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -139,11 +139,11 @@ impl Protocol for WebSocket {
     }
 
     fn framing(&self, _channel: &str, _payload: usize) -> Framing {
-        Framing::Units
+        Framing::Packets
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        STREAMS.payload(unit)
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        STREAMS.payload(packet)
     }
 }
 
@@ -188,14 +188,14 @@ impl Protocol for Http {
         }
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        let is_stream = || memmem::find(unit, b"text/event-stream").is_some();
-        unit.starts_with(b"HTTP/1.1 404")
-            || unit.starts_with(b"HTTP/1.1 101")
-            || is_response(unit) && is_stream()
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        let is_stream = || memmem::find(packet, b"text/event-stream").is_some();
+        packet.starts_with(b"HTTP/1.1 404")
+            || packet.starts_with(b"HTTP/1.1 101")
+            || is_response(packet) && is_stream()
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         if is_response(unread) {
             response_len(unread)
         } else if self.stream == "ws" {
@@ -215,15 +215,15 @@ impl Protocol for Http {
     }
 
     fn framing(&self, _channel: &str, _payload: usize) -> Framing {
-        Framing::Units
+        Framing::Packets
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        if is_response(unit) {
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        if is_response(packet) {
             return None;
         }
-        let message = &unit[if self.stream == "ws" {
-            frame_head(unit)?.0
+        let message = &packet[if self.stream == "ws" {
+            frame_head(packet)?.0
         } else {
             0
         }..];
@@ -238,8 +238,8 @@ impl Protocol for Http {
 }
 
 /// Returns `true` if `unit` is an HTTP response, as opposed to a frame or an event.
-pub(super) fn is_response(unit: &[u8]) -> bool {
-    unit.starts_with(b"HTTP/")
+pub(super) fn is_response(packet: &[u8]) -> bool {
+    packet.starts_with(b"HTTP/")
 }
 
 /// Returns the length of the HTTP response in `unread`, or `None` if it is incomplete.

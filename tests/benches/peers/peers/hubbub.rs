@@ -116,11 +116,11 @@ impl Protocol for Text {
         out.extend_from_slice(b"ping\n");
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        unit == b"ok pong\n"
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        packet == b"ok pong\n"
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         line_len(unread)
     }
 
@@ -134,9 +134,9 @@ impl Protocol for Text {
         Framing::Fixed(format!("[{channel}] p000: \n").len() + payload)
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        let start = memmem::find(unit.strip_prefix(b"[")?, b"] ")? + 3;
-        text_after(&unit[start..], b": ")
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        let start = memmem::find(packet.strip_prefix(b"[")?, b"] ")? + 3;
+        text_after(&packet[start..], b": ")
     }
 
     fn request_reply(&self) -> Option<&dyn RequestReply> {
@@ -159,14 +159,15 @@ impl RequestReply for Text {
         out.push(b'\n');
     }
 
-    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+    fn respond(&self, packet: &[u8], out: &mut Vec<u8>) -> bool {
         // request ID bench p000: payload
-        if !unit.starts_with(b"request ") {
+        if !packet.starts_with(b"request ") {
             return false;
         }
-        let (Some(id), Some(payload)) =
-            (unit.split(|b| *b == b' ').nth(1), text_after(unit, b": "))
-        else {
+        let (Some(id), Some(payload)) = (
+            packet.split(|b| *b == b' ').nth(1),
+            text_after(packet, b": "),
+        ) else {
             return false;
         };
         out.extend_from_slice(b"respond ");
@@ -177,9 +178,10 @@ impl RequestReply for Text {
         true
     }
 
-    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        unit.starts_with(b"ok bench: ")
-            .then(|| text_after(unit, b": "))
+    fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        packet
+            .starts_with(b"ok bench: ")
+            .then(|| text_after(packet, b": "))
             .flatten()
     }
 }
@@ -204,11 +206,11 @@ impl Json {
     }
 
     /// Strips the length prefix, if any, from `unit`.
-    fn object<'a>(&self, unit: &'a [u8]) -> &'a [u8] {
+    fn object<'a>(&self, packet: &'a [u8]) -> &'a [u8] {
         if self.frames {
-            unit.get(4..).unwrap_or_default()
+            packet.get(4..).unwrap_or_default()
         } else {
-            unit
+            packet
         }
     }
 }
@@ -235,11 +237,11 @@ impl Protocol for Json {
         self.push(&[br#"{"op":"ping","id":"barrier"}"#], out);
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        self.object(unit).starts_with(br#"{"re":"barrier","ok""#)
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        self.object(packet).starts_with(br#"{"re":"barrier","ok""#)
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         if !self.frames {
             return line_len(unread);
         }
@@ -261,10 +263,10 @@ impl Protocol for Json {
         }
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.object(unit)
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        self.object(packet)
             .starts_with(br#"{"event":"message""#)
-            .then(|| string_value(unit, br#""data":""#))
+            .then(|| string_value(packet, br#""data":""#))
             .flatten()
     }
 
@@ -283,8 +285,9 @@ impl DurablePublish for Json {
         self.push(&[head.as_bytes(), payload, br#""}"#], out);
     }
 
-    fn is_stored(&self, unit: &[u8]) -> bool {
-        self.object(unit).starts_with(br#"{"re":1,"ok":{"origin""#)
+    fn is_stored(&self, packet: &[u8]) -> bool {
+        self.object(packet)
+            .starts_with(br#"{"re":1,"ok":{"origin""#)
     }
 }
 
@@ -303,10 +306,10 @@ impl RequestReply for Json {
         self.push(&[head.as_bytes(), payload, br#""}"#], out);
     }
 
-    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+    fn respond(&self, packet: &[u8], out: &mut Vec<u8>) -> bool {
         let (Some(id), Some(payload)) = (
-            string_value(unit, br#""request_id":""#),
-            string_value(unit, br#""data":""#),
+            string_value(packet, br#""request_id":""#),
+            string_value(packet, br#""data":""#),
         ) else {
             return false;
         };
@@ -323,10 +326,10 @@ impl RequestReply for Json {
         true
     }
 
-    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.object(unit)
+    fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        self.object(packet)
             .starts_with(br#"{"re":"#)
-            .then(|| string_value(unit, br#""data":""#))
+            .then(|| string_value(packet, br#""data":""#))
             .flatten()
     }
 }

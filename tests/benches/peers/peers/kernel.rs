@@ -50,11 +50,11 @@ impl Protocol for Kernel {
         out.extend_from_slice(BARRIER);
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        unit == BARRIER
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        packet == BARRIER
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         match unread.first()? {
             0 => (unread.len() >= BARRIER.len()).then_some(BARRIER.len()),
             _ => super::line_len(unread),
@@ -71,8 +71,8 @@ impl Protocol for Kernel {
         Framing::Fixed(HEADER_LEN + payload + 1)
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        unit.get(HEADER_LEN..unit.len().checked_sub(1)?)
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        packet.get(HEADER_LEN..packet.len().checked_sub(1)?)
     }
 
     fn request_reply(&self) -> Option<&dyn RequestReply> {
@@ -93,15 +93,15 @@ impl RequestReply for Kernel {
         self.publish("c000000", payload, out);
     }
 
-    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
-        let is_request = self.payload(unit).is_some();
+    fn respond(&self, packet: &[u8], out: &mut Vec<u8>) -> bool {
+        let is_request = self.payload(packet).is_some();
         if is_request {
-            out.extend_from_slice(unit);
+            out.extend_from_slice(packet);
         }
         is_request
     }
 
-    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.payload(unit)
+    fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        self.payload(packet)
     }
 }

@@ -198,10 +198,10 @@ pub(crate) trait Protocol {
     fn barrier(&self, out: &mut Vec<u8>);
 
     /// Returns `true` if `unit` is the response to [`Protocol::barrier`].
-    fn is_barrier(&self, unit: &[u8]) -> bool;
+    fn is_barrier(&self, packet: &[u8]) -> bool;
 
     /// Returns the length of the first unit in `unread`, or `None` if it is incomplete.
-    fn unit_len(&self, unread: &[u8]) -> Option<usize>;
+    fn packet_len(&self, unread: &[u8]) -> Option<usize>;
 
     /// Encodes a publish. The payload is printable ASCII, or arbitrary bytes with
     /// [`Feature::Binary`].
@@ -211,7 +211,7 @@ pub(crate) trait Protocol {
     fn framing(&self, channel: &str, payload: usize) -> Framing;
 
     /// Returns the payload if `unit` is a message.
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]>;
 
     /// Returns `true` if every publish gets a response, which must be read.
     fn acks_publish(&self) -> bool {
@@ -246,10 +246,10 @@ pub(crate) trait RequestReply {
     fn request(&self, seq: u64, payload: &[u8], out: &mut Vec<u8>);
 
     /// If `unit` is a request, encodes a response that echoes its payload and returns `true`.
-    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
+    fn respond(&self, packet: &[u8], out: &mut Vec<u8>) -> bool;
 
     /// Returns the payload if `unit` is a response.
-    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
+    fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]>;
 }
 
 /// Publishes that are acknowledged once stored. Each client has at most one in flight.
@@ -265,7 +265,7 @@ pub(crate) trait DurablePublish {
     fn store(&self, client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
     /// Returns `true` if `unit` acknowledges that a message was stored.
-    fn is_stored(&self, unit: &[u8]) -> bool;
+    fn is_stored(&self, packet: &[u8]) -> bool;
 }
 
 /// The persistent session part of a protocol. The session's client is named [`SESSION_NAME`].
@@ -275,7 +275,7 @@ pub(crate) trait PersistentSession: DurablePublish {
     fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
 
     /// If `unit` is a delivery, encodes its acknowledgment and returns `true`.
-    fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
+    fn acknowledge(&self, packet: &[u8], out: &mut Vec<u8>) -> bool;
 }
 
 /// The name of the client with a persistent session.

@@ -83,11 +83,11 @@ impl Protocol for Mqtt {
         push_packet(PINGREQ, &[], out);
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        unit == [PINGRESP, 0]
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        packet == [PINGRESP, 0]
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         let (head, body) = header(unread)?;
         (unread.len() >= head + body).then_some(head + body)
     }
@@ -105,13 +105,13 @@ impl Protocol for Mqtt {
         Framing::Fixed(message.len())
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        if unit.first() != Some(&PUBLISH) {
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        if packet.first() != Some(&PUBLISH) {
             return None;
         }
-        let (head, _) = header(unit)?;
-        let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
-        unit.get(head + 2 + topic..)
+        let (head, _) = header(packet)?;
+        let topic = usize::from(u16::from_be_bytes(*packet.get(head..)?.first_chunk::<2>()?));
+        packet.get(head + 2 + topic..)
     }
 
     fn durable_publish(&self) -> Option<&dyn DurablePublish> {
@@ -130,8 +130,8 @@ impl DurablePublish for Mqtt {
         push_packet(PUBLISH_QOS_1, &[&topic, &[0, 1], payload], out);
     }
 
-    fn is_stored(&self, unit: &[u8]) -> bool {
-        unit == [PUBACK, 2, 0, 1]
+    fn is_stored(&self, packet: &[u8]) -> bool {
+        packet == [PUBACK, 2, 0, 1]
     }
 }
 
@@ -142,11 +142,11 @@ impl PersistentSession for Mqtt {
         push_packet(SUBSCRIBE, &[&[0, 1], &filter, &[1]], out);
     }
 
-    fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
+    fn acknowledge(&self, packet: &[u8], out: &mut Vec<u8>) -> bool {
         let packet_id = || {
-            let (head, _) = header(unit).filter(|_| unit[0] == PUBLISH_QOS_1)?;
-            let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
-            unit.get(head + 2 + topic..)?.first_chunk::<2>()
+            let (head, _) = header(packet).filter(|_| packet[0] == PUBLISH_QOS_1)?;
+            let topic = usize::from(u16::from_be_bytes(*packet.get(head..)?.first_chunk::<2>()?));
+            packet.get(head + 2 + topic..)?.first_chunk::<2>()
         };
         let Some(id) = packet_id() else {
             return false;

@@ -134,11 +134,11 @@ impl Protocol for Nats {
         out.extend_from_slice(b"PING\r\n");
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        unit == b"PONG\r\n"
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        packet == b"PONG\r\n"
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         let head = line_len(unread)?;
         if !unread.starts_with(b"MSG ") {
             return Some(head);
@@ -153,14 +153,14 @@ impl Protocol for Nats {
 
     fn framing(&self, _channel: &str, _payload: usize) -> Framing {
         // The server interleaves a PING two seconds after the client connects.
-        Framing::Units
+        Framing::Packets
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        if !unit.starts_with(b"MSG ") {
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        if !packet.starts_with(b"MSG ") {
             return None;
         }
-        unit.get(line_len(unit)?..unit.len() - 2)
+        packet.get(line_len(packet)?..packet.len() - 2)
     }
 
     fn request_reply(&self) -> Option<&dyn RequestReply> {
@@ -193,16 +193,16 @@ impl Protocol for WebSocket {
         in_frame(out, |out| Nats.barrier(out));
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
-        Nats.is_barrier(unit)
+    fn is_barrier(&self, packet: &[u8]) -> bool {
+        Nats.is_barrier(packet)
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         match unread.first()? {
             // A frame header starts with a non-ASCII byte.
             0x80.. => frame_head(unread).map(|(start, _)| start),
             _ if is_response(unread) => response_len(unread),
-            _ => Nats.unit_len(unread),
+            _ => Nats.packet_len(unread),
         }
     }
 
@@ -214,8 +214,8 @@ impl Protocol for WebSocket {
         Nats.framing(channel, payload)
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        Nats.payload(unit)
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        Nats.payload(packet)
     }
 }
 
@@ -244,8 +244,8 @@ impl DurablePublish for Nats {
         publish(&format!("{channel} _INBOX.bench.{client}"), payload, out);
     }
 
-    fn is_stored(&self, unit: &[u8]) -> bool {
-        self.payload(unit)
+    fn is_stored(&self, packet: &[u8]) -> bool {
+        self.payload(packet)
             .is_some_and(|ack| memmem::find(ack, br#""error":"#).is_none())
     }
 }
@@ -266,11 +266,11 @@ impl RequestReply for Nats {
         out.extend_from_slice(b"\r\n");
     }
 
-    fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
-        let Some(payload) = self.payload(unit) else {
+    fn respond(&self, packet: &[u8], out: &mut Vec<u8>) -> bool {
+        let Some(payload) = self.payload(packet) else {
             return false;
         };
-        let mut words = unit[..unit.len() - payload.len()].split(|b| *b == b' ');
+        let mut words = packet[..packet.len() - payload.len()].split(|b| *b == b' ');
         let Some(inbox) = words.nth(3).and_then(|w| std::str::from_utf8(w).ok()) else {
             return false;
         };
@@ -278,8 +278,8 @@ impl RequestReply for Nats {
         true
     }
 
-    fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.payload(unit)
+    fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        self.payload(packet)
     }
 }
 

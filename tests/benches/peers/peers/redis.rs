@@ -85,12 +85,12 @@ impl Protocol for Redis {
         out.extend_from_slice(b"*2\r\n$4\r\nPING\r\n$7\r\nbarrier\r\n");
     }
 
-    fn is_barrier(&self, unit: &[u8]) -> bool {
+    fn is_barrier(&self, packet: &[u8]) -> bool {
         // The reply is an array on a subscribed connection, and a bulk string otherwise.
-        unit == b"$7\r\nbarrier\r\n" || unit == b"*2\r\n$4\r\npong\r\n$7\r\nbarrier\r\n"
+        packet == b"$7\r\nbarrier\r\n" || packet == b"*2\r\n$4\r\npong\r\n$7\r\nbarrier\r\n"
     }
 
-    fn unit_len(&self, unread: &[u8]) -> Option<usize> {
+    fn packet_len(&self, unread: &[u8]) -> Option<usize> {
         let head = line_len(unread)?;
         let count = || parse_number(unread.get(1..head - 2)?);
         match unread[0] {
@@ -101,7 +101,7 @@ impl Protocol for Redis {
             b'*' => {
                 let mut offset = head;
                 for _ in 0..count()? {
-                    offset += self.unit_len(&unread[offset..])?;
+                    offset += self.packet_len(&unread[offset..])?;
                 }
                 Some(offset)
             }
@@ -121,9 +121,9 @@ impl Protocol for Redis {
         Framing::Fixed(message.len())
     }
 
-    fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        let rest = unit.strip_prefix(b"*3\r\n$7\r\nmessage\r\n")?;
-        let rest = rest.get(self.unit_len(rest)?..)?;
+    fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
+        let rest = packet.strip_prefix(b"*3\r\n$7\r\nmessage\r\n")?;
+        let rest = rest.get(self.packet_len(rest)?..)?;
         rest.get(line_len(rest)?..rest.len() - 2)
     }
 
@@ -144,10 +144,10 @@ impl DurablePublish for Redis {
         }
     }
 
-    fn is_stored(&self, unit: &[u8]) -> bool {
+    fn is_stored(&self, packet: &[u8]) -> bool {
         // XADD replies with the entry's ID.
-        unit.starts_with(b"$")
-            && memchr::memchr(b'-', unit).is_some_and(|dash| unit[dash - 1].is_ascii_digit())
+        packet.starts_with(b"$")
+            && memchr::memchr(b'-', packet).is_some_and(|dash| packet[dash - 1].is_ascii_digit())
     }
 }
 

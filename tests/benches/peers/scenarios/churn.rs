@@ -62,7 +62,7 @@ impl Arrivals {
 
     /// Handles a response received by connection `index`. Each client sends a barrier (a ping)
     /// after subscribing, so the barrier's response confirms the subscription.
-    pub(super) fn on_unit(&mut self, index: usize, is_barrier: bool, now: Instant) {
+    pub(super) fn on_packet(&mut self, index: usize, is_barrier: bool, now: Instant) {
         let subscribed_at = &mut self.subscribed_at[index - self.first];
         if is_barrier && subscribed_at.is_none() {
             *subscribed_at = Some(now);

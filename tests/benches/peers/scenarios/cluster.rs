@@ -20,7 +20,7 @@ impl Bench<'_> {
     /// Subscriptions propagate in order, so all earlier ones are then active too. If
     /// `bidirectional`, also probes toward the publishers' server.
     pub(super) fn wait_linked(&mut self, bidirectional: bool) -> Result<()> {
-        if !self.deployment.is_pair() {
+        if !self.deployment.is_cluster() {
             return Ok(());
         }
         let (publisher_addr, subscriber_addr) = (self.publisher_addr(), self.subscriber_addr());
@@ -54,8 +54,8 @@ impl Bench<'_> {
             std::thread::sleep(PROBE_INTERVAL);
             self.net.wait(Some(Duration::ZERO))?;
             self.net.read_ready(&mut self.buffer, |index, conn, data| {
-                super::for_each_unit(protocol, conn, data, |_, unit| {
-                    arrived |= index == receiver && protocol.payload(unit).is_some();
+                super::for_each_packet(protocol, conn, data, |_, packet| {
+                    arrived |= index == receiver && protocol.payload(packet).is_some();
                     Ok(())
                 })
             })?;

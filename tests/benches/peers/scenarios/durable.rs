@@ -49,7 +49,7 @@ impl Bench<'_> {
         clients: usize,
     ) -> Result<Vec<Sample>> {
         ensure!(
-            !self.deployment.first().is_in_memory()?,
+            !self.deployment.first().is_on_tmpfs()?,
             "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"
         );
 
@@ -208,10 +208,10 @@ impl Bench<'_> {
             self.net
                 .read_ready(&mut self.buffer, |client, conn, data| {
                     let mut acks = Vec::new();
-                    super::for_each_unit(protocol, conn, data, |_, unit| {
+                    super::for_each_packet(protocol, conn, data, |_, packet| {
                         if progress
                             .session
-                            .is_some_and(|session| session.acknowledge(unit, &mut acks))
+                            .is_some_and(|session| session.acknowledge(packet, &mut acks))
                         {
                             progress.delivered += 1;
                             ensure!(
@@ -220,14 +220,14 @@ impl Bench<'_> {
                             );
                             return Ok(());
                         }
-                        if !durable_publish.is_stored(unit) {
-                            unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
+                        if !durable_publish.is_stored(packet) {
+                            unexpected = String::from_utf8_lossy(packet).trim_end().to_owned();
                             return Ok(());
                         }
                         let Some(sent_at) = progress.in_flight[client].take() else {
                             anyhow::bail!(
                                 "unexpected acknowledgment: {:?}",
-                                String::from_utf8_lossy(unit)
+                                String::from_utf8_lossy(packet)
                             );
                         };
                         progress

@@ -92,12 +92,12 @@ impl Bench<'_> {
             self.net.wait(Some(Duration::ZERO))?;
             self.net.read_ready(&mut self.buffer, |index, conn, data| {
                 let now = Instant::now();
-                super::for_each_unit(protocol, conn, data, |_, unit| {
+                super::for_each_packet(protocol, conn, data, |_, packet| {
                     if let Some(arrivals) = arrivals.as_mut().filter(|a| a.contains(index)) {
-                        arrivals.on_unit(index, protocol.is_barrier(unit), now);
+                        arrivals.on_packet(index, protocol.is_barrier(packet), now);
                         return Ok(());
                     }
-                    let Some(payload) = protocol.payload(unit) else {
+                    let Some(payload) = protocol.payload(packet) else {
                         return Ok(());
                     };
                     let stamp = payload.first_chunk().and_then(read_stamp);

@@ -78,8 +78,8 @@ impl Bench<'_> {
             TIMEOUT,
             &mut self.buffer,
             |_, conn, data| {
-                super::for_each_unit(protocol, conn, data, |_, unit| {
-                    let Some(received) = protocol.payload(unit) else {
+                super::for_each_packet(protocol, conn, data, |_, packet| {
+                    let Some(received) = protocol.payload(packet) else {
                         return Ok(());
                     };
                     ensure!(received == payload, "payload mismatch");

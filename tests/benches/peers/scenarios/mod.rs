@@ -799,8 +799,8 @@ impl Bench<'_> {
             TIMEOUT,
             &mut self.buffer,
             |index, conn, data| {
-                for_each_unit(protocol, conn, data, |conn, unit| {
-                    ready.set(ready.get() + usize::from(protocol.is_barrier(unit)));
+                for_each_packet(protocol, conn, data, |conn, packet| {
+                    ready.set(ready.get() + usize::from(protocol.is_barrier(packet)));
                     let setup = index
                         .checked_sub(first)
                         .and_then(|n| deferred_setup.borrow_mut().get_mut(n)?.take());
@@ -881,7 +881,7 @@ impl Measurement {
         let server = cpu_per_server[0] + cpu_per_server[1];
         let cpu_us = Some(server * 1e6 / operations as f64);
         let sides_us = deployment
-            .is_pair()
+            .is_cluster()
             .then(|| cpu_per_server.map(|seconds| seconds * 1e6 / operations as f64));
         Ok((
             wall,
@@ -897,12 +897,12 @@ impl Measurement {
 }
 
 /// Passes each complete protocol unit (message, reply or control packet) received on `conn` to
-/// `on_unit`.
-fn for_each_unit(
+/// `on_packet`.
+fn for_each_packet(
     protocol: &dyn Protocol,
     conn: &mut Conn,
     data: &[u8],
-    on_unit: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
+    on_packet: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
 ) -> Result<()> {
-    conn.for_each_unit(data, |unread| protocol.unit_len(unread), on_unit)
+    conn.for_each_packet(data, |unread| protocol.packet_len(unread), on_packet)
 }

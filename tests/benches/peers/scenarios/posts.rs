@@ -74,8 +74,8 @@ impl Bench<'_> {
             self.net.wait(Some(Duration::from_millis(50)))?;
             self.net
                 .read_ready(&mut self.buffer, |client, conn, data| {
-                    super::for_each_unit(protocol, conn, data, |_, unit| {
-                        let text = String::from_utf8_lossy(unit);
+                    super::for_each_packet(protocol, conn, data, |_, packet| {
+                        let text = String::from_utf8_lossy(packet);
                         ensure!(text.starts_with("HTTP/1.1 20"), "publish failed: {text:?}");
                         completed += 1;
                         idle.push(client);

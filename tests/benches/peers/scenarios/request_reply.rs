@@ -94,10 +94,10 @@ impl Bench<'_> {
             self.net.wait(Some(Duration::from_millis(50)))?;
             responses.clear();
             self.net.read_ready(&mut self.buffer, |index, conn, data| {
-                super::for_each_unit(protocol, conn, data, |_, unit| {
+                super::for_each_packet(protocol, conn, data, |_, packet| {
                     if index == PROVIDER {
-                        request_reply.respond(unit, &mut responses);
-                    } else if let Some(payload) = request_reply.response_payload(unit) {
+                        request_reply.respond(packet, &mut responses);
+                    } else if let Some(payload) = request_reply.response_payload(packet) {
                         let stamp = payload.first_chunk().and_then(read_stamp);
                         let (_, seq) = stamp.context("response has no stamp")?;
                         ensure!(
@@ -106,7 +106,7 @@ impl Bench<'_> {
                         );
                         *received += 1;
                     } else {
-                        unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
+                        unexpected = String::from_utf8_lossy(packet).trim_end().to_owned();
                     }
                     Ok(())
                 })

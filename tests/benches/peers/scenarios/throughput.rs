@@ -30,7 +30,7 @@ const MIN_MESSAGES: usize = 4;
 const OVERHEAD: usize = 64;
 
 /// The number of messages that a publisher sends before the event loop runs again.
-const MESSAGES_PER_TURN: u64 = 4096;
+const MESSAGES_PER_POLL: u64 = 4096;
 
 /// The number of subscribers that consecutive publishes rotate through. It is constant, so that
 /// scenarios differ only in the number of channels.
@@ -82,7 +82,7 @@ impl Bench<'_> {
         // Warm up for at least one lap, so that the server has created every channel.
         let lap = state.scripts[0].lap_len() as u64;
         let warm_up = Duration::from_secs_f64(self.seconds / 5.0);
-        self.pump(
+        self.publish_and_receive(
             config,
             &mut state,
             warm_up,
@@ -91,7 +91,7 @@ impl Bench<'_> {
 
         let (received_before, issued_before) = (state.received, state.issued());
         let measurement = Measurement::start(self.deployment)?;
-        self.pump(config, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
+        self.publish_and_receive(config, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
         let operations = match state.fan_out {
             0 => state.issued() - issued_before,
             _ => state.received - received_before,
@@ -99,7 +99,7 @@ impl Bench<'_> {
         // In a cluster, CPU time is reported per message instead of per delivery.
         let (wall, sample) = measurement.finish(
             self.deployment,
-            if self.deployment.is_pair() {
+            if self.deployment.is_cluster() {
                 state.issued() - issued_before
             } else {
                 operations
@@ -189,7 +189,7 @@ impl Bench<'_> {
 
     /// Publishes for `duration` and at least `min_messages` messages, then waits for all
     /// deliveries.
-    fn pump(
+    fn publish_and_receive(
         &mut self,
         config: &Throughput,
         state: &mut State,
@@ -255,20 +255,21 @@ impl Bench<'_> {
                         };
                         let completed = counter.feed(
                             data,
-                            |u| protocol.unit_len(u),
-                            |u| protocol.payload(u),
+                            |input| protocol.packet_len(input),
+                            |input| protocol.payload(input),
                             &state.filler,
                         )?;
                         state.received += completed;
                         Ok(())
                     }
-                    None => super::for_each_unit(protocol, conn, data, |_, unit| {
-                        if protocol.is_barrier(unit) {
+                    None => super::for_each_packet(protocol, conn, data, |_, packet| {
+                        if protocol.is_barrier(packet) {
                             state.barriers += 1;
                         } else if protocol.acks_publish() {
                             state.acks += 1;
                         } else {
-                            state.unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
+                            state.unexpected =
+                                String::from_utf8_lossy(packet).trim_end().to_owned();
                         }
                         Ok(())
                     }),
@@ -290,7 +291,7 @@ impl State {
         // Wait until half of the window is free, so that writes stay large.
         let budget = match self.fan_out {
             _ if !is_publishing => 0,
-            0 => MESSAGES_PER_TURN,
+            0 => MESSAGES_PER_POLL,
             fan_out if in_flight <= self.max_in_flight / 2 => {
                 ((self.max_in_flight - in_flight) / fan_out / self.scripts.len() as u64).max(1)
             }

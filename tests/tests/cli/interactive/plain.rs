@@ -204,7 +204,7 @@ fn input_history_persists_without_secrets() {
     assert_eq!(terminal.exit_code(), 0);
 
     let token = hub.token();
-    let saved = walk(home.path())
+    let saved = files_under(home.path())
         .iter()
         .map(|path| std::fs::read_to_string(path).unwrap_or_default())
         .collect::<String>();
@@ -222,14 +222,14 @@ fn input_history_persists_without_secrets() {
 }
 
 /// Returns all files below `dir`, recursively.
-fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
+fn files_under(dir: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path());
     entries
         .flat_map(|path| {
             if path.is_dir() {
-                walk(&path)
+                files_under(&path)
             } else {
                 vec![path]
             }
@@ -292,7 +292,7 @@ fn input_stays_responsive_during_flood() {
 }
 
 #[test]
-fn plain_is_ignored_with_pipes_and_rejected_with_subcommand() {
+fn plain_flag_is_ignored_when_piped_and_conflicts_with_subcommands() {
     let hub = Hub::start();
     for args in [&["--name", "bob"][..], &["--name", "bob", "--plain"]] {
         let mut script = Program::hubbub(&hub, args);

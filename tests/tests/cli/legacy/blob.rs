@@ -248,7 +248,7 @@ fn server_start_status_and_shutdown() {
             .contains("is not running at 127.0.0.2:9500"),
         "{wrong_addr:?}"
     );
-    let without_uptime = |args: &[&str]| {
+    let output_without_uptime = |args: &[&str]| {
         blob_in(dir.path(), args)
             .ok()
             .split(" (")
@@ -257,8 +257,8 @@ fn server_start_status_and_shutdown() {
             .to_owned()
     };
     assert_eq!(
-        without_uptime(&["status", "--at", &addr]),
-        without_uptime(&["status"])
+        output_without_uptime(&["status", "--at", &addr]),
+        output_without_uptime(&["status"])
     );
 
     let shutdown = blob_in(dir.path(), &["--at", &addr, "shutdown"]);

@@ -78,13 +78,13 @@ fn crash_is_reported_once_and_clients_fail_over() {
     wait_client_count(&mut watchers, "alpha", 4);
 
     cluster.kill(0);
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     let (reconnected_at, server) = lib.wait_reconnected();
-    let downtime = reconnected_at - killed;
+    let downtime = reconnected_at - killed_at;
     report_time("library client reconnect", downtime);
     assert_ne!(server, "alpha");
     sub.wait_for_stderr("* connected to ");
-    report_time("hubbub sub reconnect", killed.elapsed());
+    report_time("hubbub sub reconnect", killed_at.elapsed());
     for watcher in &mut watchers {
         expect_lost_events(watcher, "alpha", &["lib", "sub", "kim", "lou"]);
     }
@@ -107,10 +107,10 @@ fn crash_is_reported_once_and_clients_fail_over() {
     };
     expect_message("hello");
     for index in [1, 2] {
-        let names = cluster.client(index, Encoding::Json).call("clients [ls]*b");
-        assert!(missing(&names.json()["missing"]).is_empty());
+        let reply = cluster.client(index, Encoding::Json).call("clients [ls]*b");
+        assert!(missing(&reply.json()["missing"]).is_empty());
         assert!(
-            names.json()["clients"]
+            reply.json()["clients"]
                 .as_array()
                 .unwrap()
                 .iter()
@@ -138,12 +138,12 @@ fn crash_is_reported_once_and_clients_fail_over() {
         );
         for watcher in &mut watchers {
             let events = watcher.drain_events();
-            let servers: Vec<_> = events
+            let server_events: Vec<_> = events
                 .iter()
                 .filter(|event| event.is_message() && event.get("channel") != "$sys.client.closed")
                 .collect();
-            assert_eq!(servers.len(), 1, "{servers:?}");
-            assert_eq!(servers[0].get("channel"), "$sys.server.joined");
+            assert_eq!(server_events.len(), 1, "{server_events:?}");
+            assert_eq!(server_events[0].get("channel"), "$sys.server.joined");
             let lost = events
                 .iter()
                 .filter(|event| event.is_message() && event.get("data")["reason"] == "server-lost");
@@ -180,9 +180,9 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     client_watcher.call("subscribe $sys.client.*").ok();
 
     cluster.pause(2);
-    let stopped = Instant::now();
+    let paused_at = Instant::now();
     let reply = requester.call("clients");
-    let elapsed = stopped.elapsed();
+    let elapsed = paused_at.elapsed();
     report_time("client list with a suspended server", elapsed);
     assert_eq!(missing(&reply.json()["missing"]), ["gamma"]);
     let listed = reply.json()["clients"].as_array().unwrap();
@@ -192,12 +192,12 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     );
 
     let mut n = 0;
-    while stopped.elapsed() < duration {
+    while paused_at.elapsed() < duration {
         // The remaining servers keep delivering.
-        let (ann, rest) = clients.split_at_mut(1);
+        let (ann, other_clients) = clients.split_at_mut(1);
         ann[0].call(&format!("publish room {n}")).ok();
         loop {
-            let event = rest[0].message();
+            let event = other_clients[0].message();
             trackers[1].record(&event);
             if *event.get("data") == json!(n.to_string()) {
                 break;
@@ -305,6 +305,6 @@ fn briefly_suspended_server_loses_nothing() {
 }
 
 #[test]
-fn long_suspended_server_is_declared_dead_and_rejoins() {
+fn server_is_declared_dead_during_long_suspension_and_rejoins() {
     check_suspended_server(Duration::from_secs(12), /* expect_dead */ true);
 }

@@ -60,21 +60,21 @@ fn first_messages_of_new_server_reach_all_subscribers() {
 #[test]
 fn starting_with_unreachable_peer_reports_gap() {
     let mut cluster = Cluster::joined(2);
-    let mut old = cluster.client(1, Encoding::Json);
-    old.call("subscribe room").ok();
+    let mut existing_client = cluster.client(1, Encoding::Json);
+    existing_client.call("subscribe room").ok();
     cluster.pause(1);
 
     cluster.push(cluster.builder_for(2).start());
-    let mut new = cluster.client(2, Encoding::Json);
-    new.call("subscribe room").ok();
-    new.call("publish room lost").ok();
-    assert_eq!(new.message().get("data"), "lost");
+    let mut new_client = cluster.client(2, Encoding::Json);
+    new_client.call("subscribe room").ok();
+    new_client.call("publish room lost").ok();
+    assert_eq!(new_client.message().get("data"), "lost");
 
     cluster.resume(1);
-    expect_gap_notice(&mut old, "gamma", "the server was unreachable");
-    expect_gap_notice(&mut new, "beta", "the server was unreachable");
-    new.call("publish room delivered").ok();
-    assert_eq!(old.message().get("data"), "delivered");
+    expect_gap_notice(&mut existing_client, "gamma", "the server was unreachable");
+    expect_gap_notice(&mut new_client, "beta", "the server was unreachable");
+    new_client.call("publish room delivered").ok();
+    assert_eq!(existing_client.message().get("data"), "delivered");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn subscription_not_confirmed_by_peer_gets_gap_notice() {
 }
 
 #[test]
-fn subscription_wait_scales_with_peer_timeout() {
+fn subscribe_waits_longer_if_peer_timeout_is_longer() {
     let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "20s"]));
     cluster.wait_joined();
     let mut client = cluster.client(0, Encoding::Json);
@@ -145,8 +145,8 @@ fn new_subscriber_gets_no_gap_for_earlier_messages() {
     }
     let mut client = cluster.client(0, Encoding::Json);
     client.call("subscribe room").ok();
-    for (publisher, first) in publishers.iter_mut().zip([4, 6]) {
-        for seq in first..first + 3 {
+    for (publisher, first_seq) in publishers.iter_mut().zip([4, 6]) {
+        for seq in first_seq..first_seq + 3 {
             publisher.call("publish room hello").ok();
             assert_eq!(client.event().json["seq"], seq);
         }
@@ -166,7 +166,7 @@ fn group_member_gets_gap_notice() {
 }
 
 #[test]
-fn stalled_consumer_reads_gapless_prefix_then_eof() {
+fn stalled_consumer_reads_consecutive_messages_then_eof() {
     let cluster = Cluster::with(1, |_, builder| builder.args(["--stall-timeout", "1s"]));
     let hub = cluster.hub(0);
     let mut slow = hub.client(Encoding::Json);

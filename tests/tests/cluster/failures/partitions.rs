@@ -103,12 +103,12 @@ fn check_partition(partition: impl Fn(&Network)) {
             let view = view(&mut client);
             // Wait until suspected peers are declared dead. The isolated server is exempt: if it
             // still receives packets from its peers, it keeps suspecting them.
-            let is_decided = index == 2
+            let is_settled = index == 2
                 || view
                     .not_alive
                     .iter()
                     .all(|other| !other.contains("suspect"));
-            (view.alive == expected && is_decided).then_some(())
+            (view.alive == expected && is_settled).then_some(())
         });
     };
 
@@ -185,7 +185,7 @@ fn servers_on_one_network_discover_each_other() {
 }
 
 #[test]
-fn twenty_percent_packet_loss_causes_no_false_failures() {
+fn twenty_percent_packet_loss_marks_no_server_down() {
     let Some(network) = Network::new(3) else {
         return;
     };

@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 #[test]
 fn draining_server_redirects_clients_to_peers() {
     let mut cluster = Cluster::joined(3);
-    let mut json = cluster.client(0, Encoding::Json);
-    json.call("subscribe room").ok();
-    let mut text = cluster.client(0, Encoding::Text);
-    text.call("subscribe room").ok();
-    let others = [
+    let mut json_client = cluster.client(0, Encoding::Json);
+    json_client.call("subscribe room").ok();
+    let mut text_client = cluster.client(0, Encoding::Text);
+    text_client.call("subscribe room").ok();
+    let other_server_addrs = [
         cluster.hub(1).addr().to_string(),
         cluster.hub(2).addr().to_string(),
     ];
 
     cluster.terminate(0);
     let closing = loop {
-        let event = json.event();
+        let event = json_client.event();
         if event.json["event"] == "closing" {
             break event.json;
         }
@@ -36,28 +36,28 @@ fn draining_server_redirects_clients_to_peers() {
         .iter()
         .map(|addr| addr.as_str().unwrap())
         .collect();
-    let mut expected: Vec<&str> = others.iter().map(String::as_str).collect();
+    let mut expected: Vec<&str> = other_server_addrs.iter().map(String::as_str).collect();
     suggested.sort_unstable();
     expected.sort_unstable();
     // Both peers are suggested, even if they have not reported their load yet.
     assert_eq!(suggested, expected, "{closing}");
 
-    let notice = text.line();
+    let notice = text_client.line();
     assert!(
-        others.iter().any(|addr| notice.contains(addr)),
+        other_server_addrs.iter().any(|addr| notice.contains(addr)),
         "text clients should also get an address: {notice}"
     );
-    text.expect_close("draining");
+    text_client.expect_close("draining");
 }
 
 #[test]
 fn consecutive_shutdowns_redirect_to_remaining_server() {
-    for restarts in [false, true] {
+    for restart_stopped_server in [false, true] {
         let mut cluster = Cluster::joined(3);
         let mut client = cluster.client(0, Encoding::Json);
         client.call("ping").ok();
         cluster.terminate(1);
-        if restarts {
+        if restart_stopped_server {
             cluster.restart(1);
         }
         cluster.hub(0).terminate();
@@ -108,11 +108,11 @@ fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
 
 /// The time of each acknowledgment, keyed by the message's origin (the server process that accepted
 /// it) and sequence number.
-type Acked = HashMap<(String, u64), Instant>;
+type AckTimes = HashMap<(String, u64), Instant>;
 
 /// Publishes one message at a time until `stop` is set.
-fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> Acked {
-    let mut acked = Acked::new();
+fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> AckTimes {
+    let mut acked = AckTimes::new();
     for n in 0_u64.. {
         if stop.load(Ordering::Acquire) {
             break;
@@ -142,7 +142,7 @@ impl Received {
     ///
     /// The disconnect must lie between the arrivals of the previous and the next message from the
     /// same origin. It must also be close in time to the message's acknowledgment.
-    fn was_disconnected(&self, origin: &str, seq: u64, acked: Instant) -> bool {
+    fn outage_explains_loss(&self, origin: &str, seq: u64, acked_at: Instant) -> bool {
         // The first message has no predecessor and the last has no successor, so the order alone
         // would excuse too many losses.
         const MARGIN: Duration = Duration::from_secs(3);
@@ -152,8 +152,8 @@ impl Received {
         self.outages.iter().any(|(from, to)| {
             previous.is_none_or(|(_, at)| at <= to)
                 && next.is_none_or(|(_, at)| at >= from)
-                && acked + MARGIN >= *from
-                && acked <= *to + MARGIN
+                && acked_at + MARGIN >= *from
+                && acked_at <= *to + MARGIN
         })
     }
 }
@@ -162,10 +162,10 @@ impl Received {
 ///
 /// Both conditions are needed. After a reconnect, the `end` messages may be replayed before
 /// [`Delivery::Reconnected`] arrives.
-fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Received {
+fn receive(deliveries: &TimedStream<Delivery>, mut remaining_publishers: usize) -> Received {
     let mut received = Received::default();
     let mut disconnected_at = None;
-    while publishers > 0 || disconnected_at.is_some() {
+    while remaining_publishers > 0 || disconnected_at.is_some() {
         let (at, delivery) = deliveries.next();
         match delivery {
             Delivery::Message(message) => {
@@ -178,7 +178,7 @@ fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Receive
                     message.origin,
                     message.seq
                 );
-                publishers -= usize::from(message.data.get() == r#""end""#);
+                remaining_publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
             Delivery::Disconnected => disconnected_at = disconnected_at.or(Some(at)),
@@ -206,7 +206,7 @@ fn rolling_restart_causes_no_unreported_loss() {
         .map(|subscriber| subscriber.subscribe("flow"))
         .collect();
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
-    let acked: Acked = std::thread::scope(|scope| {
+    let acked: AckTimes = std::thread::scope(|scope| {
         let start = |publisher: &LibraryClient| {
             let (client, stop, count) = (publisher.client.clone(), &stop, &count);
             scope.spawn(move || publish(&client, stop, count))
@@ -264,7 +264,7 @@ fn rolling_restart_causes_no_unreported_loss() {
             if received.messages.contains_key(&(origin.clone(), *seq)) {
                 continue;
             }
-            if received.was_disconnected(origin, *seq, *acked_at) {
+            if received.outage_explains_loss(origin, *seq, *acked_at) {
                 excused += 1;
             } else {
                 unexplained.entry(origin).or_default().push(*seq);

@@ -86,16 +86,16 @@ fn join_and_leave_are_published_as_events() {
 
 #[test]
 fn servers_with_different_runtime_directories_join_by_address() {
-    let alpha = hub::builder().live_only().name("alpha").start();
+    let alpha = hub::builder().in_memory().name("alpha").start();
     let join = |seed: &hub::Hub| ["--join".to_owned(), seed.peer_addr().to_string()];
     let beta = hub::builder()
-        .live_only()
+        .in_memory()
         .name("beta")
         .args(join(&alpha))
         .start();
     // Gamma discovers alpha through beta.
     let gamma = hub::builder()
-        .live_only()
+        .in_memory()
         .name("gamma")
         .args(join(&beta))
         .start();
@@ -109,12 +109,12 @@ fn servers_with_different_runtime_directories_join_by_address() {
 fn join_target_may_start_later() {
     let addr = port::reserve();
     let alpha = hub::builder()
-        .live_only()
+        .in_memory()
         .name("alpha")
         .args(["--join", &addr.to_string()])
         .start();
     let beta = hub::builder()
-        .live_only()
+        .in_memory()
         .name("beta")
         .peer_listen(addr)
         .start();
@@ -129,8 +129,8 @@ fn differently_named_clusters_stay_separate() {
     let cluster = Cluster::with(4, |index, builder| {
         builder.args(["--cluster", if index % 2 == 0 { "blue" } else { "red" }])
     });
-    let even = [cluster.hub(0), cluster.hub(2)];
-    wait_converged(&even, DEFAULT_TIMEOUT);
+    let blue_hubs = [cluster.hub(0), cluster.hub(2)];
+    wait_converged(&blue_hubs, DEFAULT_TIMEOUT);
     wait_converged(&[cluster.hub(1), cluster.hub(3)], DEFAULT_TIMEOUT);
     // Even an explicit `--join` does not cross clusters.
     let join = cluster.hub(0).peer_addr().to_string();
@@ -146,7 +146,7 @@ fn differently_named_clusters_stay_separate() {
     }
 
     wait_converged(&[&outsider], DEFAULT_TIMEOUT);
-    wait_converged(&even, DEFAULT_TIMEOUT);
+    wait_converged(&blue_hubs, DEFAULT_TIMEOUT);
     subscriber.assert_no_events();
     assert_eq!(
         view(&mut subscriber).not_alive,
@@ -156,7 +156,7 @@ fn differently_named_clusters_stay_separate() {
 }
 
 #[test]
-fn duplicate_name_in_runtime_directory_fails_startup() {
+fn startup_fails_if_local_server_has_same_name() {
     let cluster = Cluster::start(1);
     let error = cluster
         .builder()
@@ -175,7 +175,7 @@ fn duplicate_name_in_runtime_directory_fails_startup() {
 }
 
 #[test]
-fn duplicate_name_without_secret_stops_neither_server() {
+fn name_conflict_stops_neither_server_if_no_secret_is_set() {
     let start = |join: String| {
         hub::builder()
             .name("alpha")
@@ -196,8 +196,8 @@ fn duplicate_name_without_secret_stops_neither_server() {
 }
 
 #[test]
-fn younger_server_exits_on_name_conflict() {
-    let builder = || hub::builder().live_only();
+fn newer_server_exits_on_name_conflict() {
+    let builder = || hub::builder().in_memory();
     let first = builder().name("alpha").start();
     let mut watcher = first.client(Encoding::Json);
     watcher.call("subscribe ops").ok();
@@ -229,7 +229,7 @@ fn server_runs_alone_while_join_addresses_are_unreachable() {
     let builder = hub::builder()
         .args(["--join", &unreachable.addr().to_string(), "--join", name])
         .name("alpha");
-    let alpha = builder.live_only().start();
+    let alpha = builder.in_memory().start();
     wait_converged(&[&alpha], DEFAULT_TIMEOUT);
     alpha.wait_for_log("cannot resolve");
     alpha.wait_for_log("no response from the join address");

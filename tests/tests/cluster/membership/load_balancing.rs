@@ -18,7 +18,8 @@ fn hello(cluster: &Cluster, encoding: Encoding, follow_redirects: bool) -> (Clie
 #[test]
 fn clients_are_redirected_to_less_loaded_server() {
     let cluster = Cluster::joined(2);
-    let existing: Vec<Client> = (0..40).map(|_| cluster.client(0, Encoding::Json)).collect();
+    let existing_clients: Vec<Client> =
+        (0..40).map(|_| cluster.client(0, Encoding::Json)).collect();
     let idle_addr = cluster.hub(1).addr().to_string();
     for encoding in [Encoding::Json, Encoding::Frame] {
         // Redirects begin once the peer has reported its load.
@@ -85,5 +86,5 @@ fn clients_are_redirected_to_less_loaded_server() {
         on_alpha <= 10,
         "{on_alpha} of 30 new clients stayed on the busy server"
     );
-    drop(existing);
+    drop(existing_clients);
 }

@@ -149,7 +149,7 @@ fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
 }
 
 #[test]
-fn request_fails_over_when_provider_server_crashes() {
+fn request_fails_over_when_server_of_provider_crashes() {
     let mut cluster = Cluster::joined(3);
     let mut first = cluster.client(1, Encoding::Json);
     first.call("serve work").ok();

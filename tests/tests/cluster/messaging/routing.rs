@@ -138,7 +138,7 @@ fn read_all(client: &mut Client, count: usize) -> BTreeMap<String, u64> {
 }
 
 #[test]
-fn concurrent_publishers_keep_their_order_on_every_server() {
+fn order_per_publisher_is_preserved_on_every_server() {
     const PER_PUBLISHER: usize = 10_000;
     let cluster = Cluster::joined(3);
     let mut readers: Vec<Client> = Vec::new();
@@ -189,7 +189,7 @@ fn concurrent_publishers_keep_their_order_on_every_server() {
 }
 
 #[test]
-fn headers_reply_json_and_large_payloads_arrive_unchanged() {
+fn payloads_headers_and_reply_channel_arrive_unchanged() {
     const LIMITS: [&str; 6] = [
         "--max-line",
         "3MiB",
@@ -246,7 +246,7 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
 }
 
 #[test]
-fn no_echo_suppresses_only_own_messages() {
+fn disabling_echo_suppresses_only_own_messages() {
     let cluster = Cluster::joined(2);
     let mut ann = cluster.client(0, Encoding::Json);
     ann.call_json(json!({"op": "hello", "name": "ann", "echo": false}))
@@ -315,12 +315,12 @@ fn forwarding_stops_after_last_unsubscribe() {
     readers[0].call("subscribe bulk.data").ok();
     readers[1].call("subscribe bulk.* group=g").ok();
     let command = format!("publish bulk.data {}", "x".repeat(PAYLOAD_LEN));
-    let received = || cluster.hub(1).stat("bytes_in");
-    let before = received();
+    let bytes_received = || cluster.hub(1).stat("bytes_in");
+    let before = bytes_received();
     publisher.call(&command).ok();
     readers[0].event();
     readers[1].event();
-    let forwarded = received() - before;
+    let forwarded = bytes_received() - before;
     assert!(
         (PAYLOAD_LEN as u64..2 * PAYLOAD_LEN as u64).contains(&forwarded),
         "expected one copy for both subscribers, got {forwarded} bytes"
@@ -341,11 +341,11 @@ fn forwarding_stops_after_last_unsubscribe() {
     // `clients` makes a round trip to the peer. When it returns, the peer has received and counted
     // the bytes of all earlier publishes.
     cluster.client(0, Encoding::Json).call("clients").ok();
-    let before = received();
+    let before = bytes_received();
     for _ in 0..20 {
         assert_eq!(publish(), 0);
     }
-    let unwanted_bytes = received() - before;
+    let unwanted_bytes = bytes_received() - before;
     assert!(
         unwanted_bytes < PAYLOAD_LEN as u64 / 2,
         "{unwanted_bytes} bytes were forwarded without subscribers"

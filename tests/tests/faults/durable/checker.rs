@@ -220,8 +220,8 @@ impl DurabilityChecker {
                 let item = self.item(*id)?;
                 item.observers.insert(0);
                 if item.seqs.insert(*seq) {
-                    let is_cancelled = item.kind == Some(Kind::Cancellation);
-                    return is_cancelled
+                    let is_canceled = item.kind == Some(Kind::Cancellation);
+                    return is_canceled
                         .then_some(CANCELED)
                         .or((item.seqs.len() > 1).then_some(SCHEDULE_ONCE));
                 }
@@ -319,14 +319,15 @@ impl DurabilityChecker {
             let Some(kind) = item.kind else {
                 continue;
             };
-            let observers = match kind {
+            let required_observers = match kind {
                 Kind::Attachment | Kind::Revocation => SERVERS,
                 _ if item.round < self.round => 0,
                 Kind::Message => SERVERS,
                 Kind::Job | Kind::Schedule | Kind::Mqtt => 1,
                 Kind::Cancellation => 0,
             };
-            let missing = (0..observers).filter(|observer| !item.observers.contains(observer));
+            let missing =
+                (0..required_observers).filter(|observer| !item.observers.contains(observer));
             outstanding.extend(missing.map(|observer| Outstanding {
                 kind,
                 id: *id,

@@ -134,7 +134,7 @@ impl Rig {
             sleep(Duration::from_millis(1_500));
             for (fault, duration) in episode {
                 recorder.log(format_args!("begin {fault:?}"));
-                self.begin(*fault, recorder);
+                self.begin_fault(*fault, recorder);
                 sleep(*duration);
             }
 
@@ -143,7 +143,7 @@ impl Rig {
             let mut faults: Vec<Fault> = episode.iter().map(|(fault, _)| *fault).collect();
             faults.sort_by_key(|fault| matches!(fault, Fault::Replace(_)));
             for fault in faults {
-                self.end(fault, recorder);
+                self.end_fault(fault, recorder);
                 recorder.log(format_args!("end {fault:?}"));
             }
         }
@@ -157,7 +157,7 @@ impl Rig {
         }
     }
 
-    fn begin(&mut self, fault: Fault, recorder: &Recorder) {
+    fn begin_fault(&mut self, fault: Fault, recorder: &Recorder) {
         match (fault, &mut self.postgres) {
             (Fault::Replace(slot), _) => {
                 let mut hub = self.hubs[slot].take().expect("slot has no running server");
@@ -176,7 +176,7 @@ impl Rig {
         }
     }
 
-    fn end(&mut self, fault: Fault, recorder: &Recorder) {
+    fn end_fault(&mut self, fault: Fault, recorder: &Recorder) {
         match (fault, &mut self.postgres) {
             (Fault::Replace(slot), _) => self.start_server(slot, recorder),
             (Fault::Freeze(slot), _) => self.hub(slot).process().resume(),

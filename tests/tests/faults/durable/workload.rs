@@ -138,7 +138,7 @@ impl<'a> Workload<'a> {
         'a: 's,
     {
         let mut threads = Vec::new();
-        let mut repeat = |max_pause_ms: u64, mut step: Box<dyn FnMut(&mut Rng) + Send + 's>| {
+        let mut spawn_loop = |max_pause_ms: u64, mut step: Box<dyn FnMut(&mut Rng) + Send + 's>| {
             let mut rng = rng.fork();
             threads.push(scope.spawn(move || {
                 while self.is_producing.load(Ordering::Relaxed) {
@@ -150,27 +150,27 @@ impl<'a> Workload<'a> {
         for slot in 0..SERVERS {
             let [durable, live, jobs] = [(); 3].map(|()| self.client(slot));
             let channels = ["feed.durable.a", "feed.durable.b", "feed.durable.c"];
-            repeat(
+            spawn_loop(
                 400,
                 Box::new(move |rng| self.publish(&durable, slot, Kind::Message, &channels, rng)),
             );
             let channels = ["jobs.durable.a", "jobs.live"];
-            repeat(
+            spawn_loop(
                 1_200,
                 Box::new(move |rng| self.publish(&jobs, slot, Kind::Job, &channels, rng)),
             );
             // Non-durable messages are still delivered during a database outage. They must not move
             // a subscriber's cursor past durable messages that it has not received.
-            repeat(
+            spawn_loop(
                 300,
                 Box::new(move |_| drop(block_on(live.publish("feed.live", ())))),
             );
         }
-        repeat(500, Box::new(|rng| drop(self.schedule(rng))));
-        repeat(300, Box::new(|rng| drop(self.mqtt_publish(rng))));
-        repeat(1_000, Box::new(|rng| self.upload(rng)));
-        repeat(1_000, Box::new(|rng| drop(self.revoke(rng))));
-        repeat(300, Box::new(|rng| self.try_revoked_token(rng)));
+        spawn_loop(500, Box::new(|rng| drop(self.schedule(rng))));
+        spawn_loop(300, Box::new(|rng| drop(self.mqtt_publish(rng))));
+        spawn_loop(1_000, Box::new(|rng| self.upload(rng)));
+        spawn_loop(1_000, Box::new(|rng| drop(self.revoke(rng))));
+        spawn_loop(300, Box::new(|rng| self.try_revoked_token(rng)));
         threads
     }
 
@@ -194,7 +194,7 @@ impl<'a> Workload<'a> {
     }
 
     /// Connects a client that never reconnects or fails over.
-    fn login(&self, slot: usize, token: &str) -> Result<Client, Error> {
+    fn connect_once(&self, slot: usize, token: &str) -> Result<Client, Error> {
         let options = Options::new(self.addrs[slot].to_string())
             .token(token)
             .reconnect(false)
@@ -267,7 +267,7 @@ impl<'a> Workload<'a> {
         while self.is_consuming.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(rng.u64(..300)));
             let slot = rng.usize(..SERVERS);
-            let Ok(client) = self.login(slot, &self.token) else {
+            let Ok(client) = self.connect_once(slot, &self.token) else {
                 continue;
             };
             let Ok(mut feed) = block_on(client.subscribe_since([FEED], cursor)) else {
@@ -318,14 +318,14 @@ impl<'a> Workload<'a> {
     fn schedule(&self, rng: &mut Rng) -> Result<(), Error> {
         // Faults start only after the round's first successful cancellation. Use a long delay until
         // then, so that the cancellation succeeds even on a busy machine.
-        let is_first = self
+        let needs_first_cancellation = self
             .recorder
             .checker()
             .acknowledged_count(Kind::Cancellation)
             == 0;
         let (id, delay_ms) = (
             self.next_id(),
-            if is_first {
+            if needs_first_cancellation {
                 20_000
             } else {
                 rng.u64(100..2_000)
@@ -334,17 +334,17 @@ impl<'a> Workload<'a> {
         let schedule =
             json!({"channel": SCHEDULED_CHANNEL, "at": format!("{delay_ms}ms"), "data": id});
         let scheduled: ScheduleReply = block_on(
-            self.login(rng.usize(..SERVERS), &self.token)?
+            self.connect_once(rng.usize(..SERVERS), &self.token)?
                 .command("schedule", schedule),
         )?;
-        if !is_first && rng.u32(..3) > 0 {
+        if !needs_first_cancellation && rng.u32(..3) > 0 {
             self.recorder
                 .record(Observation::Acknowledged(Kind::Schedule, id));
             return Ok(());
         }
 
         thread::sleep(Duration::from_millis(rng.u64(..600)));
-        let client = self.login(rng.usize(..SERVERS), &self.token)?;
+        let client = self.connect_once(rng.usize(..SERVERS), &self.token)?;
         let kind =
             match block_on(client.command::<Value>("cancel", json!({"schedule_id": scheduled.id})))
             {
@@ -417,12 +417,12 @@ impl<'a> Workload<'a> {
         // checker stops tracking a token before it expires.
         let create = json!({"action": "create", "of": "bob", "expires": "15m"});
         let token: TokenReply = block_on(
-            self.login(rng.usize(..SERVERS), &self.token)?
+            self.connect_once(rng.usize(..SERVERS), &self.token)?
                 .command("token", create),
         )?;
-        drop(self.login(rng.usize(..SERVERS), &token.token));
+        drop(self.connect_once(rng.usize(..SERVERS), &token.token));
 
-        let admin = self.login(rng.usize(..SERVERS), &self.token)?;
+        let admin = self.connect_once(rng.usize(..SERVERS), &self.token)?;
         block_on(admin.command::<Value>("token", json!({"action": "delete", "of": token.id})))?;
         self.recorder.record(Observation::Revoked {
             id: self.next_id(),
@@ -440,7 +440,7 @@ impl<'a> Workload<'a> {
     }
 
     fn try_login(&self, id: u64, secret: &str, slot: usize) {
-        let (server, is_accepted) = match self.login(slot, secret) {
+        let (server, is_accepted) = match self.connect_once(slot, secret) {
             Ok(client) => (client.server_info().server, true),
             Err(Error::Rejected(error)) if error.code == Code::NotAllowed => (String::new(), false),
             Err(_) => return,
@@ -459,7 +459,7 @@ impl<'a> Workload<'a> {
     /// Returns `true` if no schedules or jobs were left when the call began. In that case, no
     /// further deliveries are possible.
     pub(super) fn audit(&self) -> Result<bool, Error> {
-        let admin = self.login(0, &self.token)?;
+        let admin = self.connect_once(0, &self.token)?;
         let command = |op, args| block_on(admin.command::<Value>(op, args));
         let (schedules, groups) = (
             command("schedules", json!({}))?,

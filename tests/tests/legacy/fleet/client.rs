@@ -42,7 +42,7 @@ impl ScratchDir {
 
     /// Returns the run time to use, in seconds: `base` on a tmpfs, and longer on a real disk so
     /// that two files can still be written.
-    pub(crate) fn seconds(&self, base: u32) -> u32 {
+    pub(crate) fn run_time_s(&self, base: u32) -> u32 {
         if self.path().starts_with(TMPFS.0) {
             base
         } else {
@@ -114,7 +114,7 @@ fn writer_of(client: Process) -> Process {
 fn client_writes_files_and_passes() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
-    let mut program = start_client(&hub, &scratch, scratch.seconds(6));
+    let mut program = start_client(&hub, &scratch, scratch.run_time_s(6));
     program.wait_for_stderr("started: writing to");
     let largest = wait::until("a file", || {
         let dir = std::fs::read_dir(scratch.path())
@@ -230,7 +230,7 @@ fn client_is_compatible_with_original_coordinator() {
     let mut program = Program::start(client_command(
         listener.local_addr().unwrap(),
         scratch.path(),
-        scratch.seconds(2),
+        scratch.run_time_s(2),
     ));
     let mut coordinator = FakeCoordinator::accept(&listener);
     assert_eq!(coordinator.line(), "get_cid\n");
@@ -324,7 +324,7 @@ fn unreachable_coordinator_leaves_no_files() {
 }
 
 #[test]
-fn at_option_may_precede_subcommand_and_is_client_only() {
+fn at_option_applies_only_to_client_subcommand() {
     let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
     let addr = closed_port.addr().to_string();
     let run = |args: &[&str]| {
@@ -414,7 +414,7 @@ fn client_stops_writing_when_coordinator_is_killed() {
 fn writer_pauses_and_resumes_with_client() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
-    let mut program = start_client(&hub, &scratch, scratch.seconds(6));
+    let mut program = start_client(&hub, &scratch, scratch.run_time_s(6));
     program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     program.process().pause();
@@ -443,10 +443,10 @@ fn writer_pauses_and_resumes_with_client() {
 }
 
 #[test]
-fn client_suspended_past_deadline_reports_all_writes() {
+fn client_reports_all_writes_after_being_suspended_past_deadline() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
-    let seconds = scratch.seconds(4);
+    let seconds = scratch.run_time_s(4);
     let mut command = client_command(hub.legacy_addr("fleet"), scratch.path(), seconds);
     command.arg("--json");
     let mut program = Program::start(command);
@@ -502,7 +502,7 @@ fn client_suspended_past_deadline_reports_all_writes() {
 fn hung_writer_fails_run_and_is_cleaned_up() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
-    let mut program = start_client(&hub, &scratch, scratch.seconds(4));
+    let mut program = start_client(&hub, &scratch, scratch.run_time_s(4));
     program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     writer.pause();
@@ -602,7 +602,7 @@ fn failures_before_first_write_are_reported_accurately() {
 }
 
 #[test]
-fn killed_writer_fails_client() {
+fn client_fails_when_writer_is_killed() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, 60);

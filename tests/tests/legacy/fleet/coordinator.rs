@@ -227,11 +227,11 @@ fn client_disconnecting_without_done_is_aborted() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
     let mut finished = join(&hub, 100);
-    let (mut reset, mut unfinished) = (join(&hub, 101), join(&hub, 102));
-    reset.send("ready\nstart\nsend_stats:5:1\n");
-    assert_eq!(reset.expect_line(), "run_tests");
+    let (mut crashing, mut unfinished) = (join(&hub, 101), join(&hub, 102));
+    crashing.send("ready\nstart\nsend_stats:5:1\n");
+    assert_eq!(crashing.expect_line(), "run_tests");
     watcher.wait_for("stats");
-    reset.reset();
+    crashing.reset();
     unfinished.send("done");
     unfinished.shutdown_write();
     assert_eq!(unfinished.read_to_end(), b"");
@@ -407,7 +407,7 @@ fn fleet_clients_appear_in_client_list() {
 }
 
 #[test]
-fn each_run_has_own_report_and_restarts_ids() {
+fn each_run_has_own_report_and_client_ids_start_at_100() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
     let mut runs = Vec::new();

@@ -34,7 +34,7 @@ fn demo_runs_three_clients_and_cleans_up() {
     let scratch = ScratchDir::new();
     let finished = demo(
         &scratch,
-        &["--runtime", &scratch.seconds(4).to_string(), "--json"],
+        &["--runtime", &scratch.run_time_s(4).to_string(), "--json"],
     )
     .finish();
     let report: Report = serde_json::from_value(finished.json().remove(0)).unwrap();

@@ -130,7 +130,7 @@ fn cli_works_in_both_formats() {
 }
 
 #[test]
-fn names_are_normalized() {
+fn normalize_command_formats_person_and_company_names() {
     let hub = Hub::start();
     let output = hubbub(
         &hub,

@@ -198,7 +198,7 @@ fn wire_format_matches_original_server() {
 }
 
 #[test]
-fn response_class_uses_module_of_request() {
+fn response_module_name_is_derived_from_request_module() {
     let hub = Hub::start();
     for (request, response) in [
         ("a.b.prequests", "a.b.presponses"),

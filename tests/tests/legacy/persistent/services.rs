@@ -53,7 +53,7 @@ fn pickle_class_is_stripped_from_request_data() {
 }
 
 #[test]
-fn client_provider_receives_request_and_responds() {
+fn service_provided_by_client_receives_request_and_responds() {
     let hub = Hub::start();
     let mut worker = hub.client(Encoding::Json);
     worker.call("serve big-thing").ok();

@@ -72,7 +72,7 @@ fn shutdown_requires_operator() {
 }
 
 #[test]
-fn allow_shutdown_permits_any_local_client() {
+fn allow_shutdown_flag_lets_any_local_client_stop_server() {
     for format in FORMATS {
         let mut hub = Hub::with(["--allow-shutdown"]);
         let mut other = Connection::open(&hub, format);

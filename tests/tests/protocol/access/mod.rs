@@ -253,9 +253,9 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
         admin.call("token create root can=publish=builds.> expires=90d of the build server");
     let token = token.json()["token"].as_str().unwrap().to_owned();
 
-    let mut build = hub.client(encoding);
-    build.call(&format!("login {token}")).ok();
-    build.call("publish builds.shop ok").ok();
+    let mut build_server = hub.client(encoding);
+    build_server.call(&format!("login {token}")).ok();
+    build_server.call("publish builds.shop ok").ok();
     for line in [
         "publish ops hi",
         "subscribe builds.shop",
@@ -263,7 +263,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
         "drain",
         "token create root",
     ] {
-        assert_eq!(build.call(line).code(), "not-allowed", "{line}");
+        assert_eq!(build_server.call(line).code(), "not-allowed", "{line}");
     }
 
     let listing = admin.call("access root");
@@ -280,7 +280,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
     admin
         .call(&format!("token delete {}", row["id"].as_str().unwrap()))
         .ok();
-    assert!(build.expect_close("not-allowed").contains("revoked"));
+    assert!(build_server.expect_close("not-allowed").contains("revoked"));
     assert_eq!(
         hub.client(encoding).call(&format!("login {token}")).code(),
         "not-allowed"
@@ -288,7 +288,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
 }
 
 #[test]
-fn derived_token_expires_with_parent_and_token_can_revoke_itself() {
+fn token_expires_with_its_creator_and_can_revoke_itself() {
     let hub = restricted_hub();
     let mut admin = hub.operator();
     let token = |client: &mut Client, line: &str| {

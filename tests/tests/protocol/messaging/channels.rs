@@ -117,14 +117,14 @@ fn created_channels_are_limited_per_client() {
 fn channel_names_are_validated(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
-    let deep = |n: usize| vec!["t"; n].join(".");
+    let name_with_tokens = |n: usize| vec!["t"; n].join(".");
     for good in [
         "a",
         "A.b.C",
         "_-+=@:/~9",
         "ø.$b",
         &"c".repeat(1024),
-        &deep(32),
+        &name_with_tokens(32),
     ] {
         assert_eq!(
             client.call(&format!("publish {good} hi")).ok(),
@@ -146,7 +146,7 @@ fn channel_names_are_validated(encoding: Encoding) {
         "a,b",
         "a\\b",
         &"c".repeat(1025),
-        &deep(33),
+        &name_with_tokens(33),
     ] {
         assert_eq!(
             client.call(&format!("publish {bad} hi")).code(),

@@ -6,7 +6,7 @@ use serde_json::json;
 in_every_encoding!(
     job_is_redelivered_until_acked,
     in_flight_limit_caps_deliveries,
-    exhausted_job_is_dead_lettered,
+    job_is_dead_lettered_after_last_attempt,
     invalid_options_and_acks_are_rejected,
 );
 
@@ -83,7 +83,7 @@ fn in_flight_limit_caps_deliveries(encoding: Encoding) {
     member.assert_no_events();
 }
 
-fn exhausted_job_is_dead_lettered(encoding: Encoding) {
+fn job_is_dead_lettered_after_last_attempt(encoding: Encoding) {
     let hub = Hub::start();
     let mut watcher = hub.client(Encoding::Json);
     watcher.call("subscribe $dead.workers").ok();

@@ -50,12 +50,12 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
     }
     assert_eq!(received[0], received[1], "subscribers saw different orders");
 
-    let mut last: HashMap<String, i64> = HashMap::new();
+    let mut last_payloads: HashMap<String, i64> = HashMap::new();
     for _ in 0..PUBLISHERS * MESSAGES_PER_PUBLISHER {
         let line = text.line();
         let (source, n) = line.split_once(": ").unwrap();
         let n: i64 = n.parse().unwrap();
-        let previous = last.insert(source.to_owned(), n);
+        let previous = last_payloads.insert(source.to_owned(), n);
         // Each publisher alternates between two channels, so its counter advances by 2 on each.
         assert!(
             previous.is_none_or(|previous| previous == n - 2),
@@ -141,7 +141,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
 /// per-publisher order.
 fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>> {
     let mut channels: HashMap<String, Vec<String>> = HashMap::new();
-    let mut publishers: HashMap<(String, String), i64> = HashMap::new();
+    let mut last_payloads: HashMap<(String, String), i64> = HashMap::new();
     for _ in 0..count {
         let event = client.event();
         let text = |key| event.get(key).as_str().unwrap().to_owned();
@@ -152,7 +152,7 @@ fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>
             "sequence gap at {event:?}"
         );
         let n: i64 = text("data").parse().unwrap();
-        let previous = publishers.insert((text("channel"), text("from")), n);
+        let previous = last_payloads.insert((text("channel"), text("from")), n);
         assert!(
             previous.is_none_or(|previous| previous == n - 2),
             "{event:?} after {previous:?}"

@@ -6,7 +6,7 @@ use hubbub_tests::{Client, Encoding, Hub, in_every_encoding};
 in_every_encoding!(
     message_is_delivered_to_one_member,
     wildcard_group_is_load_balanced,
-    resubscribing_replaces_group,
+    resubscribing_changes_group_membership,
 );
 
 /// Returns the number of pending events on each client, consuming them.
@@ -22,9 +22,11 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
             .call(&format!("subscribe {pattern} group=workers"))
             .ok();
     }
-    let mut non_members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
-    non_members[0].call(&format!("subscribe {pattern}")).ok();
-    non_members[1]
+    let mut other_subscribers: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
+    other_subscribers[0]
+        .call(&format!("subscribe {pattern}"))
+        .ok();
+    other_subscribers[1]
         .call(&format!("subscribe {pattern} group=lonely"))
         .ok();
 
@@ -35,23 +37,23 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
             format!("published {channel} to 3")
         );
     }
-    let shares = drain_event_counts(&mut members);
-    assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
+    let counts = drain_event_counts(&mut members);
+    assert_eq!(counts.iter().sum::<usize>(), 30, "{counts:?}");
     assert!(
-        shares.iter().all(|n| *n > 0),
-        "a member received nothing: {shares:?}"
+        counts.iter().all(|n| *n > 0),
+        "a member received nothing: {counts:?}"
     );
-    assert_eq!(drain_event_counts(&mut non_members), [30, 30]);
+    assert_eq!(drain_event_counts(&mut other_subscribers), [30, 30]);
 
     members.pop().unwrap().call("close").ok();
     for _ in 0..10 {
         writer.call(&format!("publish {channel} job")).ok();
     }
-    let shares = drain_event_counts(&mut members);
+    let counts = drain_event_counts(&mut members);
     assert_eq!(
-        shares.iter().sum::<usize>(),
+        counts.iter().sum::<usize>(),
         10,
-        "the remaining members should take over: {shares:?}"
+        "the remaining members should take over: {counts:?}"
     );
 }
 
@@ -63,7 +65,7 @@ fn wildcard_group_is_load_balanced(encoding: Encoding) {
     assert_load_balanced(encoding, "jobs.*", "jobs.new");
 }
 
-fn resubscribing_replaces_group(encoding: Encoding) {
+fn resubscribing_changes_group_membership(encoding: Encoding) {
     let hub = Hub::start();
     let mut members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
     for member in &mut members {

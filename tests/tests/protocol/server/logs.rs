@@ -86,16 +86,16 @@ fn text_log_lines_cannot_be_forged() {
 
 #[test]
 fn log_level_controls_verbosity() {
-    let count = |level: &str| {
+    let count_log_lines = |level: &str| {
         let mut hub = hub::builder().args(["--log-level", level]).start();
         hub.named(Encoding::Text, "bob").call("close").ok();
         hub.terminate();
         hub.wait_exit();
         hub.log().lines().count()
     };
-    assert_eq!(count("off"), 0);
-    assert_eq!(count("error"), 0);
-    let (info, trace) = (count("info"), count("trace"));
+    assert_eq!(count_log_lines("off"), 0);
+    assert_eq!(count_log_lines("error"), 0);
+    let (info, trace) = (count_log_lines("info"), count_log_lines("trace"));
     assert!(info >= 3 && trace >= info, "info {info}, trace {trace}");
 }
 

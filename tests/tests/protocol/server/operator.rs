@@ -97,7 +97,7 @@ fn sigterm_notifies_all_clients(encoding: Encoding) {
 }
 
 #[test]
-fn closing_event_includes_retry_delay_and_alternatives() {
+fn closing_event_includes_retry_delay_and_other_servers() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     client.call("ping").ok();
@@ -299,7 +299,7 @@ fn second_signal_aborts_drain() {
 }
 
 #[test]
-fn waiting_requester_receives_closing_event() {
+fn client_with_pending_request_receives_closing_event() {
     let mut hub = Hub::start();
     let mut provider = hub.client(Encoding::Json);
     provider.call("serve slow").ok();

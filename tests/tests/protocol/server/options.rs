@@ -117,7 +117,7 @@ fn config_error_reports_file_and_line() {
 }
 
 #[test]
-fn flag_overrides_env_overrides_file() {
+fn option_precedence_is_flag_then_env_then_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     let mut file = std::fs::File::create(&path).unwrap();

@@ -178,7 +178,7 @@ fn large_responses_arrive_intact(encoding: Encoding) {
 }
 
 #[test]
-fn arbitrarily_long_integers_parse_as_numbers() {
+fn huge_integers_are_reported_as_too_large() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     for (n, code) in [

@@ -94,7 +94,7 @@ fn requests_are_balanced_across_providers(encoding: Encoding) {
     }
     client.call("ping").ok();
 
-    let mut shares = Vec::new();
+    let mut counts = Vec::new();
     for provider in &mut providers {
         let requests = provider.drain_events();
         for request in &requests {
@@ -102,12 +102,12 @@ fn requests_are_balanced_across_providers(encoding: Encoding) {
                 .call(&format!("respond {} done", request_id(request, "work")))
                 .ok();
         }
-        shares.push(requests.len());
+        counts.push(requests.len());
     }
-    assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
+    assert_eq!(counts.iter().sum::<usize>(), 30, "{counts:?}");
     assert!(
-        shares.iter().all(|n| *n >= 5),
-        "unbalanced distribution: {shares:?}"
+        counts.iter().all(|n| *n >= 5),
+        "unbalanced distribution: {counts:?}"
     );
     for _ in 0..30 {
         assert_eq!(client.reply("request").ok(), "work: done");

@@ -1,6 +1,6 @@
 //! Once a hub has an account, anonymous clients need an explicit ACL rule for any access.
 
-use crate::fixture::{account, login, with_admin};
+use crate::fixture::{add_account, add_admin, login};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::environment::postgres;
 use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, hubbub, wait};
@@ -11,7 +11,7 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
     let mut anonymous = hub.client(Encoding::Text);
     anonymous.call("subscribe ops").ok();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     assert!(anonymous.line().contains("read access to ops was revoked"));
 
     for line in [
@@ -40,7 +40,7 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
 #[test]
 fn first_account_disables_anonymous_access_cluster_wide() {
     let cluster = Cluster::joined(2);
-    let token = account(&mut with_admin(cluster.hub(0)), "bob", "read=status");
+    let token = add_account(&mut add_admin(cluster.hub(0)), "bob", "read=status");
     assert_eq!(
         login(cluster.hub(1), &token).call("subscribe ops").code(),
         "not-allowed"
@@ -59,7 +59,7 @@ fn deleting_last_account_does_not_restore_anonymous_access() {
     let data = tempfile::tempdir().unwrap();
     let start = || hub::builder().data_dir(data.path()).start();
     let hub = start();
-    with_admin(&hub).call("account delete ann").ok();
+    add_admin(&hub).call("account delete ann").ok();
     assert_eq!(
         hub.client(Encoding::Json).call("subscribe >").code(),
         "not-allowed"
@@ -74,7 +74,7 @@ fn deleting_last_account_does_not_restore_anonymous_access() {
 #[test]
 fn account_names_cannot_be_probed() {
     let hub = Hub::start();
-    with_admin(&hub);
+    add_admin(&hub);
     for line in [
         "name NAME",
         "token create NAME",
@@ -100,9 +100,9 @@ fn account_names_cannot_be_probed() {
 }
 
 #[test]
-fn server_owner_keeps_cli_access_across_restart() {
+fn cli_authenticates_with_operator_token_across_restart() {
     let mut cluster = Cluster::start(1);
-    with_admin(cluster.hub(0));
+    add_admin(cluster.hub(0));
     let run_dir = &format!("--run-dir={}", cluster.run_dir().display());
     let mut subscriber = Program::hubbub(cluster.hub(0), [run_dir, "sub", "ops", "--raw"]);
 
@@ -131,7 +131,7 @@ fn server_owner_keeps_cli_access_across_restart() {
 }
 
 #[test]
-fn operator_subscription_survives_first_account() {
+fn operator_subscription_survives_creation_of_first_account() {
     let hub = Hub::start();
     let run_dir = format!("--run-dir={}", hub.run_dir().display());
     let mut operator = Program::hubbub(&hub, [&run_dir, "sub", "ops", "--raw"]);
@@ -140,7 +140,7 @@ fn operator_subscription_survives_first_account() {
         (hub.stat("subscriptions") == 2).then_some(())
     });
 
-    with_admin(&hub).call("publish ops after").ok();
+    add_admin(&hub).call("publish ops after").ok();
     assert_eq!(operator.expect_line(), "after");
     let anonymous = anonymous.finish();
     assert!(
@@ -157,7 +157,7 @@ fn provider_exits_when_permission_is_revoked() {
     let mut provider = Program::hubbub(&hub, ["serve", "copy", "--exec", "cat"]);
     provider.wait_for_stderr("serving copy");
 
-    with_admin(&hub);
+    add_admin(&hub);
     let provider = provider.finish();
     assert!(
         provider
@@ -180,7 +180,7 @@ fn operator_cannot_be_banned() {
 }
 
 #[test]
-fn account_created_on_non_peer_server_disables_anonymous_access() {
+fn first_account_disables_anonymous_access_on_unconnected_server() {
     let Some(postgres) = postgres::shared() else {
         return;
     };
@@ -197,6 +197,6 @@ fn account_created_on_non_peer_server_disables_anonymous_access() {
     anonymous.call("subscribe ops").ok();
     assert!(anonymous.call("servers").ok().starts_with("1 server;"));
 
-    with_admin(&alpha);
+    add_admin(&alpha);
     assert!(anonymous.line().contains("read access to ops was revoked"));
 }

@@ -1,6 +1,8 @@
 //! Read and write access grant nothing beyond reading and publishing.
 
-use crate::fixture::{account, history, login, pipeline, proxied_request, token, with_admin};
+use crate::fixture::{
+    add_account, add_admin, create_token, history, login, pipeline, proxied_request,
+};
 use hubbub_shared::protocol::limits::{
     MAX_CONSUMER_GROUPS_PER_ACCOUNT, MAX_READER_DEAD_LETTER_BYTES,
 };
@@ -12,11 +14,11 @@ use serde_json::json;
 #[test]
 fn cancel_requires_write_access_and_ownership() {
     let cluster = Cluster::joined(2);
-    let mut operator = with_admin(cluster.hub(0));
+    let mut operator = add_admin(cluster.hub(0));
     operator.call("allow everyone status read").ok();
-    let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "write=status"));
-    let read_only = token(&mut operator, "bob can=read=status");
-    let schedule_and_build_cancel = |client: &mut Client| {
+    let [bob, eve] = ["bob", "eve"].map(|name| add_account(&mut operator, name, "write=status"));
+    let read_only = create_token(&mut operator, "bob can=read=status");
+    let create_schedule = |client: &mut Client| {
         format!(
             "cancel {}",
             client.call("schedule status 1h x").json()["id"]
@@ -25,8 +27,8 @@ fn cancel_requires_write_access_and_ownership() {
         )
     };
     let cancel_commands = [
-        schedule_and_build_cancel(&mut login(cluster.hub(0), &bob)),
-        schedule_and_build_cancel(&mut operator),
+        create_schedule(&mut login(cluster.hub(0), &bob)),
+        create_schedule(&mut operator),
     ];
 
     for hub in cluster.hubs() {
@@ -50,16 +52,16 @@ fn cancel_requires_write_access_and_ownership() {
 fn reader_cannot_steal_jobs_of_another_account() {
     const JOIN: &str = "subscribe jobs group=workers ack=on";
     let mut cluster = Cluster::joined(2);
-    let mut operator = with_admin(cluster.hub(0));
+    let mut operator = add_admin(cluster.hub(0));
     operator.call("allow everyone jobs read").ok();
     login(
         cluster.hub(0),
-        &account(&mut operator, "worker", "read-write=jobs"),
+        &add_account(&mut operator, "worker", "read-write=jobs"),
     )
     .call(JOIN)
     .ok();
-    let colleague = account(&mut operator, "colleague", "read-write=jobs");
-    let eve = account(&mut operator, "eve", "read=jobs");
+    let colleague = add_account(&mut operator, "colleague", "read-write=jobs");
+    let eve = add_account(&mut operator, "eve", "read=jobs");
     cluster.terminate(0);
     cluster.restart(0);
     cluster.wait_joined();
@@ -79,9 +81,9 @@ fn reader_cannot_steal_jobs_of_another_account() {
 #[test]
 fn consumer_groups_are_limited_per_read_only_account() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     let [mut eve, mut bob] =
-        ["eve", "bob"].map(|name| login(&hub, &account(&mut operator, name, "read=jobs")));
+        ["eve", "bob"].map(|name| login(&hub, &add_account(&mut operator, name, "read=jobs")));
     for n in 0..MAX_CONSUMER_GROUPS_PER_ACCOUNT {
         eve.call(&format!("subscribe jobs group=g{n} ack=on")).ok();
     }
@@ -94,12 +96,12 @@ fn consumer_groups_are_limited_per_read_only_account() {
 }
 
 #[test]
-fn reader_cannot_drain_queue_group_over_any_protocol() {
+fn reader_cannot_steal_queue_group_messages_over_any_protocol() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
-    let mut operator = with_admin(&hub);
-    let mut workers =
-        ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read-write=jobs")));
-    let eve = account(&mut operator, "eve", "read=jobs");
+    let mut operator = add_admin(&hub);
+    let mut workers = ["one", "two"]
+        .map(|name| login(&hub, &add_account(&mut operator, name, "read-write=jobs")));
+    let eve = add_account(&mut operator, "eve", "read=jobs");
     let (mut native, mut nats) = (login(&hub, &eve), Nats::connect(&hub, &eve));
     let mut mqtt = Connect {
         token: &eve,
@@ -129,7 +131,7 @@ fn reader_cannot_drain_queue_group_over_any_protocol() {
 #[test]
 fn reader_cannot_store_messages_in_inboxes() {
     let hub = Hub::start();
-    let eve = account(&mut with_admin(&hub), "eve", "read=status");
+    let eve = add_account(&mut add_admin(&hub), "eve", "read=status");
     for line in [
         "publish $inbox x",
         "schedule $inbox 1h x",
@@ -153,8 +155,8 @@ fn reader_cannot_store_messages_in_inboxes() {
 #[test]
 fn writer_cannot_erase_history_through_any_server() {
     let cluster = Cluster::joined(2);
-    let mut operator = with_admin(cluster.hub(0));
-    let eve = account(&mut operator, "eve", "read-write=>,write=dropbox");
+    let mut operator = add_admin(cluster.hub(0));
+    let eve = add_account(&mut operator, "eve", "read-write=>,write=dropbox");
     for (hub, channel) in cluster.hubs().iter().zip(["near", "far"]) {
         operator.call(&format!("publish {channel} evidence")).ok();
         let mut eve = login(hub, &eve);
@@ -183,12 +185,12 @@ fn writer_cannot_erase_history_through_any_server() {
 #[test]
 fn scoped_tokens_do_not_receive_direct_messages() {
     let cluster = Cluster::joined(2);
-    let mut operator = with_admin(cluster.hub(0));
+    let mut operator = add_admin(cluster.hub(0));
     for (hub, name) in cluster.hubs().iter().zip(["bob", "carol"]) {
-        let unscoped_token = account(&mut operator, name, "read-write=>");
+        let unscoped_token = add_account(&mut operator, name, "read-write=>");
         let mut scoped_client = login(
             hub,
-            &token(&mut operator, &format!("{name} can=write=builds.>")),
+            &create_token(&mut operator, &format!("{name} can=write=builds.>")),
         );
         scoped_client
             .call_json(json!({"op": "hello", "direct": true}))
@@ -213,8 +215,8 @@ fn scoped_tokens_do_not_receive_direct_messages() {
 #[test]
 fn single_sender_cannot_fill_offline_inbox() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "write=person:>"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "write=person:>"));
     for _ in 0..100 {
         eve.call("msg ann spam").ok();
     }
@@ -225,15 +227,15 @@ fn single_sender_cannot_fill_offline_inbox() {
 #[test]
 fn idempotency_keys_are_scoped_to_account_and_target() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("create durable keep=1d").ok();
     let mut recipients =
-        ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read=>")));
+        ["one", "two"].map(|name| login(&hub, &add_account(&mut operator, name, "read=>")));
 
     for name in ["eve", "bob"] {
         let tokens = [
-            account(&mut operator, name, "write=>"),
-            token(&mut operator, name),
+            add_account(&mut operator, name, "write=>"),
+            create_token(&mut operator, name),
         ];
         for mut client in tokens.map(|token| login(&hub, &token)) {
             for channel in ["recent", "durable"] {
@@ -251,7 +253,7 @@ fn idempotency_keys_are_scoped_to_account_and_target() {
         }
         for service in ["vault", "mail"] {
             operator.call(&format!("serve {service}")).ok();
-            let mut client = login(&hub, &token(&mut operator, name));
+            let mut client = login(&hub, &create_token(&mut operator, name));
             client.send_json(json!({"op": "request", "service": service, "once": "k1"}));
             let request = operator.event();
             operator
@@ -279,12 +281,12 @@ fn idempotency_keys_are_scoped_to_account_and_target() {
 #[test]
 fn subscriber_cannot_intercept_nats_service_requests() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("serve vault").ok();
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read=vault"));
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read=vault"));
     eve.call("subscribe vault").ok();
 
-    let mut bob = Nats::connect(&hub, &account(&mut operator, "bob", "read-write=>"));
+    let mut bob = Nats::connect(&hub, &add_account(&mut operator, "bob", "read-write=>"));
     bob.exchange("SUB _INBOX.b 1|PUB vault _INBOX.b 6|secret");
     assert_eq!(operator.event().get("data"), "secret");
     eve.assert_no_events();
@@ -293,8 +295,8 @@ fn subscriber_cannot_intercept_nats_service_requests() {
 #[test]
 fn upload_requires_write_access_to_destination() {
     let hub = Hub::start();
-    let token = account(
-        &mut with_admin(&hub),
+    let token = add_account(
+        &mut add_admin(&hub),
         "bob",
         "read=>,write=ops,write=person:ann",
     );
@@ -326,14 +328,14 @@ fn reader_cannot_take_over_unowned_group() {
     const JOIN: &str = "subscribe jobs group=workers ack=on";
     let hub = Hub::start();
     hub.client(Encoding::Json).call(JOIN).ok();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     assert_eq!(
-        login(&hub, &account(&mut operator, "eve", "read=jobs"))
+        login(&hub, &add_account(&mut operator, "eve", "read=jobs"))
             .call(JOIN)
             .code(),
         "not-allowed"
     );
-    login(&hub, &account(&mut operator, "bob", "read-write=jobs"))
+    login(&hub, &add_account(&mut operator, "bob", "read-write=jobs"))
         .call(JOIN)
         .ok();
 }
@@ -341,9 +343,9 @@ fn reader_cannot_take_over_unowned_group() {
 #[test]
 fn losing_write_access_removes_member_from_shared_group() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
-    let mut operator = with_admin(&hub);
-    let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=jobs"));
-    let read_only_token = token(&mut operator, "bob can=read=jobs");
+    let mut operator = add_admin(&hub);
+    let [bob, eve] = ["bob", "eve"].map(|name| add_account(&mut operator, name, "read-write=jobs"));
+    let read_only_token = create_token(&mut operator, "bob can=read=jobs");
     let [mut worker, mut demoted, mut read_only] =
         [&bob, &eve, &read_only_token].map(|token| login(&hub, token));
     for client in [&mut worker, &mut demoted, &mut read_only] {
@@ -375,11 +377,11 @@ fn losing_write_access_removes_member_from_shared_group() {
 }
 
 #[test]
-fn reader_dead_letters_have_quota() {
+fn dead_letters_of_read_only_account_are_limited() {
     const JOB_BYTES: u64 = 900_000;
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read=jobs"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read=jobs"));
     eve.call("subscribe jobs group=copy ack=on attempts=1").ok();
     operator.call("subscribe $dead.copy").ok();
 
@@ -402,8 +404,8 @@ fn reader_dead_letters_have_quota() {
 #[test]
 fn dead_letter_access_requires_explicit_rule() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut bob = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    let mut operator = add_admin(&hub);
+    let mut bob = login(&hub, &add_account(&mut operator, "bob", "read-write=>"));
     assert_eq!(bob.call("subscribe $dead.workers").code(), "not-allowed");
 
     operator.call("allow bob $dead.workers read-write").ok();
@@ -415,7 +417,7 @@ fn dead_letter_access_requires_explicit_rule() {
     ] {
         assert_eq!(bob.call(line).code(), "not-allowed", "{line}");
     }
-    let mut scoped_client = login(&hub, &token(&mut operator, "bob can=read=>"));
+    let mut scoped_client = login(&hub, &create_token(&mut operator, "bob can=read=>"));
     assert_eq!(
         scoped_client.call("subscribe $dead.workers").code(),
         "not-allowed"
@@ -426,10 +428,10 @@ fn dead_letter_access_requires_explicit_rule() {
 #[test]
 fn reader_rename_is_not_announced_to_subscribers() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("subscribe status").ok();
     for (name, rules, notices) in [("eve", "read=status", 0), ("bob", "read-write=status", 1)] {
-        let mut client = login(&hub, &account(&mut operator, name, rules));
+        let mut client = login(&hub, &add_account(&mut operator, name, rules));
         pipeline(
             &mut client,
             &["subscribe status", &format!("name {name}-phone")],
@@ -439,9 +441,9 @@ fn reader_rename_is_not_announced_to_subscribers() {
 }
 
 #[test]
-fn anonymous_addresses_do_not_share_keys_schedules_or_channels() {
+fn anonymous_clients_are_isolated_by_address() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("allow everyone > read-write").ok();
     let [gina, eve] = ["192.0.2.1", "192.0.2.2"];
 

@@ -2,7 +2,7 @@
 //! schedules and MQTT sessions.
 
 use crate::fixture::{
-    PASSWORD, account, history, login, proxied_request, token, try_login, with_admin,
+    PASSWORD, add_account, add_admin, create_token, history, login, proxied_request, try_login,
 };
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::storage::Backend;
@@ -18,7 +18,7 @@ fn schedule_count(client: &mut Client) -> usize {
 
 /// Exchanges a password for a token, as `hubbub login` and the web client do.
 fn session_token(hub: &Hub, name: &str) -> String {
-    token(&mut login(hub, &format!("{name} {PASSWORD}")), name)
+    create_token(&mut login(hub, &format!("{name} {PASSWORD}")), name)
 }
 
 #[test]
@@ -30,10 +30,10 @@ fn revocation_invalidates_all_derived_state_on_peer() {
         "token delete TOKEN",
     ] {
         let mut cluster = Cluster::joined(2);
-        let mut operator = with_admin(cluster.hub(0));
-        account(&mut operator, "eve", "read-write=>");
+        let mut operator = add_admin(cluster.hub(0));
+        add_account(&mut operator, "eve", "read-write=>");
         let stolen = session_token(cluster.hub(0), "eve");
-        let derived = token(&mut login(cluster.hub(1), &stolen), "eve");
+        let derived = create_token(&mut login(cluster.hub(1), &stolen), "eve");
 
         let mut eve = login(cluster.hub(1), &derived);
         eve.call("name backup").ok();
@@ -75,10 +75,10 @@ fn revocation_invalidates_all_derived_state_on_peer() {
 #[test]
 fn schedule_is_reauthorized_when_due() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("subscribe ops").ok();
     operator.call("account add eve role=admin").ok();
-    let mut eve = login(&hub, &token(&mut operator, "eve"));
+    let mut eve = login(&hub, &create_token(&mut operator, "eve"));
     eve.call("name backup").ok();
 
     // Pipeline both commands, so that eve is demoted before the schedule is due even if its commit
@@ -90,9 +90,9 @@ fn schedule_is_reauthorized_when_due() {
 }
 
 #[test]
-fn schedule_may_outlive_token_only_if_obtained_by_password() {
+fn schedule_can_only_outlive_token_from_password_login() {
     let hub = Hub::start();
-    let mut ann = login(&hub, &token(&mut with_admin(&hub), "ann expires=1h"));
+    let mut ann = login(&hub, &create_token(&mut add_admin(&hub), "ann expires=1h"));
     assert!(
         ann.call("schedule ops 2h x")
             .error()
@@ -104,7 +104,7 @@ fn schedule_may_outlive_token_only_if_obtained_by_password() {
     hub.operator()
         .call(&format!("account change ann {PASSWORD}"))
         .ok();
-    let session = token(
+    let session = create_token(
         &mut login(&hub, &format!("ann {PASSWORD}")),
         "ann expires=1h",
     );
@@ -112,16 +112,16 @@ fn schedule_may_outlive_token_only_if_obtained_by_password() {
 }
 
 #[test]
-fn logout_and_password_change_preserve_other_accounts_tokens() {
+fn logout_and_password_change_spare_tokens_issued_for_other_accounts() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator
         .call(&format!("account change ann {PASSWORD}"))
         .ok();
     operator.call("account add ci can=write=builds").ok();
     let laptop = session_token(&hub, "ann");
     let mut ann = login(&hub, &laptop);
-    let (derived, ci_token) = (token(&mut ann, "ann"), token(&mut ann, "ci"));
+    let (derived, ci_token) = (create_token(&mut ann, "ann"), create_token(&mut ann, "ci"));
     ann.call("schedule ops 1h reminder").ok();
 
     ann.send(&format!("token delete {laptop}"));
@@ -146,8 +146,8 @@ fn logout_and_password_change_preserve_other_accounts_tokens() {
 #[test]
 fn recreated_account_inherits_nothing() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let old_token = account(&mut operator, "bob", "read=ops");
+    let mut operator = add_admin(&hub);
+    let old_token = add_account(&mut operator, "bob", "read=ops");
     let connect = Connect {
         id: "app",
         expiry_s: 255,
@@ -168,7 +168,7 @@ fn recreated_account_inherits_nothing() {
     assert!(try_login(&hub, &old_token).is_none());
     assert!(
         !Connect {
-            token: &token(&mut operator, "bob"),
+            token: &create_token(&mut operator, "bob"),
             ..connect
         }
         .connect(&hub)
@@ -177,10 +177,10 @@ fn recreated_account_inherits_nothing() {
 }
 
 #[test]
-fn second_login_drops_previous_state() {
+fn switching_accounts_discards_connection_state() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut client = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    let mut operator = add_admin(&hub);
+    let mut client = login(&hub, &add_account(&mut operator, "bob", "read-write=>"));
     for line in [
         "subscribe secret",
         "serve vault",
@@ -195,7 +195,7 @@ fn second_login_drops_previous_state() {
     client
         .call(&format!(
             "login {}",
-            account(&mut operator, "eve", "read=jobs,read-write=notes")
+            add_account(&mut operator, "eve", "read=jobs,read-write=notes")
         ))
         .ok();
     let whoami = client.call("whoami");
@@ -226,7 +226,7 @@ fn new_account_reclaims_name_from_connected_clients() {
     }
     .connect(&hub);
 
-    with_admin(&hub);
+    add_admin(&hub);
     wait::until("the rename", || {
         (operator.call("clients ann").json()["clients"] == json!([])).then_some(())
     });
@@ -240,8 +240,8 @@ fn new_account_reclaims_name_from_connected_clients() {
 #[test]
 fn account_cannot_impersonate_another() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read-write=>"));
     operator.call("account add bob").ok();
     operator.call("account delete bob").ok();
 
@@ -263,9 +263,9 @@ fn account_cannot_impersonate_another() {
 fn ban_or_demotion_revokes_tokens_issued_by_admin() {
     for revocation in ["ban eve", "account change eve role=user"] {
         let hub = Hub::start();
-        let mut operator = with_admin(&hub);
+        let mut operator = add_admin(&hub);
         operator.call("account add eve role=admin").ok();
-        let backdoor = token(&mut login(&hub, &token(&mut operator, "eve")), "ann");
+        let backdoor = create_token(&mut login(&hub, &create_token(&mut operator, "eve")), "ann");
         let mut eve = login(&hub, &backdoor);
 
         operator.call(revocation).ok();
@@ -277,8 +277,8 @@ fn ban_or_demotion_revokes_tokens_issued_by_admin() {
 #[test]
 fn revocation_is_enforced_before_next_pipelined_command() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read=ops"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read=ops"));
     eve.call("subscribe ops").ok();
 
     let commands = [
@@ -298,12 +298,15 @@ fn revocation_is_enforced_before_next_pipelined_command() {
 #[test]
 fn address_ban_cancels_anonymous_schedules() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("allow everyone ops write").ok();
     for addr in ["192.0.2.1", "192.0.2.2"] {
         proxied_request(&hub, addr, "POST /ops?in=1h", "x").ok();
     }
-    let authorization = format!("Authorization: Bearer {}", token(&mut operator, "ann"));
+    let authorization = format!(
+        "Authorization: Bearer {}",
+        create_token(&mut operator, "ann")
+    );
     hub.http(
         "POST /ops?in=1h",
         &[&authorization, "X-Forwarded-For: 192.0.2.1"],
@@ -319,7 +322,7 @@ fn address_ban_cancels_anonymous_schedules() {
 fn startup_completes_interrupted_ban_cleanup() {
     let storage = Backend::Sqlite.storage().unwrap();
     let mut hub = storage.hub().start();
-    let token = account(&mut with_admin(&hub), "eve", "read-write=>");
+    let token = add_account(&mut add_admin(&hub), "eve", "read-write=>");
     login(&hub, &token).call("schedule ops 1h late").ok();
     let mut device = Connect {
         id: "app",
@@ -346,8 +349,8 @@ fn startup_completes_interrupted_ban_cleanup() {
 #[test]
 fn queued_mqtt_messages_are_authorized_on_delivery() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let token = account(&mut operator, "eve", "read=>");
+    let mut operator = add_admin(&hub);
+    let token = add_account(&mut operator, "eve", "read=>");
     // A Receive Maximum of 1 leaves all but the first message in the queue.
     let mut device = Connect {
         token: &token,
@@ -375,11 +378,11 @@ fn queued_mqtt_messages_are_authorized_on_delivery() {
 /// Starts a hub with a `deploy` request pending at the first of two providers.
 ///
 /// Returns the hub, the operator, the providers, the caller and the request ID.
-fn pending_request() -> (Hub, Client, [Client; 2], Client, String) {
+fn start_with_pending_request() -> (Hub, Client, [Client; 2], Client, String) {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     let [mut first, mut second, mut caller] = ["first", "second", "caller"]
-        .map(|name| login(&hub, &account(&mut operator, name, "read-write=>")));
+        .map(|name| login(&hub, &add_account(&mut operator, name, "read-write=>")));
     first.call("serve deploy").ok();
     caller.send_json(
         json!({"op": "request", "id": 1, "service": "deploy", "data": 1, "timeout_ms": 600_000}),
@@ -391,7 +394,7 @@ fn pending_request() -> (Hub, Client, [Client; 2], Client, String) {
 
 #[test]
 fn request_is_reauthorized_before_redelivery() {
-    let (_hub, mut operator, [first, mut second], mut caller, _) = pending_request();
+    let (_hub, mut operator, [first, mut second], mut caller, _) = start_with_pending_request();
     operator.call("deny caller service:deploy").ok();
     drop(first);
 
@@ -401,7 +404,8 @@ fn request_is_reauthorized_before_redelivery() {
 
 #[test]
 fn response_from_revoked_provider_is_rejected() {
-    let (_hub, mut operator, [mut first, mut second], mut caller, id) = pending_request();
+    let (_hub, mut operator, [mut first, mut second], mut caller, id) =
+        start_with_pending_request();
     operator.call("deny first service:deploy").ok();
     assert_eq!(
         first.call(&format!("respond {id} forged")).code(),

@@ -121,7 +121,7 @@ fn failed_logins_are_logged_on_every_protocol() {
 }
 
 #[test]
-fn access_changes_are_logged_with_their_actor() {
+fn access_changes_are_logged_with_author() {
     let hub = hub_with_accounts();
     let [mut ann, _bob] = ["ann", "bob"].map(|name| {
         let mut client = hub.client(Encoding::Json);

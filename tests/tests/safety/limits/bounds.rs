@@ -72,7 +72,7 @@ fn templates_and_json_bodies_use_bounded_memory() {
 }
 
 #[test]
-fn only_attachments_may_exceed_frame_limit() {
+fn only_attachments_may_exceed_max_frame_size() {
     let hub = Hub::with(["--max-frame", "64KiB"]);
     let body = json!("x".repeat(70_000)).to_string();
     for header in ["Up: 1", "Content-Encoding: aes128gcm", "Template: 1"] {
@@ -86,7 +86,7 @@ fn only_attachments_may_exceed_frame_limit() {
 }
 
 #[test]
-fn message_expanding_beyond_outbox_limit_is_always_rejected() {
+fn message_larger_than_outbox_after_escaping_is_rejected() {
     let hub = Hub::with(["--max-queue", "128KiB", "--nats", "127.0.0.1:0"]);
     let mut bob = hub.named(Encoding::Text, "bob");
     bob.call("subscribe ops").ok();
@@ -274,7 +274,7 @@ fn trickled_headers_do_not_extend_idle_timeout() {
 fn long_headers_are_parsed_once_for_all_filters() {
     let hub = Hub::start();
     let mut publisher = hub.client(Encoding::Json);
-    let mut publish = |title: &str| {
+    let mut measure_publishes = |title: &str| {
         let command = json!({"op": "publish", "channel": "ops", "data": title, "headers": {"title": title, "tags": "a,\n".repeat(200_000)}});
         let before = hub.process().cpu_time();
         for _ in 0..10 {
@@ -289,16 +289,16 @@ fn long_headers_are_parsed_once_for_all_filters() {
     };
 
     let mut streams = vec![open(0)];
-    let with_one = publish("0");
+    let one_stream_time = measure_publishes("0");
     streams.extend((1..48).map(open));
-    let with_many = publish("7");
+    let many_streams_time = measure_publishes("7");
     assert_eq!(
         [streams[0].expect_line(), streams[7].expect_line()],
         ["0", "7"]
     );
     assert!(
-        with_many < 5 * with_one,
-        "CPU time grew from {with_one:?} to {with_many:?}"
+        many_streams_time < 5 * one_stream_time,
+        "CPU time grew from {one_stream_time:?} to {many_streams_time:?}"
     );
 }
 
@@ -328,7 +328,7 @@ fn filters_apply_to_large_messages() {
 }
 
 #[test]
-fn wildcards_per_replay_are_limited() {
+fn number_of_patterns_per_replay_is_limited() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     for channel in ["a", "a0.x", "a0.y", "a00.x", "b.x"] {
@@ -354,7 +354,7 @@ fn wildcards_per_replay_are_limited() {
 }
 
 #[test]
-fn schedules_due_together_are_rate_limited() {
+fn large_schedules_due_simultaneously_are_paced() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
     // This encodes to 1.2 MB, more than an eighth of the outbox limit.

@@ -48,14 +48,14 @@ fn lists_are_filtered_before_they_are_truncated() {
         admin.call(&format!("schedule hidden 1h {padding}")).ok();
     }
     admin.call("subscribe shown").ok();
-    let mut shown = cluster.hub(0).operator();
+    let mut visible_client = cluster.hub(0).operator();
     for line in [
         "name shown",
         "subscribe shown",
         "serve shown",
         "schedule shown 2h x",
     ] {
-        shown.call(line).ok();
+        visible_client.call(line).ok();
     }
 
     let lists = [

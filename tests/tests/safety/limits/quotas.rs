@@ -1,6 +1,6 @@
 //! One account or anonymous address cannot exhaust a shared resource, directly or through a proxy.
 
-use crate::fixture::{PASSWORD, pipeline, token, try_login as login};
+use crate::fixture::{PASSWORD, create_token, pipeline, try_login as login};
 use hubbub_shared::protocol::limits::{MAX_GROUPS_PER_CHANNEL, MAX_TOKENS_PER_DAY};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::client::http::{head, request_on};
@@ -25,7 +25,7 @@ fn add_accounts(hub: Hub) -> (Hub, [String; 2]) {
         admin
             .call(&format!("account add {name} can=read-write=>"))
             .ok();
-        token(&mut admin, name)
+        create_token(&mut admin, name)
     });
     (hub, tokens)
 }
@@ -39,7 +39,7 @@ fn bearer(token: &str) -> String {
 }
 
 /// Opens a stream or download. Returns `None` unless the status is 200.
-fn get(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
+fn open_stream(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
     let mut socket = hub.socket();
     socket.send(format!(
         "GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n"
@@ -50,7 +50,7 @@ fn get(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
 }
 
 #[test]
-fn connection_quota_defaults_to_half_of_limit() {
+fn connection_quota_defaults_to_half_of_max_clients() {
     for (limit, expected) in [("0", 18..=19), ("30", 30..=30)] {
         let (hub, [eve, bob]) =
             hub_with_accounts(&["--max-clients", "40", "--user-connections", limit]);
@@ -82,9 +82,9 @@ fn unauthenticated_connections_are_evicted_on_every_port() {
     let mut logged_in = login(&hub, &eve).unwrap();
     for addr in [
         hub.addr(),
-        hub.port("http"),
-        hub.port("mqtt"),
-        hub.port("nats"),
+        hub.protocol_addr("http"),
+        hub.protocol_addr("mqtt"),
+        hub.protocol_addr("nats"),
     ] {
         let mut total = || {
             logged_in.call("stats").json()["clients_total"]
@@ -110,7 +110,7 @@ fn ping_does_not_extend_login_timeout() {
 }
 
 #[test]
-fn address_over_quota_can_only_log_in() {
+fn anonymous_client_over_quota_can_only_log_in() {
     let (hub, [eve, _]) = hub_with_accounts(&["--user-connections", "2"]);
     hub.operator().call("allow everyone status read-write").ok();
     let _connections = [(); 2].map(|()| hub.stream("/status/json", &[]));
@@ -128,7 +128,7 @@ fn proxied_clients_have_separate_quotas() {
     hub.operator().call("allow everyone status read-write").ok();
     let forwarded_for = |addr: &str| format!("X-Forwarded-For: {addr}");
     let stream = |n| {
-        get(
+        open_stream(
             &hub,
             "/status/json",
             &forwarded_for(&format!("10.0.0.{n}, 2001:db8::{n}")),
@@ -165,7 +165,7 @@ fn proxied_clients_have_separate_quotas() {
 fn only_trusted_proxies_set_client_address() {
     // `banned` is the index of the forwarded address that the hub treats as the client's, so that
     // banning it blocks the request.
-    for (trusted, banned) in [
+    for (trusted, expected_index) in [
         ("none", None),
         ("127.0.0.1", Some(1)),
         ("127.0.0.1,10.0.0.0/8", Some(0)),
@@ -181,14 +181,15 @@ fn only_trusted_proxies_set_client_address() {
             .status
                 == 403
         });
-        assert_eq!(found, banned, "{trusted}");
+        assert_eq!(found, expected_index, "{trusted}");
     }
 }
 
 #[test]
 fn account_may_use_half_of_stream_filter_limit() {
     let (hub, [eve, bob]) = hub_with_accounts(&[]);
-    let open = |token: &str, n: usize| get(&hub, &format!("/ops/json?title={n}"), &bearer(token));
+    let open =
+        |token: &str, n: usize| open_stream(&hub, &format!("/ops/json?title={n}"), &bearer(token));
     let connections: Vec<_> = (0..500).map_while(|n| open(&eve, n)).collect();
     assert_eq!(connections.len(), 250);
     assert!(open(&eve, 0).is_some() && open(&bob, 999).is_some());
@@ -234,7 +235,7 @@ fn pending_requests_and_services_share_one_memory_quota() {
 }
 
 #[test]
-fn uploads_evict_only_own_files() {
+fn upload_evicts_only_files_of_same_account() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--files", "100KiB"]);
     let put = |token: &str, to: &str, size| {
         hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0xff; size])
@@ -253,8 +254,8 @@ fn uploads_evict_only_own_files() {
         ),
         (413, 403)
     );
-    let exists =
-        urls.map(|url| get(&hub, &url[url.find("/file/").unwrap()..], "Accept: */*").is_some());
+    let exists = urls
+        .map(|url| open_stream(&hub, &url[url.find("/file/").unwrap()..], "Accept: */*").is_some());
     assert!(exists[0] && exists[7]);
     assert_eq!(exists.iter().filter(|exists| **exists).count(), 4);
 }
@@ -327,7 +328,7 @@ fn offline_sessions_cannot_starve_other_accounts() {
 }
 
 #[test]
-fn rate_limits_count_all_content() {
+fn byte_rate_limit_counts_every_kind_of_content() {
     let large = "x".repeat(1_000);
     let commands = [
         json!({"op": "publish", "channel": "a", "data": 1, "headers": {"x": large}}),
@@ -348,7 +349,7 @@ fn rate_limits_count_all_content() {
 }
 
 #[test]
-fn worker_time_is_shared_by_account_not_by_connection() {
+fn worker_time_is_divided_among_accounts_not_connections() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--workers", "1"]);
     let request =
         |n| json!({"op": "request", "service": "fibonacci", "data": n, "timeout_ms": 600_000});
@@ -377,7 +378,7 @@ fn worker_time_is_shared_by_account_not_by_connection() {
 }
 
 #[test]
-fn account_may_use_half_of_groups_per_channel() {
+fn account_may_use_half_of_channel_group_limit() {
     let (hub, [eve, bob]) = hub_with_accounts(&[]);
     let mut eve = Connect {
         token: &eve,

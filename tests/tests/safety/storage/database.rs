@@ -1,7 +1,7 @@
 //! A server does not start if its accounts or ACL rules are missing or corrupt, and its data files
 //! are private.
 
-use crate::fixture::{PASSWORD, login, token, try_login, with_admin};
+use crate::fixture::{PASSWORD, add_admin, create_token, login, try_login};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::{Encoding, Hub, Storage, on_every_store};
@@ -118,8 +118,8 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
 fn accounts_and_revocations_survive_wal_loss() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
-    let mut operator = with_admin(&hub);
-    let [valid, revoked] = [(); 2].map(|()| token(&mut operator, "ann"));
+    let mut operator = add_admin(&hub);
+    let [valid, revoked] = [(); 2].map(|()| create_token(&mut operator, "ann"));
     operator.call(&format!("token delete {revoked}")).ok();
     hub.kill();
     fs::remove_file(storage.path().join("hubbub.db-wal")).unwrap();
@@ -133,11 +133,11 @@ fn accounts_and_revocations_survive_wal_loss() {
 fn logout_survives_wal_loss() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator
         .call(&format!("account change ann {PASSWORD}"))
         .ok();
-    let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
+    let session = create_token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
     // An ACL change triggers a checkpoint, which moves the token from the WAL to the database file.
     operator.call("allow everyone public read").ok();
     let mut client = login(&hub, &session);
@@ -145,7 +145,7 @@ fn logout_survives_wal_loss() {
     client.expect_close("not-allowed");
     // Wait for the logout to commit by making another change, since commits are ordered. Creating a
     // token is suitable because it does not trigger a checkpoint.
-    token(&mut operator, "ann");
+    create_token(&mut operator, "ann");
     hub.kill();
     fs::remove_file(storage.path().join("hubbub.db-wal")).unwrap();
 
@@ -153,8 +153,8 @@ fn logout_survives_wal_loss() {
 }
 
 #[test]
-fn missing_rows_fail_check_and_startup_until_repaired() {
-    for (loss, remedy) in [
+fn check_and_startup_fail_until_missing_rows_are_repaired() {
+    for (corruption, remedy) in [
         (
             "DELETE FROM channel",
             "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)",
@@ -166,7 +166,7 @@ fn missing_rows_fail_check_and_startup_until_repaired() {
     ] {
         let storage = Backend::Sqlite.storage().unwrap();
         let token = create_restricted_hub(&storage);
-        storage.sql(loss);
+        storage.sql(corruption);
         let mut check = std::process::Command::new(hubbub_tests::process::binaries::hubbubd());
         check
             .args(["check", "--database", "--data-dir"])
@@ -184,7 +184,7 @@ fn missing_rows_fail_check_and_startup_until_repaired() {
 }
 
 #[test]
-fn data_directory_without_marker_is_protected() {
+fn startup_checks_apply_without_marker_file() {
     let storage = Backend::Sqlite.storage().unwrap();
     create_restricted_hub(&storage);
     fs::remove_file(storage.path().join("store")).unwrap();
@@ -194,7 +194,7 @@ fn data_directory_without_marker_is_protected() {
 }
 
 #[test]
-fn omitted_or_emptied_postgres_prevents_startup() {
+fn omitted_store_option_or_emptied_postgres_prevents_startup() {
     let Some(storage) = Backend::Postgres.storage() else {
         return;
     };

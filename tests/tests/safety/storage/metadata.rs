@@ -1,7 +1,7 @@
 //! Channel metadata changes are committed before the reply, and the database is authoritative for
 //! every server.
 
-use crate::fixture::{account, history, login, token, with_admin};
+use crate::fixture::{add_account, add_admin, create_token, history, login};
 use hubbub_store::repository::channels::{self, Metadata};
 use hubbub_store::{Durability, WriteIntent};
 use hubbub_tests::environment::storage::Backend;
@@ -13,7 +13,7 @@ on_every_store!(
     unflushed_messages_do_not_survive_channel_recreation,
     account_ownership_and_quota_survive_restart,
     admins_are_notified_of_orphaned_channels,
-    stored_messages_of_uncached_channel_are_protected,
+    user_cannot_erase_stored_messages_of_uncached_channel,
 );
 
 fn stop(mut hub: Hub) {
@@ -95,7 +95,7 @@ fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
 fn account_ownership_and_quota_survive_restart(storage: &Storage) {
     let start = || storage.hub().args(["--max-channels", "20"]).start();
     let hub = start();
-    let bob = account(&mut with_admin(&hub), "bob", "read-write=>");
+    let bob = add_account(&mut add_admin(&hub), "bob", "read-write=>");
     for n in 0..10 {
         login(&hub, &bob).call(&format!("create c{n}")).ok();
     }
@@ -112,27 +112,27 @@ fn account_ownership_and_quota_survive_restart(storage: &Storage) {
     operator
         .call_json(json!({"op": "account", "action": "delete", "name": "bob"}))
         .ok();
-    let mut new_bob = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    let mut new_bob = login(&hub, &add_account(&mut operator, "bob", "read-write=>"));
     assert_eq!(new_bob.call("delete more").code(), "not-allowed");
     operator.call("delete more").ok();
 }
 
 fn admins_are_notified_of_orphaned_channels(storage: &Storage) {
     let hub = storage.hub().start();
-    let mut operator = with_admin(&hub);
+    let mut operator = add_admin(&hub);
     operator.call("account add zoe role=admin").ok();
-    let [bob, _] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=>"));
+    let [bob, _] = ["bob", "eve"].map(|name| add_account(&mut operator, name, "read-write=>"));
     for line in ["create ops", "create builds"] {
         login(&hub, &bob).call(line).ok();
     }
 
-    let online = login(&hub, &token(&mut operator, "ann"));
+    let online = login(&hub, &create_token(&mut operator, "ann"));
     for name in ["eve", "bob"] {
         operator
             .call_json(json!({"op": "account", "action": "delete", "name": name}))
             .ok();
     }
-    for mut admin in [online, login(&hub, &token(&mut operator, "zoe"))] {
+    for mut admin in [online, login(&hub, &create_token(&mut operator, "zoe"))] {
         let event = admin.event();
         assert_eq!(event.get("from"), "$hub");
         assert_eq!(
@@ -142,10 +142,10 @@ fn admins_are_notified_of_orphaned_channels(storage: &Storage) {
     }
 }
 
-fn stored_messages_of_uncached_channel_are_protected(storage: &Storage) {
+fn user_cannot_erase_stored_messages_of_uncached_channel(storage: &Storage) {
     let hub = storage.hub().args(["--history-age=100y"]).start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read-write=>"));
 
     let mut database = storage.open("beta");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();

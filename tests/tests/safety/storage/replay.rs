@@ -1,7 +1,7 @@
 //! Replays lose no messages, either at the switch to live delivery or when they exceed the
 //! subscriber's outbox.
 
-use crate::fixture::{account, with_admin};
+use crate::fixture::{add_account, add_admin};
 use hubbub_shared::message::id::MessageId;
 use hubbub_tests::environment::storage::Storage;
 use hubbub_tests::process::program::hubbub_command;
@@ -51,7 +51,7 @@ fn assert_contiguous(mut seqs: Vec<u64>) {
 }
 
 #[test]
-fn replayed_messages_include_matching_pattern() {
+fn replayed_messages_report_pattern_that_matched() {
     with_concurrent_publishers("1", |hub| {
         for _ in 0..ROUNDS {
             let mut client = hub.client(Encoding::Json);
@@ -112,7 +112,7 @@ fn http_stream_filter_applies_during_switch_to_live() {
 }
 
 #[test]
-fn resumed_pattern_prints_every_durable_message() {
+fn resumed_pattern_subscription_prints_every_durable_message() {
     with_concurrent_publishers("1", |hub| {
         let state = tempfile::tempdir().unwrap();
         let mut printed = 0;
@@ -152,12 +152,12 @@ fn ids_ascend_with_sequence_numbers_on_several_threads() {
 
 /// Publishes 8 KB messages round-robin through `hubs`, and asserts that a replay delivers each
 /// exactly once.
-fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
+fn assert_replays_all(hubs: &[Hub], channel_count: usize, count: usize) {
     let mut publishers: Vec<_> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for n in 0..count {
         publish(
             &mut publishers[n % hubs.len()],
-            &format!("k.{}", n % channels),
+            &format!("k.{}", n % channel_count),
             n,
             8000,
         );
@@ -243,8 +243,8 @@ fn replay_applies_backpressure_when_memory_is_low() {
 #[test]
 fn cursor_does_not_skip_temporarily_denied_channel() {
     let hub = Hub::with(["--keep", "k.>=1d"]);
-    let mut operator = with_admin(&hub);
-    let token = account(&mut operator, "bob", "read=k.>");
+    let mut operator = add_admin(&hub);
+    let token = add_account(&mut operator, "bob", "read=k.>");
     let state = tempfile::tempdir().unwrap();
     let subscribe = || {
         let mut command = hubbub_command();
@@ -277,7 +277,7 @@ fn cursor_does_not_skip_temporarily_denied_channel() {
 
 #[test]
 fn replay_terminates_when_cursor_is_at_page_boundary() {
-    let cluster = Cluster::with(2, |_, hub| hub.live_only());
+    let cluster = Cluster::with(2, |_, hub| hub.in_memory());
     cluster.wait_joined();
     let mut publisher = cluster.client(0, Encoding::Json);
     for n in 0..22 {

@@ -1,6 +1,6 @@
 //! Only an explicit command or a stored retention policy deletes data.
 
-use crate::fixture::{account, history, login, pipeline, with_admin};
+use crate::fixture::{add_account, add_admin, history, login, pipeline};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Client, Cluster, Hub, Storage, cluster, hub, on_every_store, wait};
 
@@ -10,7 +10,7 @@ on_every_store!(
     broader_rule_does_not_shorten_stored_retention,
     explicit_change_replaces_stored_retention,
     omitted_history_limit_keeps_stored_value,
-    channel_beyond_channel_limit_stays_durable,
+    channel_stays_durable_when_max_channels_is_exceeded,
     stored_keep_rule_applies_when_channels_exceed_cache,
     dead_letters_survive_sigkill,
     dead_letter_retention_is_configurable,
@@ -125,7 +125,7 @@ fn omitted_history_limit_keeps_stored_value(storage: &Storage) {
     assert_eq!(stored_messages(storage, "ops"), 10);
 }
 
-fn channel_beyond_channel_limit_stays_durable(storage: &Storage) {
+fn channel_stays_durable_when_max_channels_is_exceeded(storage: &Storage) {
     run_and_stop(storage, &[], &["publish a x", "publish b x"]);
     run_and_stop(
         storage,
@@ -270,7 +270,7 @@ fn omitted_attachment_budget_keeps_stored_value() {
 }
 
 #[test]
-fn peer_removes_stored_retention_only_with_keep_none() {
+fn only_keep_none_removes_stored_retention_through_peer() {
     let storage = Backend::Sqlite.storage().unwrap();
     run_and_stop(
         &storage,
@@ -296,7 +296,7 @@ fn peer_removes_stored_retention_only_with_keep_none() {
 }
 
 #[test]
-fn topic_change_on_peer_with_keep_option_preserves_retention() {
+fn topic_change_preserves_retention_when_peer_has_keep_option() {
     let storage = Backend::Sqlite.storage().unwrap();
     run_and_stop(&storage, &["--keep", "audit=9h"], &["create audit first"]);
     let mut alpha = storage.hub().start();
@@ -320,12 +320,12 @@ fn topic_change_on_peer_with_keep_option_preserves_retention() {
 #[test]
 fn channel_flood_does_not_evict_other_tenants() {
     let hub = Hub::with(["--max-channels", "50"]);
-    let mut operator = with_admin(&hub);
-    login(&hub, &account(&mut operator, "bob", "write=ops"))
+    let mut operator = add_admin(&hub);
+    login(&hub, &add_account(&mut operator, "bob", "write=ops"))
         .call("publish ops evidence")
         .ok();
     operator.call("publish status evidence").ok();
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=eve.>"));
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read-write=eve.>"));
 
     for n in 0..200 {
         let steps = [
@@ -349,8 +349,8 @@ fn channel_flood_does_not_evict_other_tenants() {
 #[test]
 fn channel_creator_cannot_erase_messages_of_others() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read-write=>"));
     for retention in ["1s", "forever/1B"] {
         assert_eq!(
             eve.call(&format!("create audit keep={retention}")).code(),
@@ -373,8 +373,8 @@ fn channel_creator_cannot_erase_messages_of_others() {
 #[test]
 fn channel_creator_cannot_delete_schedules_of_others() {
     let hub = Hub::start();
-    let mut operator = with_admin(&hub);
-    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+    let mut operator = add_admin(&hub);
+    let mut eve = login(&hub, &add_account(&mut operator, "eve", "read-write=>"));
     let id = operator.call("schedule alerts 1h overdue").json()["id"]
         .as_str()
         .unwrap()
@@ -390,9 +390,9 @@ fn channel_creator_cannot_delete_schedules_of_others() {
 fn channel_flood_on_peer_does_not_evict_local_channels() {
     let cluster = Cluster::with(2, |_, builder| builder.args(["--max-channels", "50"]));
     cluster.wait_joined();
-    let mut operator = with_admin(cluster.hub(0));
+    let mut operator = add_admin(cluster.hub(0));
     operator.call("publish status evidence").ok();
-    let eve = account(&mut operator, "eve", "read-write=eve.>");
+    let eve = add_account(&mut operator, "eve", "read-write=eve.>");
     let [mut subscriber, mut publisher] = [0, 1].map(|index| login(cluster.hub(index), &eve));
     subscriber.call("subscribe eve.>").ok();
     wait::until("the subscription", || {

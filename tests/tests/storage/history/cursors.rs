@@ -11,11 +11,11 @@ use std::time::{Duration, SystemTime};
 on_every_store!(
     pattern_cursor_resumes_across_servers_under_load,
     ids_follow_fastest_clock_but_time_filters_use_timestamps,
-    narrow_pattern_replays_past_many_unrelated_messages,
+    replay_finds_match_after_many_unrelated_messages,
     cursor_older_than_retention_reports_gap,
-    expired_messages_report_gap_before_deletion,
+    gap_is_reported_before_expired_messages_are_deleted,
     evicted_channel_reports_gap,
-    eviction_reports_gap_before_watermark_is_stored,
+    gap_is_reported_before_eviction_watermark_is_stored,
 );
 
 /// One year in units of the hybrid logical clock.
@@ -152,7 +152,7 @@ fn ids_follow_fastest_clock_but_time_filters_use_timestamps(storage: &Storage) {
 
 /// Each page of a replay scans a limited number of rows, so the first pages here are empty. The
 /// replay must continue past them.
-fn narrow_pattern_replays_past_many_unrelated_messages(storage: &Storage) {
+fn replay_finds_match_after_many_unrelated_messages(storage: &Storage) {
     let hub = start(storage, "alpha");
     let mut bob = hub.client(Encoding::Json);
     let noise = json!({"op": "publish", "channel": "k.noise.durable", "data": 0});
@@ -230,7 +230,7 @@ fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
         .collect()
 }
 
-fn expired_messages_report_gap_before_deletion(storage: &Storage) {
+fn gap_is_reported_before_expired_messages_are_deleted(storage: &Storage) {
     let start = || storage.hub().args(["--keep", "durable.a=1d"]).start();
     let mut hub = start();
     let cursors = ["durable", "live"].map(|kind| {
@@ -300,7 +300,7 @@ fn evicted_channel_reports_gap(storage: &Storage) {
 
 /// The eviction watermark is the database's record that channels were evicted. The gap must be
 /// reported even before that record is written.
-fn eviction_reports_gap_before_watermark_is_stored(storage: &Storage) {
+fn gap_is_reported_before_eviction_watermark_is_stored(storage: &Storage) {
     let hub = storage.hub().args(["--max-channels", "20"]).start();
     let mut bob = hub.client(Encoding::Json);
     // Nothing can be saved while this transaction is open.
@@ -332,9 +332,9 @@ fn eviction_reports_gap_before_watermark_is_stored(storage: &Storage) {
 }
 
 #[test]
-fn expired_messages_in_memory_report_gap() {
+fn gap_is_reported_when_in_memory_messages_expire() {
     let cluster =
-        hubbub_tests::Cluster::with(1, |_, hub| hub.live_only().args(["--history-age=1s"]));
+        hubbub_tests::Cluster::with(1, |_, hub| hub.in_memory().args(["--history-age=1s"]));
     let mut bob = cluster.client(0, Encoding::Json);
     let [seen, _] = ["seen", "old"]
         .map(|text| parse_id(&bob.call(&format!("publish ops {text}")).json()["id"]));

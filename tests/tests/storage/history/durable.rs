@@ -22,7 +22,7 @@ on_every_store!(
     message_is_committed_before_ack_and_delivery,
     oversized_history_reply_is_marked_truncated,
     channel_recreated_as_durable_starts_empty,
-    connected_publisher_gets_durability_after_channel_is_recreated,
+    making_channel_durable_affects_already_connected_publisher,
     retention_rules_delete_old_messages,
     idempotency_key_survives_crash,
     message_count_includes_publishes_on_killed_server,
@@ -140,7 +140,7 @@ fn channel_recreated_as_durable_starts_empty(storage: &Storage) {
     assert_eq!(history_texts(&start(storage), "alerts"), ["new"]);
 }
 
-fn connected_publisher_gets_durability_after_channel_is_recreated(storage: &Storage) {
+fn making_channel_durable_affects_already_connected_publisher(storage: &Storage) {
     let hub = start(storage);
     let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.operator());
     for n in 1..=3 {

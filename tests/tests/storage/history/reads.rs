@@ -310,7 +310,7 @@ fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
 }
 
 #[test]
-fn non_peer_server_returns_full_history_of_durable_channel() {
+fn unconnected_server_returns_full_history_of_durable_channel() {
     let Some(server) = hubbub_tests::environment::postgres::shared() else {
         return;
     };

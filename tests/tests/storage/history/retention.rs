@@ -10,7 +10,7 @@ use std::cell::Cell;
 
 on_every_store!(
     replay_examines_few_channels_per_message,
-    pages_are_full_and_complete_for_any_distribution,
+    replay_pages_are_full_and_omit_no_messages,
     messages_expire_by_their_timestamps,
     disk_budget_evicts_from_largest_non_durable_channels,
     empty_channels_are_evicted_near_channel_limit,
@@ -103,7 +103,7 @@ fn replay_examines_few_channels_per_message(storage: &Storage) {
     assert!(examined < 1_500, "{examined}");
 }
 
-fn pages_are_full_and_complete_for_any_distribution(storage: &Storage) {
+fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
     let mut database = storage.open("alpha");
     // The first 600 messages fill one channel after another, and the rest go round-robin. Three
     // messages share each clock value. Those with server number 0 are durable.
@@ -125,7 +125,7 @@ fn pages_are_full_and_complete_for_any_distribution(storage: &Storage) {
 
     let mut reader = database.reader().unwrap();
     let all: Vec<_> = (0..12).map(|n| format!("c{n}")).collect();
-    for (count, pass_names) in [(1, true), (3, true), (11, true), (1, false), (11, false)] {
+    for (count, query_by_name) in [(1, true), (3, true), (11, true), (1, false), (11, false)] {
         let names: Vec<&str> = all.iter().rev().take(count).map(String::as_str).collect();
         let accept = &|name: &str| names.contains(&name);
         let mut seqs = Vec::new();
@@ -135,7 +135,7 @@ fn pages_are_full_and_complete_for_any_distribution(storage: &Storage) {
             let query = Query {
                 after,
                 position,
-                names: pass_names.then_some(&names),
+                names: query_by_name.then_some(&names),
                 accept,
                 max_messages: 20,
                 max_bytes: 1 << 20,
@@ -159,7 +159,7 @@ fn pages_are_full_and_complete_for_any_distribution(storage: &Storage) {
             .map(|(_, record)| record.seq);
         assert_eq!(seqs, Vec::from_iter(expected), "{names:?}");
         assert!(
-            !pass_names || pages <= seqs.len() / 15 + 1,
+            !query_by_name || pages <= seqs.len() / 15 + 1,
             "{pages} pages for {names:?}"
         );
     }
@@ -223,7 +223,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                 let newest =
                     history::newest(&mut *reader, channel, HlcRange::ALL, 10, 1 << 20).unwrap();
                 let (names, accept) = ([channel], |name: &str| name == channel);
-                let [named, matching] = [Some(&names[..]), None].map(|names| {
+                let [by_name, by_predicate] = [Some(&names[..]), None].map(|names| {
                     let query = Query {
                         after: Some(0),
                         position: 0,
@@ -234,7 +234,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                     };
                     history::read(&mut *reader, &query).unwrap()
                 });
-                for page in [newest, named, matching] {
+                for page in [newest, by_name, by_predicate] {
                     assert_eq!(
                         Vec::from_iter(page.iter().map(|(_, record)| record.seq)),
                         seqs,

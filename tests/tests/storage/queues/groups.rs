@@ -5,13 +5,13 @@ use hubbub_tests::{Client, Encoding, Event, Hub, Program, Storage, on_every_stor
 use serde_json::{Value, json};
 
 on_every_store!(
-    new_group_and_leased_job_survive_crash,
+    new_group_and_in_flight_job_survive_crash,
     acked_job_is_not_redelivered_after_crash,
     deleting_channel_deletes_its_jobs,
     deleting_group_removes_jobs_and_subscriptions,
     dead_letters_are_retried_once_and_only_by_their_group,
     duplicate_publish_enqueues_one_job,
-    group_with_since_receives_history_before_new_jobs,
+    group_created_with_since_receives_history_first,
     group_cannot_evict_dead_letters_of_same_named_group,
     oldest_jobs_over_quota_become_dead_letters,
     legacy_queues_of_several_servers_are_merged,
@@ -47,7 +47,7 @@ fn job_count(client: &mut Client) -> u64 {
     groups[0]["waiting"].as_u64().unwrap() + groups[0]["in_flight"].as_u64().unwrap()
 }
 
-fn login(hub: &Hub, name: &str, rules: &str) -> Client {
+fn log_in_new_account(hub: &Hub, name: &str, rules: &str) -> Client {
     let mut operator = hub.operator();
     operator.call(&format!("account add {name} {rules}")).ok();
     let token = operator.call(&format!("token create {name}")).json()["token"]
@@ -59,7 +59,7 @@ fn login(hub: &Hub, name: &str, rules: &str) -> Client {
     client
 }
 
-fn new_group_and_leased_job_survive_crash(storage: &Storage) {
+fn new_group_and_in_flight_job_survive_crash(storage: &Storage) {
     let hub = storage.hub().start();
     let mut worker = connect_subscriber(&hub, &format!("{JOIN} wait=1d"));
     hub.operator().call("publish jobs resize").ok();
@@ -184,7 +184,7 @@ fn dead_letters_are_retried_once_and_only_by_their_group(storage: &Storage) {
 }
 
 #[test]
-fn failed_dead_letter_does_not_loop_back() {
+fn nacked_dead_letter_does_not_loop_back() {
     let hub = Hub::start();
     let mut operator = hub.operator();
     operator
@@ -237,7 +237,7 @@ fn duplicate_publish_enqueues_one_job(storage: &Storage) {
 }
 
 #[test]
-fn failed_enqueue_delivers_live_and_can_be_retried() {
+fn message_that_fails_to_enqueue_is_delivered_live_and_retryable() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
     let (mut worker, mut subscriber) = (
@@ -325,7 +325,7 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
     }
 }
 
-fn group_with_since_receives_history_before_new_jobs(storage: &Storage) {
+fn group_created_with_since_receives_history_first(storage: &Storage) {
     let hub = storage.hub().start();
     let mut publisher = hub.operator();
     // Trigger several flushes to the database in a row, which delays the next flush by two seconds.
@@ -359,13 +359,13 @@ fn group_with_since_receives_history_before_new_jobs(storage: &Storage) {
 
 fn group_cannot_evict_dead_letters_of_same_named_group(storage: &Storage) {
     let hub = storage.hub().args(["--keep", "$dead.>=30d/100KiB"]).start();
-    let mut admin = login(&hub, "ann", "role=admin");
+    let mut admin = log_in_new_account(&hub, "ann", "role=admin");
     let dead_letter = |client: &mut Client, channel: &str, data: &str| {
         client.call(&format!("publish {channel} {data}")).ok();
         settle_next(client, "nack");
     };
     let [mut bob, mut eve] = ["bob", "eve"].map(|name| {
-        let mut client = login(&hub, name, &format!("can=read-write={name}"));
+        let mut client = log_in_new_account(&hub, name, &format!("can=read-write={name}"));
         client
             .call(&format!("subscribe {name} group=workers ack=on attempts=1"))
             .ok();
@@ -389,10 +389,10 @@ fn group_cannot_evict_dead_letters_of_same_named_group(storage: &Storage) {
 #[test]
 fn only_owner_or_admin_can_delete_group() {
     let hub = Hub::start();
-    let mut admin = login(&hub, "ann", "role=admin");
+    let mut admin = log_in_new_account(&hub, "ann", "role=admin");
     let [mut bob, mut colleague] =
-        ["bob", "colleague"].map(|name| login(&hub, name, "can=read-write=jobs"));
-    let mut eve = login(&hub, "eve", "can=read=jobs");
+        ["bob", "colleague"].map(|name| log_in_new_account(&hub, name, "can=read-write=jobs"));
+    let mut eve = log_in_new_account(&hub, "eve", "can=read=jobs");
     bob.call(JOIN).ok();
     eve.call("subscribe jobs group=copy ack=on").ok();
 
@@ -412,16 +412,16 @@ fn only_owner_or_admin_can_delete_group() {
 #[test]
 fn users_cannot_exhaust_group_capacity_reserved_for_admins() {
     let hub = Hub::start();
-    let mut admin = login(&hub, "ann", "role=admin");
+    let mut admin = log_in_new_account(&hub, "ann", "role=admin");
     let channels: Vec<_> = (0..100).map(|n| format!("status.{n}")).collect();
     let subscribe = |name: &str| format!("subscribe {} group={name} ack=on", channels.join(" "));
     for n in 0..9 {
-        login(&hub, &format!("eve{n}"), "can=read=status.>")
+        log_in_new_account(&hub, &format!("eve{n}"), "can=read=status.>")
             .call(&subscribe(&format!("g{n}")))
             .ok();
     }
     assert_eq!(
-        login(&hub, "last", "can=read=status.>")
+        log_in_new_account(&hub, "last", "can=read=status.>")
             .call(&subscribe("last"))
             .code(),
         "too-many"
@@ -433,7 +433,7 @@ fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
     let hub = storage.hub().args(["--max-job-bytes", "70000"]).start();
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
-    let mut eve = login(&hub, "eve", "can=read=>");
+    let mut eve = log_in_new_account(&hub, "eve", "can=read=>");
     for line in [
         "subscribe jobs group=idle ack=on",
         "subscribe other group=empty ack=on",

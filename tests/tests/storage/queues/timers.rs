@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 on_every_store!(
     another_server_lists_and_cancels_schedule,
     schedule_keys_are_scoped_to_account_and_channel,
-    sequence_id_postpones_and_cancels_delayed_notification,
+    delayed_notification_is_replaced_and_canceled_by_sequence_id,
     ban_deletes_schedules_permanently,
     anonymous_quota_usage_survives_restart,
 );
@@ -100,7 +100,7 @@ fn schedule_keys_are_scoped_to_account_and_channel(storage: &Storage) {
     });
 }
 
-fn sequence_id_postpones_and_cancels_delayed_notification(storage: &Storage) {
+fn delayed_notification_is_replaced_and_canceled_by_sequence_id(storage: &Storage) {
     let hub = storage.hub().start();
     let mut operator = hub.operator();
     let mut stream = hub.stream("/ops/json", &[]);

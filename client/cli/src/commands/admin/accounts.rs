@@ -157,11 +157,11 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         )));
     }
 
-    let qualifier = format!("for {}", escape_text(&args.account));
+    let prompt_suffix = format!("for {}", escape_text(&args.account));
     let password = if args.no_password {
         None
     } else {
-        Some(prompt::read_new_password(&qualifier)?)
+        Some(prompt::read_new_password(&prompt_suffix)?)
     };
     let params = command_params([
         ("action", Some("add".into())),
@@ -194,9 +194,9 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         ));
     }
 
-    let qualifier = format!("for {}", escape_text(&args.account));
+    let prompt_suffix = format!("for {}", escape_text(&args.account));
     let password = if args.password {
-        Some(prompt::read_new_password(&qualifier)?)
+        Some(prompt::read_new_password(&prompt_suffix)?)
     } else {
         None
     };
@@ -386,7 +386,7 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
     let granted = (!access.eq_ignore_ascii_case("default"))
         .then(|| access.parse())
         .transpose();
-    let message = confirmation(&who, &subject, granted.unwrap_or_default());
+    let message = confirmation_message(&who, &subject, granted.unwrap_or_default());
     let params = command_params([
         ("who", Some(who)),
         ("subject", Some(subject)),
@@ -397,7 +397,7 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
 
 /// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
 /// string, which is never shown because the hub rejects the command.
-fn confirmation(who: &str, subject: &str, access: Option<Access>) -> String {
+fn confirmation_message(who: &str, subject: &str, access: Option<Access>) -> String {
     subject
         .parse()
         .map(|subject| describe_change(who, &subject, access))
@@ -421,7 +421,7 @@ pub(crate) struct DenyArgs {
 
 /// Runs `hubbub deny`.
 pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
-    let message = confirmation(&args.who, &args.subject, Some(Access::None));
+    let message = confirmation_message(&args.who, &args.subject, Some(Access::None));
     globals
         .run_admin_command(
             "deny",

@@ -44,8 +44,8 @@ pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), F
     // Ignore a failure: the hub rejects the command if the user lacks permission.
     let _ = globals.login_as_operator(&client).await;
     match command {
-        MqttCommand::Retained { pattern } => retained(globals, client, pattern).await,
-        MqttCommand::Sessions { client: name } => sessions(globals, client, name).await,
+        MqttCommand::Retained { pattern } => list_retained(globals, client, pattern).await,
+        MqttCommand::Sessions { client: name } => list_sessions(globals, client, name).await,
         MqttCommand::Discard { id } => {
             let confirmation = format!("discarded session {}\n", escape_text(&id));
             globals
@@ -74,7 +74,7 @@ pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), F
     }
 }
 
-async fn retained(
+async fn list_retained(
     globals: &Globals,
     client: Client,
     pattern: Option<String>,
@@ -108,7 +108,11 @@ async fn retained(
     command.await
 }
 
-async fn sessions(globals: &Globals, client: Client, name: Option<String>) -> Result<(), Failure> {
+async fn list_sessions(
+    globals: &Globals,
+    client: Client,
+    name: Option<String>,
+) -> Result<(), Failure> {
     let params = name.map_or(json!({}), |name| json!({ "name": name }));
     let command =
         globals.run_command_on(client, "sessions", params, |list: &SessionsReply, out| {

@@ -51,12 +51,12 @@ pub(crate) fn spawn<T: Send + 'static>(
     async_std::task::spawn(work)
 }
 
-/// Awaits `work` while displaying a progress bar. `done` returns how many of the `total` items are
-/// complete.
+/// Awaits `work` while displaying a progress bar. `completed` returns how many of the `total` items
+/// are complete.
 pub(crate) async fn with_progress<T>(
     work: impl Future<Output = T>,
     total: u64,
-    done: impl Fn() -> u64,
+    completed: impl Fn() -> u64,
 ) -> T {
     let bar = progress::bar(total, "{human_pos} of {human_len}, {per_sec:0}");
     let work = work.fuse();
@@ -64,7 +64,9 @@ pub(crate) async fn with_progress<T>(
     loop {
         select_biased! {
             output = work => return output,
-            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => bar.set_position(done().min(total)),
+                        _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {
+                            bar.set_position(completed().min(total));
+                        }
         }
     }
 }

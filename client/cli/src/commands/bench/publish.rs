@@ -131,9 +131,9 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
         .collect();
 
     let work = async {
-        let sent = try_join_all(publishing).await?;
+        let publisher_stats = try_join_all(publishing).await?;
         bench.is_publishing_done.store(true, Ordering::Relaxed);
-        Ok::<_, Failure>((sent, join_all(receiving).await))
+        Ok::<_, Failure>((publisher_stats, join_all(receiving).await))
     };
     let total = bench.args.msgs * bench.args.subs.max(1);
     let counter = if bench.args.subs > 0 {
@@ -141,8 +141,9 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
     } else {
         &bench.sent
     };
-    let (sent, received) = with_progress(work, total, || counter.load(Ordering::Relaxed)).await?;
-    report(&bench, &sent, &received).finish(globals.json)
+    let (publisher_stats, subscriber_stats) =
+        with_progress(work, total, || counter.load(Ordering::Relaxed)).await?;
+    build_report(&bench, &publisher_stats, &subscriber_stats).finish(globals.json)
 }
 
 /// The results of one publisher.
@@ -340,7 +341,11 @@ async fn receive(
     }
 }
 
-fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStats]) -> Report {
+fn build_report(
+    bench: &Benchmark,
+    publishers: &[PublisherStats],
+    subscribers: &[SubscriberStats],
+) -> Report {
     let args = &bench.args;
     let role = |name, clients, messages, time: Option<Duration>| {
         let bytes = messages * args.size as u64;
@@ -356,23 +361,29 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
         "publishers",
         args.pubs,
         args.msgs,
-        sent.iter().map(|s| s.elapsed).max(),
+        publishers.iter().map(|s| s.elapsed).max(),
     )];
     let (mut latencies, mut counts) = (Vec::new(), Vec::new());
     if args.ack {
-        latencies.push(("acknowledged", merge(sent.iter().map(|s| &s.ack_latencies))));
+        latencies.push((
+            "acknowledged",
+            merge(publishers.iter().map(|s| &s.ack_latencies)),
+        ));
     }
     let mut error = String::new();
     if args.subs > 0 {
-        let total = |count: fn(&SubscriberStats) -> u64| received.iter().map(count).sum::<u64>();
+        let total = |count: fn(&SubscriberStats) -> u64| subscribers.iter().map(count).sum::<u64>();
         let messages = total(|r| r.tally.received);
         roles.push(role(
             "subscribers",
             args.subs,
             messages,
-            received.iter().map(|r| r.last_arrival).max(),
+            subscribers.iter().map(|r| r.last_arrival).max(),
         ));
-        latencies.push(("end to end", merge(received.iter().map(|r| &r.latencies))));
+        latencies.push((
+            "end to end",
+            merge(subscribers.iter().map(|r| &r.latencies)),
+        ));
         let (lost, repeated) = (total(|r| r.tally.missing()), total(|r| r.tally.repeated));
         counts.push(("lost", lost));
         counts.push(("gaps", total(|r| r.gaps)));

@@ -66,7 +66,7 @@ struct Benchmark {
     schedule: Schedule,
     timeout: Duration,
     /// The number of the next request to send.
-    next: AtomicU64,
+    next_number: AtomicU64,
     succeeded: AtomicU64,
     failed: AtomicU64,
     first_error: Mutex<Option<String>>,
@@ -110,7 +110,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
     let bench = Arc::new(Benchmark {
         schedule: Schedule::new(start, args.rate),
         timeout,
-        next: AtomicU64::new(0),
+        next_number: AtomicU64::new(0),
         succeeded: AtomicU64::new(0),
         failed: AtomicU64::new(0),
         first_error: Mutex::new(None),
@@ -131,7 +131,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
     for client in callers.into_iter().chain(provider) {
         let _ = client.close().await;
     }
-    report(&bench, &latencies, elapsed).finish(globals.json)
+    build_report(&bench, &latencies, elapsed).finish(globals.json)
 }
 
 /// Responds to each request with its own payload, with unlimited concurrency.
@@ -149,7 +149,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
     let mut latencies = Latencies::new();
     let mut text = stamp::blank_payload(bench.args.size);
     loop {
-        let number = bench.next.fetch_add(1, Ordering::Relaxed);
+        let number = bench.next_number.fetch_add(1, Ordering::Relaxed);
         if number >= bench.args.msgs || bench.failed.load(Ordering::Relaxed) >= MAX_FAILURES {
             return Ok(latencies);
         }
@@ -187,7 +187,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
     }
 }
 
-fn report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report {
+fn build_report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report {
     let args = &bench.args;
     let messages = bench.succeeded.load(Ordering::Relaxed);
     let mut merged = Latencies::new();

@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_add_up() {
+    fn client_shares_add_up_to_total() {
         let shares = |total, clients| {
             (0..clients)
                 .map(|i| client_share(total, clients, i))

@@ -43,8 +43,8 @@ struct SubscriberStats {
     messages: u64,
     bytes: u64,
     gaps: u64,
-    first: Option<Instant>,
-    last: Option<Instant>,
+    first_arrival: Option<Instant>,
+    last_arrival: Option<Instant>,
 }
 
 /// Runs `hubbub bench sub`.
@@ -78,7 +78,7 @@ pub(super) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
         received.load(Ordering::Relaxed)
     })
     .await;
-    report(&args, &results).finish(globals.json)
+    build_report(&args, &results).finish(globals.json)
 }
 
 async fn receive(
@@ -93,14 +93,14 @@ async fn receive(
         match receiver.next().await {
             Item::Message(message) => {
                 let now = Instant::now();
-                stats.first.get_or_insert(now);
-                stats.last = Some(now);
+                stats.first_arrival.get_or_insert(now);
+                stats.last_arrival = Some(now);
                 stats.messages += 1;
                 stats.bytes += payload_bytes(message.data.get());
                 received.fetch_add(1, Ordering::Relaxed);
             }
             Item::Gap(missed) => stats.gaps += missed,
-            Item::Idle if stats.first.is_none() => {}
+            Item::Idle if stats.first_arrival.is_none() => {}
             Item::Idle => {
                 print_notice(&format!("subscriber {number} timed out"));
                 break;
@@ -124,11 +124,11 @@ fn payload_bytes(json: &str) -> u64 {
     json.len() as u64 - if json.starts_with('"') { 2 } else { 0 }
 }
 
-fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
+fn build_report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
     let total = |count: fn(&SubscriberStats) -> u64| results.iter().map(count).sum::<u64>();
     let (messages, gaps) = (total(|r| r.messages), total(|r| r.gaps));
-    let first = results.iter().filter_map(|r| r.first).min();
-    let last = results.iter().filter_map(|r| r.last).max();
+    let first = results.iter().filter_map(|r| r.first_arrival).min();
+    let last = results.iter().filter_map(|r| r.last_arrival).max();
     let time = first
         .zip(last)
         .map_or(Duration::ZERO, |(first, last)| last - first);
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_messages_count_as_lost_without_gap_notice() {
+    fn all_missing_messages_count_as_lost() {
         let args = SubArgs {
             channels: vec!["a".into(), "b.*".into()],
             msgs: 10,
@@ -183,7 +183,7 @@ mod tests {
             gaps: 2,
             ..SubscriberStats::default()
         };
-        let report = report(&args, &[full, partial]);
+        let report = build_report(&args, &[full, partial]);
         assert_eq!(report.counts, [("lost", 3), ("gaps", 2)]);
         assert_eq!(report.error, "of 20 messages, 3 did not arrive");
         assert_eq!(report.target, "a b.*");

@@ -272,7 +272,7 @@ impl Checkpoint {
     }
 
     /// Returns `true` if the save interval has elapsed.
-    pub(crate) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_save_overdue(&self) -> bool {
         self.saved_at.is_none_or(|at| at.elapsed() > SAVE_INTERVAL)
     }
 

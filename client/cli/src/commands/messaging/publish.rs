@@ -277,19 +277,21 @@ async fn publish_text(
     let data =
         parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
     let Some(path) = &args.file else {
-        return send(globals, &args, text, data, expand_templates).await;
+        return publish_or_schedule(globals, &args, text, data, expand_templates).await;
     };
 
-    let file = upload(globals, &args, path).await?;
-    args.headers
-        .push(("attachment".to_owned(), serde_json::json!(file).to_string()));
-    send(globals, &args, text, data, expand_templates).await?;
+    let attachment = upload(globals, &args, path).await?;
+    args.headers.push((
+        "attachment".to_owned(),
+        serde_json::json!(attachment).to_string(),
+    ));
+    publish_or_schedule(globals, &args, text, data, expand_templates).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::lock();
         out.text(&format!(
             "attached {}: {}\n",
-            escape_text(&file.name),
-            escape_text(&file.url)
+            escape_text(&attachment.name),
+            escape_text(&attachment.url)
         ))?;
         out.flush()?;
     }
@@ -298,7 +300,7 @@ async fn publish_text(
 
 /// Publishes or schedules `text`. `data` is `text` converted to a payload, and is used only for
 /// scheduling.
-async fn send(
+async fn publish_or_schedule(
     globals: &Globals,
     args: &PubArgs,
     text: &str,

@@ -11,7 +11,7 @@ use hubbub_console::output::{OutputFormat, push_payload};
 use hubbub_console::table::{Align, Table};
 use hubbub_shared::datetime;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::text::push_title;
+use hubbub_shared::encoding::text::push_title_and_attachment;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -178,7 +178,7 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
             ]);
             for entry in &list.schedules {
                 let mut message = Vec::new();
-                push_title(entry.headers.as_json(), &mut message);
+                push_title_and_attachment(entry.headers.as_json(), &mut message);
                 push_payload(&entry.data, OutputFormat::Raw, &mut message);
                 table.add_row([
                     entry.id.to_string(),

@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a running job is reported as in progress, which renews its lease and
 /// prevents redelivery. This is a third of the ack timeout.
-const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The redelivery delay after the first failure. It quadruples with each attempt, so five attempts
 /// take about 20 seconds.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -258,7 +258,7 @@ impl Subscriber {
                 delivery = self.subscription.next() => self.handle_delivery(delivery)?,
                 event = self.events.select_next_some() => event_notice(&event),
                 _ = FutureExt::fuse(save) => {
-                    self.save();
+                    self.save_checkpoint();
                     None
                 }
                 _ = FutureExt::fuse(deadline) => return Err(self.timeout_failure()),
@@ -278,7 +278,7 @@ impl Subscriber {
         }
     }
 
-    fn save(&mut self) {
+    fn save_checkpoint(&mut self) {
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.save();
         }
@@ -369,7 +369,7 @@ async fn print_to(
         // periodically here, so that the checkpoint still advances.
         if std::mem::take(&mut is_save_due) {
             flush(out, subscriber)?;
-            subscriber.save();
+            subscriber.save_checkpoint();
         }
         // Flush only when no item is ready. This batches the output of a burst without delaying a
         // single message.
@@ -384,7 +384,7 @@ async fn print_to(
             Item::Message(message) => {
                 if let Some(checkpoint) = &mut subscriber.checkpoint {
                     checkpoint.begin(&message);
-                    is_save_due = checkpoint.is_overdue();
+                    is_save_due = checkpoint.is_save_overdue();
                 }
                 line.clear();
                 render::push_message(&message, subscriber.format, out.style, &mut line);
@@ -478,7 +478,7 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
     let succeeded = loop {
         futures::select_biased! {
             succeeded = running => break succeeded,
-            _ = FutureExt::fuse(Timer::after(LEASE_RENEWAL_INTERVAL)) => {
+            _ = FutureExt::fuse(Timer::after(IN_PROGRESS_INTERVAL)) => {
                 // If the lease has expired, the ack or nack below reports it.
                 let _ = client.in_progress(&message).await;
             }

@@ -88,7 +88,7 @@ pub(super) async fn run(
     args: StartArgs,
 ) -> Result<(), Failure> {
     if let Some(server) = find_servers(globals).first() {
-        return Err(already_running(server));
+        return Err(already_running_failure(server));
     }
 
     let timeout = globals.timeout.unwrap_or(STARTUP_TIMEOUT);
@@ -113,7 +113,7 @@ pub(super) async fn run(
     // Check again, because another `start` command may have finished while this one waited for the
     // lock.
     if let Some(server) = find_servers(globals).first() {
-        return Err(already_running(server));
+        return Err(already_running_failure(server));
     }
 
     let (ready_file, log_path) = (data_dir.join(READY_FILE), data_dir.join(LOG_FILE));
@@ -175,9 +175,10 @@ pub(super) async fn run(
         }
     };
     // The cause may be another server that was started concurrently.
-    Err(find_servers(globals)
-        .first()
-        .map_or_else(|| with_log_tail(failure, &log_path), already_running))
+    Err(find_servers(globals).first().map_or_else(
+        || with_log_tail(failure, &log_path),
+        already_running_failure,
+    ))
 }
 
 fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), Failure> {
@@ -239,7 +240,7 @@ fn set_cloexec_on_inherited_fds() -> io::Result<()> {
     Ok(())
 }
 
-fn already_running(server: &RunningServer) -> Failure {
+fn already_running_failure(server: &RunningServer) -> Failure {
     let location = server.pid_and_addr();
     let suffix = if server.is_managed() {
         String::new()

@@ -44,7 +44,7 @@ pub(super) fn local_error(message: impl Into<String>) -> Abort {
 }
 
 /// Registers handlers for the signals that stop a command.
-pub(super) fn stop_signals() -> Result<Signals, Failure> {
+pub(super) fn register_stop_signals() -> Result<Signals, Failure> {
     Signals::new([Signal::Int, Signal::Term, Signal::Hup])
         .map_err(|error| Failure::usage(format!("cannot install signal handlers: {error}")))
 }

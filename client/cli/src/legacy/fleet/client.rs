@@ -4,7 +4,7 @@
 //! that runs a fleet of such clients. A child process does the writing, so a slow disk never delays
 //! messages to the coordinator.
 
-use super::abort::{Abort, interruptible, local_error, stop_signals};
+use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::monitor::{ProcessMonitor, Sample};
 use super::plan::{MB, Plan};
 use super::wire::{Coordinator, Stage};
@@ -78,7 +78,7 @@ pub(super) async fn run(
     args: ClientArgs,
 ) -> Result<(), Abort> {
     let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local_error)?;
-    let mut signals = stop_signals()?;
+    let mut signals = register_stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let dir = create_work_dir(&parent, &plan)?;
     let mut writer = WriterProcess::spawn(&dir, &plan)?;
@@ -306,7 +306,7 @@ impl Session<'_> {
                     self.coordinator.stage = Stage::IdAssigned;
                     return Ok(id.to_owned());
                 }
-                Some((other, None)) => return Err(self.coordinator.not_a_coordinator(other)),
+                Some((other, None)) => return Err(self.coordinator.not_a_coordinator_error(other)),
                 None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
                     let message = "timed out waiting for a free slot";
                     return Err(Failure::timeout(message).into());

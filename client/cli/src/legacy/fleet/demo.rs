@@ -1,7 +1,7 @@
 //! `hubbub legacy fleet demo`: runs a temporary hub as the test coordinator, starts three disk
 //! write test clients with different settings, and prints their report.
 
-use super::abort::{Abort, interruptible, local_error, stop_signals};
+use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::plan::Plan;
 use super::reports;
 use super::work_dir::WorkDir;
@@ -64,7 +64,7 @@ pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> 
     let (_, chunk_mb, file_mb) = CLIENTS[CLIENTS.len() - 1];
     Plan::new(args.runtime, chunk_mb.into(), file_mb.into()).map_err(local_error)?;
 
-    let mut signals = stop_signals()?;
+    let mut signals = register_stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     // The path must be absolute because the hub runs with a different working directory.
     let created = std::path::absolute(&parent)

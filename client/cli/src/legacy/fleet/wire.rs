@@ -76,21 +76,21 @@ impl Coordinator {
     /// Sends one line.
     pub(super) async fn send(&mut self, line: &str) -> Result<(), Abort> {
         let sent = self.stream.write_all(format!("{line}\n").as_bytes()).await;
-        sent.map_err(|error| self.connection_lost(&error.to_string()))
+        sent.map_err(|error| self.connection_lost_error(&error.to_string()))
     }
 
     /// Receives the next line.
     pub(super) async fn recv(&mut self, signals: &mut Signals) -> Result<String, Abort> {
         match interruptible(signals, self.lines.next()).await? {
             Ok(Some(line)) => Ok(line),
-            Ok(None) => Err(self.connection_lost("connection closed by peer")),
-            Err(error) => Err(self.connection_lost(&error.to_string())),
+            Ok(None) => Err(self.connection_lost_error("connection closed by peer")),
+            Err(error) => Err(self.connection_lost_error(&error.to_string())),
         }
     }
 
     /// Creates the error for an invalid response to the ID request (`get_cid`). Such a response
     /// suggests that the server is not a coordinator.
-    pub(super) fn not_a_coordinator(&self, response: &str) -> Abort {
+    pub(super) fn not_a_coordinator_error(&self, response: &str) -> Abort {
         let message = format!(
             "no coordinator at {}: unexpected response {}; {START_COORDINATOR_HINT}",
             self.addr,
@@ -99,7 +99,7 @@ impl Coordinator {
         Failure::new(Exit::NoConnection, message).into()
     }
 
-    fn connection_lost(&self, reason: &str) -> Abort {
+    fn connection_lost_error(&self, reason: &str) -> Abort {
         let addr = &self.addr;
         let message = match self.stage {
             Stage::IdRequested => format!(

@@ -52,7 +52,7 @@ impl Drop for WorkDir {
 
 /// Returns `true` if `path` looks newly created by [`WorkDir::create`]: it has the prefix, belongs
 /// to this user and is empty.
-pub(super) fn is_fresh(path: &Path) -> io::Result<bool> {
+pub(super) fn is_newly_created(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let has_prefix = path
         .file_name()
@@ -87,11 +87,14 @@ mod tests {
     fn drop_removes_directory_recursively() {
         let parent = tempfile::tempdir().unwrap();
         let dir = WorkDir::create(parent.path(), PREFIX).unwrap();
-        assert!(is_fresh(dir.path()).unwrap());
+        assert!(is_newly_created(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "x").unwrap();
-        assert!(!is_fresh(dir.path()).unwrap(), "the directory is not empty");
         assert!(
-            !is_fresh(parent.path()).unwrap(),
+            !is_newly_created(dir.path()).unwrap(),
+            "the directory is not empty"
+        );
+        assert!(
+            !is_newly_created(parent.path()).unwrap(),
             "the name lacks the prefix"
         );
         assert!(available_space(dir.path()).unwrap() > 0);

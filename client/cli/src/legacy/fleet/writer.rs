@@ -53,7 +53,7 @@ pub(super) struct WriterArgs {
 /// Runs `hubbub legacy fleet writer`.
 pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     // The directory is removed recursively on exit, so reject one that may hold other data.
-    if !work_dir::is_fresh(&args.dir).unwrap_or(false) {
+    if !work_dir::is_newly_created(&args.dir).unwrap_or(false) {
         let message =
             "the writer requires an empty directory created by `hubbub legacy fleet client`";
         return Err(Failure::usage(message));
@@ -75,7 +75,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
         writer.write_chunk(args.chunk_bytes.min(args.file_bytes), None)?;
         let elapsed = started.elapsed();
         writer.discard_trial()?;
-        report(&format!("trial {}", elapsed.as_micros()))?;
+        report_to_parent(&format!("trial {}", elapsed.as_micros()))?;
 
         let mut line = String::new();
         if stdin.read_line(&mut line)? == 0 {
@@ -86,7 +86,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
         let started = Instant::now();
         let acks = spawn_ack_reader(args.dir.clone())?;
         writer.write_until(started + Duration::from_micros(args.runtime_us), &acks)?;
-        report(&format!("over {}", started.elapsed().as_micros()))?;
+        report_to_parent(&format!("over {}", started.elapsed().as_micros()))?;
         // Stay alive until stdin closes, so that the parent can take its final sample.
         while acks.recv().is_ok() {}
         Ok(())
@@ -95,7 +95,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     if let Err(error) = result {
         let message = writer.describe_error(&error);
         // Remove the directory here, because the parent may already have exited.
-        let _ = report(&format!("failed {message}"));
+        let _ = report_to_parent(&format!("failed {message}"));
         work_dir::remove(&args.dir);
         return Err(Failure::silent(Exit::Usage));
     }
@@ -104,7 +104,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
 }
 
 /// Writes a progress line to stdout, for the parent process.
-fn report(line: &str) -> io::Result<()> {
+fn report_to_parent(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")?;
     out.flush()
@@ -195,7 +195,7 @@ impl<'a> Writer<'a> {
             )? {
                 return Ok(());
             }
-            report(&format!("wrote {}", self.bytes_written))?;
+            report_to_parent(&format!("wrote {}", self.bytes_written))?;
             if self
                 .current_file
                 .as_ref()
@@ -208,7 +208,7 @@ impl<'a> Writer<'a> {
                 if let Some(oldest) = self.completed_files.checked_sub(2) {
                     remove_file(&self.path(oldest))?;
                 }
-                report(&format!("roll {}", self.completed_files))?;
+                report_to_parent(&format!("roll {}", self.completed_files))?;
             }
         }
     }

@@ -82,8 +82,9 @@ impl App {
         self.active_mut().draft.take();
         self.record_history(&line);
         self.active_mut().scroll_to_newest();
-        let is_bare_part = hub_op(&line) == Some(Op::Unsubscribe) && !line.trim().contains(' ');
-        if is_bare_part && self.active().kind == ConversationKind::Anonymous {
+        let is_part_without_args =
+            hub_op(&line) == Some(Op::Unsubscribe) && !line.trim().contains(' ');
+        if is_part_without_args && self.active().kind == ConversationKind::Anonymous {
             return self.remove_conversation(self.active_index);
         }
 
@@ -205,9 +206,9 @@ impl App {
         }
 
         // `line` is empty for the automatic joins at startup.
-        let is_text = !line.is_empty() && is_message(line);
+        let is_message_text = !line.is_empty() && is_message(line);
         for failure in &result.failures {
-            let text = match (is_text, result.in_doubt) {
+            let text = match (is_message_text, result.in_doubt) {
                 (true, true) => format!("{failure}; may not have been sent: {line}"),
                 (true, false) => format!("{failure}; not sent: {line}"),
                 (false, _) => failure.clone(),
@@ -216,7 +217,7 @@ impl App {
                 .scrollback
                 .push(now, EntryKind::Error(text.into()));
         }
-        if !is_text || result.failures.is_empty() {
+        if !is_message_text || result.failures.is_empty() {
             return;
         }
 

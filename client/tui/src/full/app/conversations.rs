@@ -67,12 +67,14 @@ impl App {
         {
             return Some(self.last_channel_index);
         }
-        let covers = |conversation: &Conversation| match &conversation.kind {
+        let matches_pattern = |conversation: &Conversation| match &conversation.kind {
             ConversationKind::Channel(pattern) => pattern.matches(name),
             _ => false,
         };
         let all = || self.conversations.iter();
-        all().position(is_exact).or_else(|| all().position(covers))
+        all()
+            .position(is_exact)
+            .or_else(|| all().position(matches_pattern))
     }
 
     /// Returns the index of the direct conversation for `NAME` or `NAME@SERVER`.
@@ -123,7 +125,11 @@ impl App {
     ///
     /// A conversation with a draft is never reassigned to another server, so that the draft cannot
     /// reach the wrong user.
-    pub(super) fn direct_for_sender(&mut self, name: &str, server: Option<&str>) -> Option<usize> {
+    pub(super) fn conversation_for_sender(
+        &mut self,
+        name: &str,
+        server: Option<&str>,
+    ) -> Option<usize> {
         // Scripts get a new generated name on every connection, so all such senders share one
         // conversation. The exception is a sender that the user has written to, which has its own.
         if is_anonymous(name) && self.find_direct(name).is_none() {
@@ -202,13 +208,13 @@ impl App {
         if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
             return true;
         }
-        let idle =
+        let is_idle =
             |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
         let candidates = self
             .conversations
             .iter()
             .enumerate()
-            .filter(|(index, c)| idle(c) && *index != self.active_index);
+            .filter(|(index, c)| is_idle(c) && *index != self.active_index);
         let oldest =
             candidates.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
         match oldest.map(|(index, _)| index) {
@@ -223,13 +229,13 @@ impl App {
         let is_channel = |kind: &ConversationKind| {
             matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_))
         };
-        let channels = self
+        let channel_count = self
             .conversations
             .iter()
             .take_while(|c| is_channel(&c.kind))
             .count();
         let index = if is_channel(&kind) {
-            channels
+            channel_count
         } else {
             self.conversations.len()
         };

@@ -120,7 +120,7 @@ impl App {
             .rsplit_once('-')
             .map(|(server, _)| server.to_owned());
         let timestamp = parse_timestamp(&direct.at);
-        let Some(index) = self.direct_for_sender(&direct.from, server.as_deref()) else {
+        let Some(index) = self.conversation_for_sender(&direct.from, server.as_deref()) else {
             let text = wire::parse_string(direct.data.get()).unwrap_or(direct.data.get().into());
             let from = server
                 .map(|server| format!("{}@{server}", direct.from))

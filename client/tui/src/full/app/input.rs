@@ -100,26 +100,26 @@ impl App {
         match &mut self.mode {
             Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(&first_line),
             Mode::Search(_) => self.edit_search(|search| search.push_str(&first_line)),
-            Mode::Password(login) => login.password.push_str(&first_line),
+            Mode::Password(prompt) => prompt.password.push_str(&first_line),
             Mode::Typing => self.insert(text),
             _ => self.flash("cannot paste here; press Esc first"),
         }
     }
 
     fn handle_password_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
-        let Mode::Password(login) = &mut self.mode else {
+        let Mode::Password(prompt) = &mut self.mode else {
             return;
         };
         match (action, key.code) {
             (Some(KeyAction::Interrupt), _) | (_, KeyCode::Esc) => self.mode = Mode::Typing,
             (Some(KeyAction::Send), _) => {
-                let line = format!("/login {} {}", login.name, login.password);
+                let line = format!("/login {} {}", prompt.name, prompt.password);
                 self.mode = Mode::Typing;
                 self.send(line);
             }
-            (Some(KeyAction::DeleteToStart), _) => login.password.clear(),
-            (_, KeyCode::Backspace) => drop(login.password.pop()),
-            (None, KeyCode::Char(c)) => login.password.push(c),
+            (Some(KeyAction::DeleteToStart), _) => prompt.password.clear(),
+            (_, KeyCode::Backspace) => drop(prompt.password.pop()),
+            (None, KeyCode::Char(c)) => prompt.password.push(c),
             _ => {}
         }
     }
@@ -128,12 +128,16 @@ impl App {
     fn handle_popup_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
         match (&mut self.mode, action, key.code) {
             (_, Some(KeyAction::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
-            (Mode::Help(top), Some(KeyAction::Up | KeyAction::ScrollUp), _) => {
-                *top = top.saturating_sub(1)
+            (Mode::Help(scroll_offset), Some(KeyAction::Up | KeyAction::ScrollUp), _) => {
+                *scroll_offset = scroll_offset.saturating_sub(1)
             }
-            (Mode::Help(top), Some(KeyAction::Down | KeyAction::ScrollDown), _) => *top += 1,
-            (Mode::Help(top), Some(KeyAction::PageUp), _) => *top = top.saturating_sub(10),
-            (Mode::Help(top), Some(KeyAction::PageDown), _) => *top += 10,
+            (Mode::Help(scroll_offset), Some(KeyAction::Down | KeyAction::ScrollDown), _) => {
+                *scroll_offset += 1
+            }
+            (Mode::Help(scroll_offset), Some(KeyAction::PageUp), _) => {
+                *scroll_offset = scroll_offset.saturating_sub(10)
+            }
+            (Mode::Help(scroll_offset), Some(KeyAction::PageDown), _) => *scroll_offset += 10,
             (Mode::Help(_), ..) => self.mode = Mode::Typing,
             (Mode::Confirm(_), Some(KeyAction::Send), _) => self.send_confirmed(),
             (Mode::Confirm(_), _, KeyCode::Char('y' | 'Y')) => self.send_confirmed(),
@@ -160,8 +164,8 @@ impl App {
             KeyAction::ToggleMemberList => self.show_members = !self.show_members,
             KeyAction::ToggleConversationList => self.show_list = !self.show_list,
             KeyAction::Search => self.start_search(),
-            KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.stop_copying(),
-            KeyAction::CopyMode => self.start_copying(),
+            KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.exit_copy_mode(),
+            KeyAction::CopyMode => self.enter_copy_mode(),
             KeyAction::Expand => self.toggle_expand_all(),
             KeyAction::Mute => self.toggle_mute(""),
             KeyAction::Redraw => self.emit(Effect::Redraw),
@@ -185,7 +189,7 @@ impl App {
             KeyAction::WordLeft => self.move_cursor(CursorMove::WordBack),
             KeyAction::WordRight => self.move_cursor(CursorMove::WordForward),
             KeyAction::LineStart => self.move_cursor(CursorMove::Head),
-            KeyAction::LineEnd => self.scroll_to_newest_or_line_end(key),
+            KeyAction::LineEnd => self.handle_line_end_key(key),
             KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
             // As in a shell, Ctrl-D on an empty line means end of input.
             KeyAction::DeleteForward if self.active().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
@@ -216,7 +220,7 @@ impl App {
             KeyAction::CopyMark => self.toggle_selection_mark(),
             KeyAction::CopySelection => self.copy_selection(),
             KeyAction::CopyExpand => self.toggle_expanded_at_cursor(),
-            KeyAction::CopyClose => self.stop_copying(),
+            KeyAction::CopyClose => self.exit_copy_mode(),
         }
     }
 
@@ -235,7 +239,7 @@ impl App {
                 let line = self.active_mut().draft.take();
                 self.stash_in_history(&line);
             }
-            Mode::Copy(_) => self.stop_copying(),
+            Mode::Copy(_) => self.exit_copy_mode(),
             _ => self.close_list(),
         }
         self.mode = Mode::Typing;
@@ -251,16 +255,16 @@ impl App {
     /// Activates the next unread conversation, preferring those with mentions.
     fn activate_next_unread(&mut self) {
         let count = self.conversations.len();
-        let following = (1..count).map(|n| (self.active_index + n) % count);
+        let other_indices = (1..count).map(|n| (self.active_index + n) % count);
         let is_unread = |index: &usize| {
             !self.conversations[*index].muted && self.conversations[*index].unread > 0
         };
         let has_mention =
             |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
-        match following
+        match other_indices
             .clone()
             .find(has_mention)
-            .or_else(|| following.clone().find(is_unread))
+            .or_else(|| other_indices.clone().find(is_unread))
         {
             Some(index) => self.activate(index),
             None => self.flash("no unread messages"),
@@ -274,7 +278,7 @@ impl App {
     }
 
     /// Scrolls up by `up` rows, or down if negative.
-    pub(super) fn scroll(&mut self, up: isize) {
+    pub(super) fn scroll(&mut self, rows_up: isize) {
         let (width, height) = (
             self.last_frame.messages.width,
             usize::from(self.last_frame.messages.height),
@@ -283,7 +287,7 @@ impl App {
         let options = self.layout_options(usize::from(width));
         let position = active
             .scroll
-            .scrolled(up, &active.scrollback, &options, height);
+            .scrolled(rows_up, &active.scrollback, &options, height);
         match position {
             ScrollPosition::Newest => self.active_mut().scroll_to_newest(),
             position => self.active_mut().scroll = position,
@@ -303,7 +307,7 @@ impl App {
         self.active_mut().scroll = position;
     }
 
-    fn scroll_to_newest_or_line_end(&mut self, key: &KeyEvent) {
+    fn handle_line_end_key(&mut self, key: &KeyEvent) {
         let has_unseen = !self.active().scroll.is_following() || self.active().skipped > 0;
         if key.code == KeyCode::End && has_unseen {
             self.active_mut().scroll_to_newest();
@@ -393,7 +397,7 @@ impl App {
         }
     }
 
-    fn start_copying(&mut self) {
+    fn enter_copy_mode(&mut self) {
         let last_visible = self
             .last_frame
             .row_entries
@@ -411,7 +415,7 @@ impl App {
         }
     }
 
-    fn stop_copying(&mut self) {
+    fn exit_copy_mode(&mut self) {
         self.mode = Mode::Typing;
     }
 
@@ -492,7 +496,7 @@ impl App {
 
     fn copy_selection(&mut self) {
         let Some(range) = self.selected_range() else {
-            self.stop_copying();
+            self.exit_copy_mode();
             return self.flash("the selected messages are no longer in the scrollback");
         };
 
@@ -503,7 +507,7 @@ impl App {
             .map(|entry| sanitize(&entry.plain_text()).into_owned())
             .collect();
         self.emit(Effect::Copy(lines.join("\n")));
-        self.stop_copying();
+        self.exit_copy_mode();
         self.flash(format!(
             "copied {count} message{}",
             if count == 1 { "" } else { "s" }

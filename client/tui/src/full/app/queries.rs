@@ -87,7 +87,7 @@ pub(crate) struct NameCache {
     pub users: Vec<String>,
     pub services: Vec<String>,
     /// The line and cursor offset of a completion that is waiting for names.
-    pub(super) pending: Option<(String, usize)>,
+    pub(super) pending_completion: Option<(String, usize)>,
     /// When the channel, user and service lists were last requested.
     requested_at: [i64; 3],
     /// Whether each of those three requests is in flight.
@@ -121,10 +121,10 @@ impl App {
         self.flash.take_if(|(_, until)| *until < now);
         self.enforce_memory_limit();
 
-        if let Some(idle) = self.config.away_after {
-            let idle = i64::try_from(idle.as_millis()).unwrap_or(i64::MAX);
+        if let Some(idle_limit) = self.config.away_after {
+            let idle_limit = i64::try_from(idle_limit.as_millis()).unwrap_or(i64::MAX);
             if self.away.is_none()
-                && now - self.last_input_at >= idle
+                && now - self.last_input_at >= idle_limit
                 && self.connection.lost_at.is_none()
             {
                 let since = (self.clock)(self.last_input_at).format("%H:%M");

@@ -18,7 +18,7 @@ impl App {
         let (line, cursor) = (line.to_owned(), cursor);
         self.fetch_names(arg_type_at_cursor(&line, cursor, &commands));
         let menu = self.build_menu(&line, cursor, &commands);
-        self.name_cache.pending =
+        self.name_cache.pending_completion =
             Some((line, cursor)).filter(|_| menu.is_none() && self.is_fetching_names());
         if let Some(mut menu) = menu {
             menu.next();
@@ -52,7 +52,7 @@ impl App {
     pub(super) fn refresh_completion(&mut self) {
         let Mode::Completion(menu) = &self.mode else {
             // Retry a Tab press that found no candidates, if the line has not changed since.
-            let pending = self.name_cache.pending.take();
+            let pending = self.name_cache.pending_completion.take();
             let (line, cursor) = self.active().draft.cursor_line();
             if matches!(self.mode, Mode::Typing)
                 && pending.is_some_and(|p| (p.0.as_str(), p.1) == (line, cursor))

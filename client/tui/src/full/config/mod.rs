@@ -119,7 +119,7 @@ const OPTIONS: &[(&str, Setter)] = &[
         values::boolean(value).map(|rejoin| config.rejoin = rejoin)
     }),
     ("people", |config, value| {
-        values::boolean(value).map(|people| config.show_members = people)
+        values::boolean(value).map(|shown| config.show_members = shown)
     }),
     ("conversations", |config, value| {
         values::boolean(value).map(|shown| config.show_conversations = shown)

@@ -12,14 +12,18 @@ fn empty_file_and_example_yield_defaults() {
     assert_eq!(parse(EXAMPLE), Ok(Config::default()));
     // Commented-out settings have no space after the `#`, unlike prose.
     let is_setting = |line: &str| line.starts_with('#') && !line.starts_with("# ");
-    let line = |line: &str| {
-        if is_setting(line) {
-            line[1..].to_owned()
+    let uncomment = |text: &str| {
+        if is_setting(text) {
+            text[1..].to_owned()
         } else {
-            line.to_owned()
+            text.to_owned()
         }
     };
-    let uncommented = EXAMPLE.lines().map(line).collect::<Vec<_>>().join("\n");
+    let uncommented = EXAMPLE
+        .lines()
+        .map(uncomment)
+        .collect::<Vec<_>>()
+        .join("\n");
     assert_eq!(parse(&uncommented), Ok(Config::default()), "{uncommented}");
     for (name, _) in OPTIONS
         .iter()

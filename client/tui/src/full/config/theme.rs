@@ -180,7 +180,13 @@ impl Theme {
         // Eight-color terminals have no bright colors, but render bold as bright.
         let is_basic = matches!(name_palette, NamePalette::Basic(_));
         let white = if is_basic { Color::Gray } else { Color::White };
-        let bright = |color, bright| plain.fg(if light || is_basic { color } else { bright });
+        let bright_if_readable = |color, bright_variant| {
+            plain.fg(if light || is_basic {
+                color
+            } else {
+                bright_variant
+            })
+        };
         Theme {
             text: plain,
             dim,
@@ -188,14 +194,14 @@ impl Theme {
             own: bold,
             notice: by_background(Color::Blue, Color::Cyan),
             gap: by_background(Color::Magenta, Color::Yellow),
-            error: bright(Color::Red, Color::LightRed).add_modifier(Modifier::BOLD),
+            error: bright_if_readable(Color::Red, Color::LightRed).add_modifier(Modifier::BOLD),
             mention: plain
                 .fg(white)
                 .bg(Color::Magenta)
                 .add_modifier(Modifier::BOLD),
             selected: reversed,
             unread: bold,
-            unread_mention: bright(Color::Magenta, Color::LightMagenta)
+            unread_mention: bright_if_readable(Color::Magenta, Color::LightMagenta)
                 .add_modifier(Modifier::BOLD),
             muted: dim,
             title: plain.fg(white).bg(Color::Blue),
@@ -204,7 +210,7 @@ impl Theme {
             status_warning: plain.fg(white).bg(Color::Red).add_modifier(Modifier::BOLD),
             json_key: by_background(Color::Blue, Color::Cyan),
             json_string: plain.fg(Color::Green),
-            json_number: bright(Color::Magenta, Color::LightMagenta),
+            json_number: bright_if_readable(Color::Magenta, Color::LightMagenta),
             json_literal: by_background(Color::Red, Color::Yellow),
             json_punctuation: dim,
             search_match: plain.fg(Color::Black).bg(Color::Yellow),

@@ -21,11 +21,11 @@ const MAX_TIME_COLUMNS: usize = 12;
 /// Maximum size of the timestamp format string.
 const MAX_TIME_FORMAT_BYTES: usize = 64;
 /// Maximum number of highlight words, because every message is searched for each of them.
-const MAX_WORDS: usize = 100;
+const MAX_HIGHLIGHT_WORDS: usize = 100;
 /// Maximum length of a highlight word.
 const MAX_WORD_CHARS: usize = 100;
 /// Maximum number of channels in `join`.
-const MAX_JOIN: usize = 1000;
+const MAX_JOIN_CHANNELS: usize = 1000;
 /// The valid range of `away-after`.
 const AWAY_AFTER_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(7 * 86_400);
@@ -148,7 +148,7 @@ pub(super) fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
     let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
     list(
         value,
-        MAX_JOIN,
+        MAX_JOIN_CHANNELS,
         "a list of channels, such as [\"ops\", \"build.>\"]",
         check,
     )
@@ -169,7 +169,7 @@ pub(super) fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
     };
     list(
         value,
-        MAX_WORDS,
+        MAX_HIGHLIGHT_WORDS,
         "a list of words, such as [\"deploy\", \"outage\"]",
         check,
     )
@@ -284,12 +284,12 @@ pub(super) fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
 
 /// Formats an action name for an error message, quoting it unless it is a short identifier.
 fn display_action(action: &str) -> String {
-    let bare = !action.is_empty() && action.len() <= 40;
-    let bare = bare
+    let is_identifier = !action.is_empty() && action.len() <= 40;
+    let is_identifier = is_identifier
         && action
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
-    if bare {
+    if is_identifier {
         action.to_owned()
     } else {
         quote(action)

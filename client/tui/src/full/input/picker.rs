@@ -64,9 +64,9 @@ fn score(query: &[char], item: &str) -> Option<i32> {
     let chars: Vec<char> = chars.into_iter().map(fold_case).collect();
 
     // `ends[i]` is the best score for the query so far with its last character matched at `i`.
-    let mut ends: Vec<Option<i32>> = Vec::new();
+    let mut scores: Vec<Option<i32>> = Vec::new();
     for (query_index, expected) in query.iter().enumerate() {
-        let mut next_ends = vec![None; chars.len()];
+        let mut next_scores = vec![None; chars.len()];
         let mut best_distant = None;
         for index in 0..chars.len() {
             // All earlier matches that are further back than the maximum gap have the same penalty.
@@ -75,24 +75,24 @@ fn score(query: &[char], item: &str) -> Option<i32> {
                 .checked_sub(points::MAX_GAP_PENALTY + 1)
                 .filter(|_| query_index > 0)
             {
-                best_distant = best_distant.max(ends[from]);
+                best_distant = best_distant.max(scores[from]);
             }
             if chars[index] == *expected {
                 let before = if query_index == 0 {
                     Some(0)
                 } else {
-                    best_predecessor(&ends, best_distant, index)
+                    best_predecessor(&scores, best_distant, index)
                 };
-                next_ends[index] = before.map(|before| before + points::MATCH + bonuses[index]);
+                next_scores[index] = before.map(|before| before + points::MATCH + bonuses[index]);
             }
         }
-        ends = next_ends;
+        scores = next_scores;
     }
 
     let best = if query.is_empty() {
         Some(0)
     } else {
-        ends.into_iter().flatten().max()
+        scores.into_iter().flatten().max()
     };
     let exact_bonus = if chars == query { points::EXACT } else { 0 };
     best.map(|best| best + exact_bonus)
@@ -100,13 +100,18 @@ fn score(query: &[char], item: &str) -> Option<i32> {
 
 /// Returns the best score with which the previous query character can be matched before `index`.
 /// The score includes the gap penalty, or the bonus for a consecutive match.
-fn best_predecessor(ends: &[Option<i32>], best_distant: Option<i32>, index: usize) -> Option<i32> {
-    let near = ends[index.saturating_sub(points::MAX_GAP_PENALTY)..index]
+fn best_predecessor(
+    scores: &[Option<i32>],
+    best_distant: Option<i32>,
+    index: usize,
+) -> Option<i32> {
+    let near = scores[index.saturating_sub(points::MAX_GAP_PENALTY)..index]
         .iter()
         .rev()
         .zip(0..);
-    let near = near
-        .filter_map(|(end, gap)| Some((*end)? + if gap == 0 { points::CONSECUTIVE } else { -gap }));
+    let near = near.filter_map(|(score_so_far, gap)| {
+        Some((*score_so_far)? + if gap == 0 { points::CONSECUTIVE } else { -gap })
+    });
     near.max()
         .max(best_distant.map(|best_distant| best_distant - points::MAX_GAP_PENALTY as i32))
 }

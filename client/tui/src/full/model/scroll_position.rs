@@ -59,7 +59,7 @@ impl ScrollPosition {
         let mut visible: Vec<Row> = Vec::new();
         let mut hidden = anchor.rows_below;
         for index in (0..=anchor.index).rev() {
-            let mut entry_rows = rows_at(scrollback, index, options);
+            let mut entry_rows = layout_entry_at(scrollback, index, options);
             entry_rows.truncate(entry_rows.len().saturating_sub(hidden));
             hidden = 0;
             visible.extend(entry_rows.into_iter().rev());
@@ -76,7 +76,7 @@ impl ScrollPosition {
     /// stays filled.
     pub(crate) fn scrolled(
         self,
-        up: isize,
+        rows_up: isize,
         scrollback: &Scrollback,
         options: &LayoutOptions<'_>,
         height: usize,
@@ -84,9 +84,9 @@ impl ScrollPosition {
         let Some(anchor) = self.resolve(scrollback, options) else {
             return ScrollPosition::Newest;
         };
-        let moved = match up {
-            0.. => move_up(anchor, up.unsigned_abs(), scrollback, options),
-            _ => move_down(anchor, up.unsigned_abs(), scrollback, options),
+        let moved = match rows_up {
+            0.. => move_up(anchor, rows_up.unsigned_abs(), scrollback, options),
+            _ => move_down(anchor, rows_up.unsigned_abs(), scrollback, options),
         };
         moved
             .and_then(|moved| fill_viewport(moved, scrollback, options, height))
@@ -148,7 +148,9 @@ impl ScrollPosition {
                 // Fall back to the oldest entry if the anchor was evicted.
                 let index = scrollback.index_of(id).unwrap_or(0);
                 // The entry may have fewer rows after a resize.
-                let max_below = rows_at(scrollback, index, options).len().saturating_sub(1);
+                let max_below = layout_entry_at(scrollback, index, options)
+                    .len()
+                    .saturating_sub(1);
                 Anchor {
                     index,
                     rows_below: below.min(max_below),
@@ -158,7 +160,7 @@ impl ScrollPosition {
     }
 }
 
-fn rows_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -> Vec<Row> {
+fn layout_entry_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -> Vec<Row> {
     let previous = index
         .checked_sub(1)
         .and_then(|previous| scrollback.get(previous));
@@ -170,21 +172,21 @@ fn rows_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -
 
 fn move_up(
     mut anchor: Anchor,
-    mut up: usize,
+    mut remaining_rows: usize,
     scrollback: &Scrollback,
     options: &LayoutOptions<'_>,
 ) -> Option<Anchor> {
     loop {
-        let above = rows_at(scrollback, anchor.index, options)
+        let rows_above = layout_entry_at(scrollback, anchor.index, options)
             .len()
             .saturating_sub(anchor.rows_below);
-        if up < above {
+        if remaining_rows < rows_above {
             return Some(Anchor {
-                rows_below: anchor.rows_below + up,
+                rows_below: anchor.rows_below + remaining_rows,
                 ..anchor
             });
         }
-        up -= above;
+        remaining_rows -= rows_above;
         match anchor.index.checked_sub(1) {
             Some(index) => {
                 anchor = Anchor {
@@ -195,7 +197,7 @@ fn move_up(
             None => {
                 return Some(Anchor {
                     index: 0,
-                    rows_below: above.saturating_sub(1) + anchor.rows_below,
+                    rows_below: rows_above.saturating_sub(1) + anchor.rows_below,
                 });
             }
         }
@@ -204,18 +206,18 @@ fn move_up(
 
 fn move_down(
     mut anchor: Anchor,
-    mut down: usize,
+    mut remaining_rows: usize,
     scrollback: &Scrollback,
     options: &LayoutOptions<'_>,
 ) -> Option<Anchor> {
     loop {
-        if down <= anchor.rows_below {
+        if remaining_rows <= anchor.rows_below {
             return Some(Anchor {
-                rows_below: anchor.rows_below - down,
+                rows_below: anchor.rows_below - remaining_rows,
                 ..anchor
             });
         }
-        down -= anchor.rows_below;
+        remaining_rows -= anchor.rows_below;
         let index = anchor.index + 1;
         if index >= scrollback.len() {
             return Some(Anchor {
@@ -225,7 +227,7 @@ fn move_down(
         }
         anchor = Anchor {
             index,
-            rows_below: rows_at(scrollback, index, options).len(),
+            rows_below: layout_entry_at(scrollback, index, options).len(),
         };
     }
 }
@@ -237,13 +239,13 @@ fn fill_viewport(
     options: &LayoutOptions<'_>,
     height: usize,
 ) -> Option<Anchor> {
-    let mut available = rows_at(scrollback, anchor.index, options)
+    let mut available = layout_entry_at(scrollback, anchor.index, options)
         .len()
         .saturating_sub(anchor.rows_below);
     let mut index = anchor.index;
     while available < height && index > 0 {
         index -= 1;
-        available += rows_at(scrollback, index, options).len();
+        available += layout_entry_at(scrollback, index, options).len();
     }
     match height.saturating_sub(available) {
         0 => Some(anchor),

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn indentation_is_preserved_but_wrapped_spaces_are_dropped() {
+    fn spaces_are_dropped_only_at_wrap_points() {
         assert_eq!(wrapped("  a\n    b", 9, 9), ["  a", "    b"]);
         assert_eq!(wrapped("        b", 5, 5), ["     ", "b"]);
         assert_eq!(wrapped("aaaaa     \nb", 5, 5), ["aaaaa", "b"]);

@@ -1,6 +1,6 @@
 //! The status line and the input box.
 
-use super::layout::{Segment, draw_segments, fit};
+use super::layout::{Segment, draw_segments, pad_or_truncate};
 use super::sidebars::unread_badge;
 use crate::full::app::{App, Mode};
 use crate::full::input::keys::KeyAction;
@@ -26,7 +26,9 @@ pub(super) fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
             format!(" {}", sanitize_line(text)),
             plain.add_modifier(Modifier::BOLD),
         )],
-        (None, Mode::Copy(selection)) => vec![(copy_mode_hint(selection.mark.is_some()), plain)],
+        (None, Mode::Copy(selection)) => {
+            vec![(copy_mode_instructions(selection.mark.is_some()), plain)]
+        }
         _ => connection_summary(app, columns),
     };
     segments.extend(content);
@@ -45,8 +47,8 @@ pub(super) fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
     draw_segments(&segments, buffer, (area.x, area.y), area.right());
 }
 
-fn copy_mode_hint(marked: bool) -> String {
-    let mark = if marked {
+fn copy_mode_instructions(has_range: bool) -> String {
+    let mark = if has_range {
         "Space cancels the range"
     } else {
         "Space starts a range"
@@ -213,7 +215,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
     }
 
     let help_key = app.key_name(KeyAction::Help);
-    let hint = match app.active().kind {
+    let placeholder = match app.active().kind {
         ConversationKind::Hub => {
             format!("/join CHANNEL, /query NAME; {help_key} shows the keys, /help the commands")
         }
@@ -221,9 +223,9 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
         _ => String::new(),
     };
     let (text_style, dim) = (app.theme.text, app.theme.dim);
-    if app.active().draft.is_empty() && !hint.is_empty() {
+    if app.active().draft.is_empty() && !placeholder.is_empty() {
         draw_segments(
-            &[(fit(&hint, usize::from(area.width)), dim)],
+            &[(pad_or_truncate(&placeholder, usize::from(area.width)), dim)],
             buffer,
             (area.x, area.y),
             area.right(),

@@ -72,7 +72,7 @@ pub(crate) fn layout_entry(
     let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
     if previous.is_none_or(|previous| day(previous) != day(entry)) {
         let date = day(entry).format("%a %d %b %Y").to_string();
-        rows.push(rule(&date, options.theme.dim, options.width));
+        rows.push(horizontal_rule(&date, options.theme.dim, options.width));
     }
     match &entry.kind {
         EntryKind::Message(message) => push_message(message, entry, options, &mut rows),
@@ -100,7 +100,9 @@ pub(crate) fn layout_entry(
             options,
             &mut rows,
         ),
-        EntryKind::Gap(label) => rows.push(rule(label, options.theme.gap, options.width)),
+        EntryKind::Gap(label) => {
+            rows.push(horizontal_rule(label, options.theme.gap, options.width))
+        }
     }
     for row in &mut rows {
         row.entry_id = Some(entry.id);
@@ -109,7 +111,7 @@ pub(crate) fn layout_entry(
 }
 
 /// Returns a horizontal rule that contains `label`.
-pub(crate) fn rule(label: &str, style: Style, columns: usize) -> Row {
+pub(crate) fn horizontal_rule(label: &str, style: Style, columns: usize) -> Row {
     let label = truncate(&sanitize_line(label), columns.saturating_sub(6)).into_owned();
     let left = 3.min(columns);
     let mut line = format!("{} {label} ", "─".repeat(left));
@@ -325,7 +327,7 @@ fn push_rows(
 
     let hidden = ranges.len() - visible;
     if hidden > 0 || body.truncated_bytes > 0 {
-        let hint = match (hidden, body.truncated_bytes, entry.expanded) {
+        let truncation_note = match (hidden, body.truncated_bytes, entry.expanded) {
             (_, 0, false) => format!("… {hidden} more rows ({} to expand)", options.expand_key),
             (_, truncated_bytes, false) => format!(
                 "… at least {truncated_bytes} more bytes ({} to expand)",
@@ -337,7 +339,10 @@ fn push_rows(
         };
         let mut segments = continuation_gutter;
         let available = available(&segments);
-        segments.push((truncate(&hint, available).into_owned(), options.theme.dim));
+        segments.push((
+            truncate(&truncation_note, available).into_owned(),
+            options.theme.dim,
+        ));
         rows.push(Row {
             segments,
             entry_id: None,
@@ -469,7 +474,7 @@ pub(crate) fn draw_segments(
 }
 
 /// Pads or truncates `text` to exactly `columns` columns.
-pub(crate) fn fit(text: &str, columns: usize) -> String {
+pub(crate) fn pad_or_truncate(text: &str, columns: usize) -> String {
     let text: Cow<'_, str> = truncate(text, columns);
     let pad = columns.saturating_sub(width(&text));
     format!("{text}{}", " ".repeat(pad))

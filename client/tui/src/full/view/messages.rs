@@ -1,6 +1,6 @@
 //! The title bar and the message pane.
 
-use super::layout::{Row, draw_segments, fit, rule};
+use super::layout::{Row, draw_segments, horizontal_rule, pad_or_truncate};
 use crate::full::app::{App, Mode};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::text::sanitize::{sanitize_line, width};
@@ -38,7 +38,10 @@ pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     let bold = app.theme.title.add_modifier(Modifier::BOLD);
     let segments = [
         (name, bold),
-        (fit(&sanitize_line(&about), rest), app.theme.title),
+        (
+            pad_or_truncate(&sanitize_line(&about), rest),
+            app.theme.title,
+        ),
     ];
     draw_segments(&segments, buffer, (area.x, area.y), area.right());
 }
@@ -105,7 +108,7 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
 
     if let Some(text) = indicator {
         let y = area.bottom() - 1;
-        let text = fit(&format!(" {text}"), usize::from(area.width));
+        let text = pad_or_truncate(&format!(" {text}"), usize::from(area.width));
         draw_segments(
             &[(text, app.theme.unread.add_modifier(Modifier::REVERSED))],
             buffer,
@@ -165,7 +168,7 @@ fn insert_unread_separator(
     };
     rows.insert(
         index,
-        rule("new", app.theme.unread, usize::from(area.width)),
+        horizontal_rule("new", app.theme.unread, usize::from(area.width)),
     );
     if rows.len() > height {
         rows.remove(0);

@@ -1,6 +1,6 @@
 //! Popups: the completion menu, pickers, key help and send confirmation.
 
-use super::layout::{Segment, draw_segments, fit};
+use super::layout::{Segment, draw_segments, pad_or_truncate};
 use crate::full::app::{App, Mode, SendConfirmation};
 use crate::full::input::completion::Candidate;
 use crate::full::input::keys::KeyContext;
@@ -159,10 +159,12 @@ fn draw_list(
         };
         let text = match texts.as_slice() {
             [label] => label.clone(),
-            [label, description, ..] => format!("{}  {description}", fit(label, first_width)),
+            [label, description, ..] => {
+                format!("{}  {description}", pad_or_truncate(label, first_width))
+            }
             [] => String::new(),
         };
-        let row = format!(" {}", fit(&text, columns.saturating_sub(1)));
+        let row = format!(" {}", pad_or_truncate(&text, columns.saturating_sub(1)));
         draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
         y += 1;
     }
@@ -213,7 +215,7 @@ fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
             } else {
                 5
             };
-            let mut row_prefix = fit(&format!("   {keys}"), indent);
+            let mut row_prefix = pad_or_truncate(&format!("   {keys}"), indent);
             if columns < HELP_TWO_COLUMN_WIDTH || width(&keys) > HELP_KEY_COLUMNS - 2 {
                 rows.push(vec![(format!("   {keys}"), plain)]);
                 row_prefix = " ".repeat(indent);
@@ -238,7 +240,7 @@ fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
         u16::try_from(rows.len() + 1).unwrap_or(u16::MAX),
     );
     clear(buffer, popup, app.theme.popup);
-    let title = fit(
+    let title = pad_or_truncate(
         " Keys: arrows and PageDown scroll, Esc closes; /help lists the commands",
         usize::from(popup.width),
     );

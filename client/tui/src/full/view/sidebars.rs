@@ -1,6 +1,6 @@
 //! The conversation list on the left and the member list on the right.
 
-use super::layout::{draw_segments, fit};
+use super::layout::{draw_segments, pad_or_truncate};
 use crate::full::app::App;
 use crate::full::model::conversation::Conversation;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
@@ -37,7 +37,7 @@ pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> 
             _ => "  ".to_owned(),
         };
         let name_width = usize::from(row.width).saturating_sub(2 + width(&count));
-        let name = fit(&sanitize_line(&conversation.label()), name_width);
+        let name = pad_or_truncate(&sanitize_line(&conversation.label()), name_width);
         let segments = [
             (number, app.theme.dim),
             (name, name_style),
@@ -111,7 +111,7 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         1 => " 1 member".to_owned(),
         n => format!(" {n} members"),
     };
-    let mut rows = vec![vec![(fit(&count, columns), app.theme.dim)]];
+    let mut rows = vec![vec![(pad_or_truncate(&count, columns), app.theme.dim)]];
     for member in members.iter().take(height.saturating_sub(1)) {
         let own = member.name == app.identity.name && member.server == app.identity.server;
         let style = if own {
@@ -133,7 +133,7 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         let more = members.len() + 2 - height;
         rows.truncate(height.saturating_sub(1));
         rows.push(vec![(
-            fit(&format!(" and {more} more"), columns),
+            pad_or_truncate(&format!(" and {more} more"), columns),
             app.theme.dim,
         )]);
     }

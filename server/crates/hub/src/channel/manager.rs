@@ -357,11 +357,11 @@ impl ChannelManager {
         let last_hlc = self.history.observe(
             batch
                 .first_id
-                .after(batch.items.len().saturating_sub(1))
+                .offset_by(batch.items.len().saturating_sub(1))
                 .hlc,
         );
         let Some((already_delivered, local_publisher)) = tail.advance(batch, last_hlc) else {
-            self.tail.request_read();
+            self.tail.request_catch_up();
             return None;
         };
         if already_delivered == batch.items.len() {
@@ -404,7 +404,7 @@ impl ChannelManager {
         self.history.observe(
             batch
                 .first_id
-                .after(batch.items.len().saturating_sub(1))
+                .offset_by(batch.items.len().saturating_sub(1))
                 .hlc,
         );
         self.deliver_as(

@@ -585,8 +585,8 @@ impl Channel {
             // Spill space is scarce, so reserve it for channels with few messages. This channel
             // loses the messages in the oldest segment.
             log.check_in(0);
-            let end = log.end();
-            log.register(self.clone(), end);
+            let newest_segment = log.newest_segment_start();
+            log.register(self.clone(), newest_segment);
             return None;
         }
 

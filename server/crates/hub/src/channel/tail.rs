@@ -87,12 +87,12 @@ impl Tail {
     }
 
     /// Wakes the task that catches up from the database.
-    pub fn request_read(&self) {
+    pub fn request_catch_up(&self) {
         self.is_behind.store(true, Ordering::Release);
         self.catch_up_task.wake();
     }
 
-    /// Polls for a call to [`Tail::request_read`].
+    /// Polls for a call to [`Tail::request_catch_up`].
     pub fn poll_behind(&self, context: &mut Context<'_>) -> Poll<()> {
         self.catch_up_task.register(context.waker());
         if self.is_behind.swap(false, Ordering::AcqRel) {

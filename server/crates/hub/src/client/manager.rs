@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn name_has_one_owner_and_many_connections() {
+    fn only_connections_with_same_owner_share_name() {
         let (clients, _) = manager();
         let bob = connect(&clients, "127.0.0.1", None, "Bob").expect("name is available");
         let second =
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_connections_are_recorded_once_and_bounded() {
+    fn closed_list_is_bounded_and_has_no_duplicates() {
         let (clients, addr) = manager();
         for _ in 0..MAX_CLOSED_CLIENTS + 5 {
             let client = clients.open(addr, None, &TEXT, Now::read());

@@ -225,18 +225,18 @@ pub trait Handler: Send + Sync {
     /// Called instead of [`Handler::on_messages`] for batches with very large messages.
     ///
     /// Each such message is encoded once, as a *template*. Subscriptions share most of its bytes
-    /// and rewrite only the header, in [`Handler::rewrite_header`].
+    /// and rewrite only the header, in [`Handler::rewrite_prefix`].
     ///
     /// Returns how many of the `count` messages to deliver, and the subscription number with which
     /// to encode the templates. Handlers that return the same number share templates. Returning
     /// `None` falls back to `on_messages`.
-    fn accept_templates(&self, _count: usize) -> Option<(usize, u64)> {
+    fn on_large_messages(&self, _count: usize) -> Option<(usize, u64)> {
         None
     }
 
     /// Appends this subscription's version of a template's header, and returns the offset at which
     /// the shared remainder starts.
-    fn rewrite_header(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
+    fn rewrite_prefix(&self, _encoded: &[u8], _out: &mut Vec<u8>) -> usize {
         0
     }
 }
@@ -252,7 +252,7 @@ pub trait ChannelFilter {
 pub enum HandlerAction {
     /// `QueueFirst(count, number)`: the hub queues the first `count` messages, encoded with
     /// subscription number `number`. Clients can share the encoded bytes.
-    QueueFirst(usize, u64),
+    Deliver(usize, u64),
     /// The handler has queued the messages itself.
     Handled,
 }

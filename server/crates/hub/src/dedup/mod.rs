@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn renewed_key_outlives_retries() {
+    fn renewed_key_stays_cached_while_retries_continue() {
         let (mut cache, mut now) = (DedupCache::default(), Instant::now());
         publish(&mut cache, "a1", 1, now);
         for _ in 0..100 {

@@ -37,7 +37,7 @@ pub struct ConsumerGroup {
     pub added_at: Instant,
     pub(super) owner: Mutex<Option<Principal>>,
     members: Mutex<Members>,
-    was_joined: AtomicBool,
+    has_recent_join: AtomicBool,
     activity: Arc<Activity>,
 }
 
@@ -52,8 +52,8 @@ struct Members {
 #[derive(Default)]
 pub(super) struct Activity {
     pub event: Event,
-    pub with_new_jobs: Mutex<BTreeSet<GroupId>>,
-    pub with_new_members: Mutex<BTreeSet<GroupId>>,
+    pub groups_with_new_jobs: Mutex<BTreeSet<GroupId>>,
+    pub groups_with_new_members: Mutex<BTreeSet<GroupId>>,
 }
 
 impl ConsumerGroup {
@@ -63,14 +63,14 @@ impl ConsumerGroup {
         added_at: Instant,
         activity: Arc<Activity>,
     ) -> ConsumerGroup {
-        let (owner, members, was_joined) = Default::default();
+        let (owner, members, has_recent_join) = Default::default();
         ConsumerGroup {
             id,
             key,
             added_at,
             owner,
             members,
-            was_joined,
+            has_recent_join,
             activity,
         }
     }
@@ -116,8 +116,8 @@ impl ConsumerGroup {
     }
 
     /// Returns `true` if the group has had a local member since the last call.
-    pub fn take_was_used(&self) -> bool {
-        self.was_joined.swap(false, Ordering::Relaxed) || self.member_count() > 0
+    pub fn check_and_reset_activity(&self) -> bool {
+        self.has_recent_join.swap(false, Ordering::Relaxed) || self.member_count() > 0
     }
 
     /// Adds a member, or updates its configuration.
@@ -126,8 +126,8 @@ impl ConsumerGroup {
             .lock()
             .by_key
             .insert(client.key, (client.clone(), config));
-        self.was_joined.store(true, Ordering::Relaxed);
-        self.activity.with_new_members.lock().insert(self.id);
+        self.has_recent_join.store(true, Ordering::Relaxed);
+        self.activity.groups_with_new_members.lock().insert(self.id);
         self.activity.event.notify(1);
     }
 

@@ -151,19 +151,19 @@ impl Groups {
     /// Notifies the dispatcher that jobs were committed for these groups.
     pub fn notify_new_jobs(&self, groups: &[GroupId]) {
         if !groups.is_empty() {
-            self.activity.with_new_jobs.lock().extend(groups);
+            self.activity.groups_with_new_jobs.lock().extend(groups);
             self.activity.event.notify(1);
         }
     }
 
     /// Returns the groups that have received jobs since the last call.
-    pub fn take_with_new_jobs(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.activity.with_new_jobs.lock())
+    pub fn take_groups_with_new_jobs(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.activity.groups_with_new_jobs.lock())
     }
 
     /// Returns the groups that have gained members since the last call.
-    pub fn take_with_new_members(&self) -> BTreeSet<GroupId> {
-        std::mem::take(&mut self.activity.with_new_members.lock())
+    pub fn take_groups_with_new_members(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.activity.groups_with_new_members.lock())
     }
 
     /// Listens for new jobs, members and completions. Only the dispatcher may call this.

@@ -266,7 +266,7 @@ impl Log {
     }
 
     /// Returns the start of the newest segment, a lower bound for the offset of the next record.
-    pub fn end(&self) -> LogOffset {
+    pub fn newest_segment_start(&self) -> LogOffset {
         LogOffset::new(self.dropped + self.segments.len() as u64, 0)
     }
 

@@ -46,7 +46,7 @@ pub(crate) const QUIET_CHANNEL_MESSAGES: u64 = 4;
 /// latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
 
-/// Maximum number of channels that [`History::unsaved_evictions`] examines (about 0.1 ms of work).
+/// Maximum number of channels that [`History::newest_unsaved_loss`] examines (about 0.1 ms of work).
 const MAX_EXAMINED: usize = 1_000;
 
 /// The starting point of a history read.
@@ -297,7 +297,7 @@ impl History {
     }
 
     /// Queues an evicted channel for the history writer. If the eviction dropped unsaved messages,
-    /// the loss is tracked until [`History::eviction_saved`] is called.
+    /// the loss is tracked until [`History::mark_eviction_saved`] is called.
     pub(crate) fn record_eviction(&self, channel: &Arc<Channel>) {
         let unsaved = channel.unsaved();
         if let Some(hlc) = unsaved.dropped_until.filter(|_| self.is_persistent()) {
@@ -310,7 +310,7 @@ impl History {
 
     /// Stops tracking an evicted channel's lost messages once the database has recorded the loss up
     /// to `last_seq`.
-    pub fn eviction_saved(&self, name: &str, last_seq: u64) {
+    pub fn mark_eviction_saved(&self, name: &str, last_seq: u64) {
         let mut evicted = self.evicted.lock();
         if evicted.get(name).is_some_and(|(seq, _)| *seq == last_seq) {
             evicted.remove(name);
@@ -322,7 +322,7 @@ impl History {
     ///
     /// `prefix` is the pattern up to its first wildcard. If too many evicted channels have that
     /// prefix, the result is only an upper bound.
-    pub fn unsaved_evictions(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
+    pub fn newest_unsaved_loss(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
         let evicted = self.evicted.lock();
         let end = if pattern.has_wildcards() {
             Bound::Unbounded

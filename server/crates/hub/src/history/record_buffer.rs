@@ -31,7 +31,7 @@ impl RecordBuffer {
             ..RecordBuffer::default()
         };
         for (n, item) in items.iter().enumerate() {
-            let parts = RecordParts::new(first.after(n).hlc, at_ms, from, item, false);
+            let parts = RecordParts::new(first.offset_by(n).hlc, at_ms, from, item, false);
             buffer.content_len += parts.content_len();
             parts.append_to(&mut buffer.bytes);
         }

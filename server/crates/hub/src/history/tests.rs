@@ -135,7 +135,7 @@ fn busy_channels_do_not_evict_quiet_channels() {
 }
 
 #[test]
-fn saved_messages_leave_spill_buffer() {
+fn saved_messages_are_not_saved_again() {
     let channels = channel_manager(100, 256 << 10, 1 << 20);
     channels.history.resume(7, 0);
     publish(&channels, "a", &["one".into()]);

@@ -90,7 +90,7 @@ macro_rules! native {
             zero_copy: Some(ZeroCopyEncoder {
                 payload: |message| {
                     Encoding::$encoding
-                        .verbatim(message.payload)
+                        .verbatim_payload(message.payload)
                         .map(str::as_bytes)
                 },
                 encode_envelope: |message, _, length, out| {

@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_counts_in_flight_bytes_and_overflows_once() {
+    fn in_flight_bytes_count_and_overflow_is_reported_once() {
         let (outbox, mut congested) = (Outbox::new(10_000), false);
         outbox.push(&block(4_000), 1, &mut congested);
         let chunk = next(&outbox, Chunk::default()).expect("queued data");

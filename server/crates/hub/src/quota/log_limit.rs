@@ -9,7 +9,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct LogLimit {
     /// Multiplier for both the window length and the number of lines per window.
-    burst: u32,
+    window_seconds: u32,
     window_start: Option<Instant>,
     logged: u32,
     suppressed: u64,
@@ -25,7 +25,7 @@ impl LogLimit {
     /// Creates a limiter that allows bursts of `seconds` seconds' worth of lines.
     pub fn with_burst(seconds: u32) -> LogLimit {
         LogLimit {
-            burst: seconds,
+            window_seconds: seconds,
             window_start: None,
             logged: 0,
             suppressed: 0,
@@ -35,14 +35,13 @@ impl LogLimit {
     /// Returns `None` if the line must be suppressed, or else the number of lines suppressed since
     /// the last one logged.
     pub fn try_acquire(&mut self, now: Instant) -> Option<u64> {
-        if self
-            .window_start
-            .is_none_or(|start| now.saturating_duration_since(start) >= WINDOW * self.burst)
-        {
+        if self.window_start.is_none_or(|start| {
+            now.saturating_duration_since(start) >= WINDOW * self.window_seconds
+        }) {
             self.window_start = Some(now);
             self.logged = 0;
         }
-        if self.logged == LINES_PER_WINDOW * self.burst {
+        if self.logged == LINES_PER_WINDOW * self.window_seconds {
             self.suppressed += 1;
             return None;
         }

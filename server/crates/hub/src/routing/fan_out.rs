@@ -33,10 +33,10 @@ const SKIPS_PER_DELIVERY: usize = 8;
 const FREE_ENCODINGS: usize = 8;
 /// Messages of at least this size are encoded once for all HTTP streams with filters, instead of
 /// once per filter. Encoding such a message takes about 20 µs.
-const LARGE_MESSAGE_BYTES: usize = 4 << 10;
+const MIN_BYTES_FOR_SHARED_FILTERING: usize = 4 << 10;
 /// Messages of at least this size are encoded once as a template, which subscriptions with handlers
-/// share. See [`Handler::accept_templates`].
-const TEMPLATE_MESSAGE_BYTES: usize = 32 << 10;
+/// share. See [`Handler::on_large_messages`].
+const MIN_BYTES_FOR_SHARED_BODY: usize = 32 << 10;
 
 /// The fields that all messages of a batch have in common, and the subscription number to encode.
 #[derive(Clone, Copy)]
@@ -117,11 +117,11 @@ pub(crate) struct FanOut<'a, 'b> {
     pub per_message_load: usize,
     /// Number of times that the first message was encoded.
     encodings: usize,
-    /// Whether any message reaches [`TEMPLATE_MESSAGE_BYTES`]. Computed lazily.
-    needs_templates: Option<bool>,
-    /// Templates for [`Handler::accept_templates`], by format, subscription number and message
+    /// Whether any message reaches [`MIN_BYTES_FOR_SHARED_BODY`]. Computed lazily.
+    has_large_message: Option<bool>,
+    /// Templates for [`Handler::on_large_messages`], by format, subscription number and message
     /// index.
-    templates: HashMap<(*const Format, u64, usize), Bytes, foldhash::fast::FixedState>,
+    large_encodings: HashMap<(*const Format, u64, usize), Bytes, foldhash::fast::FixedState>,
 }
 
 /// The inputs that determine the encoded bytes of a range of messages.
@@ -173,8 +173,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             receivers: 0,
             per_message_load: 0,
             encodings: 0,
-            needs_templates: None,
-            templates: HashMap::default(),
+            has_large_message: None,
+            large_encodings: HashMap::default(),
         }
     }
 
@@ -323,7 +323,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Delivers very large messages as a per-handler header followed by a shared body.
     ///
     /// Returns whether any message was queued, or `None` if templates do not apply.
-    fn deliver_templates(
+    fn deliver_large_messages(
         &mut self,
         client: &Arc<Client>,
         handler: &dyn Handler,
@@ -333,20 +333,20 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let items = self.items;
         if is_unshared
             || !*self
-                .needs_templates
-                .get_or_insert_with(|| has_message_at_least(items, TEMPLATE_MESSAGE_BYTES))
+                .has_large_message
+                .get_or_insert_with(|| has_message_at_least(items, MIN_BYTES_FOR_SHARED_BODY))
         {
             return None;
         }
-        let (count, number) = handler.accept_templates(range.len())?;
+        let (count, number) = handler.on_large_messages(range.len())?;
         if count == 0 || !client.outbox.is_open() {
             return Some(false);
         }
 
         let (format, mut block) = (client.format(), Block::default());
         for n in range.take(count) {
-            let template = self
-                .templates
+            let shared_encoding = self
+                .large_encodings
                 .entry((format, number, n))
                 .or_insert_with(|| {
                     let mut encoded = Vec::new();
@@ -358,7 +358,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     self.turn.consume_budget(encoded.len());
                     encoded.into_boxed_slice().into()
                 });
-            let rest = template.slice(handler.rewrite_header(template, block.buffer_mut())..);
+            let rest = shared_encoding
+                .slice(handler.rewrite_prefix(shared_encoding, block.buffer_mut())..);
             if rest.len() < MIN_SHARED_LEN {
                 block.buffer_mut().extend_from_slice(&rest);
             } else {
@@ -396,17 +397,17 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 return false;
             }
             if let Some(is_queued) =
-                self.deliver_templates(client, &**handler, range.clone(), is_unshared)
+                self.deliver_large_messages(client, &**handler, range.clone(), is_unshared)
             {
                 return is_queued;
             }
             let with_id = |n| MessageRef {
-                id: header.common.id.map(|first| first.after(n)),
+                id: header.common.id.map(|first| first.offset_by(n)),
                 ..message(n)
             };
             match handler.on_messages(&mut range.clone().map(with_id), publisher, self.turn) {
-                HandlerAction::QueueFirst(0, _) => return false,
-                HandlerAction::QueueFirst(count, handler_number) => {
+                HandlerAction::Deliver(0, _) => return false,
+                HandlerAction::Deliver(count, handler_number) => {
                     (range.end, number) = (range.end.min(range.start + count), handler_number)
                 }
                 HandlerAction::Handled => {
@@ -481,7 +482,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         {
             if number != 0
                 && format.filter.is_some()
-                && has_message_at_least(items, LARGE_MESSAGE_BYTES)
+                && has_message_at_least(items, MIN_BYTES_FOR_SHARED_FILTERING)
             {
                 let clients = clients
                     .values()

@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn version_changes_only_with_pattern_set() {
+    fn version_changes_only_when_patterns_change() {
         let (matcher, one, two) = (Matcher::default(), client(), client());
         let pattern = Pattern::parse("a.*").expect("valid pattern");
         let ungrouped = Subscription::new(pattern.clone());

@@ -84,7 +84,7 @@ impl Reader for PostgresReader {
         self.expiry
     }
 
-    fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
+    fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         let select =
             "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, kept, keep_ms,
             keep_bytes, messages > 0

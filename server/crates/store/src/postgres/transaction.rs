@@ -8,7 +8,8 @@ use super::Session;
 use super::columns::{CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, MessageRows};
 use super::connection::{Connection, Values};
 use crate::page::{from_columns, to_columns};
-use crate::repository::queue::{NewJob, QueueId};
+use crate::repository::groups::GroupId;
+use crate::repository::queue::NewJob;
 use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
     Transaction, WriteIntent,
@@ -61,7 +62,7 @@ struct BufferedRows {
     /// Whether any of the messages may already be stored.
     may_conflict: bool,
     keys: DedupRows,
-    counts: CounterRows,
+    counters: CounterRows,
 }
 
 /// Locks channel rows in id order.
@@ -72,21 +73,27 @@ struct BufferedRows {
 /// The subquery lets PostgreSQL reuse its cached plan, as explained in [`super::columns`]. `+ 0`
 /// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
-    "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
-    WHERE name = ANY((SELECT $1::text[])::text[]) ORDER BY id + 0 FOR UPDATE";
+    "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version
+        FROM hubbub.channel
+        WHERE name = ANY((SELECT $1::text[])::text[])
+        ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
-const SELECT_VERSIONS: &str = "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = \
-     'sessions'), 0) FROM hubbub.hub";
-const CREATE_CHANNELS: &str =
-    "INSERT INTO hubbub.channel (name, created_ms)
-    SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
+const SELECT_VERSIONS: &str = "SELECT groups_version,
+        coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0)
+    FROM hubbub.hub";
+const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
+        SELECT name, extract(epoch FROM now()) * 1000
+        FROM unnest($1::text[]) AS name
+        ON CONFLICT (name) DO NOTHING";
 const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the `durable_position` row if `$1` is true, and makes the commit synchronous if `$2` is
 /// true. Preserves the stronger `remote_apply` if the operator has set it.
 const CONFIGURE_TRANSACTION: &str =
     "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
-    set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
-        WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)";
+            set_config('synchronous_commit', CASE
+                WHEN NOT $2 THEN 'off'
+                WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply'
+                ELSE 'on' END, true)";
 
 impl<'a> PostgresTransaction<'a> {
     pub(super) fn begin(
@@ -242,8 +249,10 @@ impl<'a> PostgresTransaction<'a> {
         }
 
         let insert =
-            "WITH new AS (INSERT INTO hubbub.origin (name) VALUES ($1) ON CONFLICT (name) DO NOTHING RETURNING id)
-            SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
+                        "WITH new AS (
+                            INSERT INTO hubbub.origin (name) VALUES ($1)
+                            ON CONFLICT (name) DO NOTHING RETURNING id)
+                        SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
         let mut rows = self.connection.fetch_all(insert, &[&name])?;
         if rows.is_empty() {
             // Another transaction inserted it after this statement's snapshot was taken.
@@ -274,7 +283,7 @@ impl<'a> PostgresTransaction<'a> {
             mut messages,
             may_conflict,
             mut keys,
-            mut counts,
+            mut counters,
         } = std::mem::take(&mut self.rows);
         let messages = messages.take().map(|(sql, values)| {
             (
@@ -286,7 +295,7 @@ impl<'a> PostgresTransaction<'a> {
                 values,
             )
         });
-        let inserts = [messages, keys.take(), counts.take()];
+        let inserts = [messages, keys.take(), counters.take()];
         inserts
             .into_iter()
             .flatten()
@@ -352,7 +361,7 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(self.sessions_version)
     }
 
-    fn enqueue_for_groups(&mut self, groups: &[QueueId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
+    fn enqueue_for_groups(&mut self, groups: &[GroupId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         fn column<T: ToSql + Sync + Send + 'static>(
             jobs: &[NewJob<'_>],
             value: impl Fn(&NewJob<'_>) -> T,
@@ -364,11 +373,16 @@ impl Transaction for PostgresTransaction<'_> {
             return Ok(());
         }
         let insert =
-            "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
-            SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()), attempts, bytes, metadata, payload
-            FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[], $6::bigint[], $7::bigint[], $8::text[],
-                $9::bytea[]) WITH ORDINALITY AS new (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
-            WHERE id = ANY($1) ORDER BY n, id ON CONFLICT DO NOTHING";
+                        "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms,
+                            due_ms, attempts, bytes, metadata, payload)
+                        SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()),
+                            attempts, bytes, metadata, payload
+                        FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[],
+                            $6::bigint[], $7::bigint[], $8::text[], $9::bytea[]) WITH ORDINALITY AS new
+                            (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
+                        WHERE id = ANY($1)
+                        ORDER BY n, id
+                        ON CONFLICT DO NOTHING";
         let values: Values = vec![
             Box::new(groups.to_vec()),
             column(jobs, |job| job.key.map(str::to_owned)),
@@ -392,7 +406,7 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(self.position.map_or(0, |(position, _)| position))
     }
 
-    fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error> {
+    fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error> {
         Ok(self.channel(channel)?.last_hlc as u64)
     }
 
@@ -451,7 +465,7 @@ impl Transaction for PostgresTransaction<'_> {
     ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         self.rows
-            .counts
+            .counters
             .push(id, self.server, last_seq as i64, published as i64);
         Ok(())
     }
@@ -486,13 +500,15 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         let update =
-            "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
-            UPDATE hubbub.channel SET name = NULL WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0
-            AND deleted_ms IS NULL AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
+                        "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
+                        UPDATE hubbub.channel
+                        SET name = NULL
+                        WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0 AND deleted_ms IS NULL
+                            AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
         let id = self.channel(name)?.id;
         self.deferred
             .push((update, vec![Box::new(id), Box::new(self.server)]));
-        self.last_hlc_of(name)
+        self.channel_last_hlc(name)
     }
 
     fn find_dedup_records(
@@ -548,12 +564,15 @@ impl Transaction for PostgresTransaction<'_> {
         visit: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
         let dequeue =
-            "WITH first AS (
-                SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
-                    SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes FROM hubbub.incoming
-                    WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
-            ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
-            SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
+                        "WITH first AS (
+                            SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
+                                SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes
+                                FROM hubbub.incoming
+                                WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
+                        ), taken AS (
+                            DELETE FROM hubbub.incoming
+                            WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
+                        SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
         for row in self.connection.fetch_all(
             dequeue,
             &[&channels, &(max_messages as i64), &(max_bytes as i64)],
@@ -576,9 +595,10 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn advance_sequences(&mut self) -> Result<(), Error> {
         self.flush()?;
-        let select =
-            "SELECT table_name::text FROM information_schema.columns
-            WHERE table_schema = 'hubbub' AND column_name = 'id' AND column_default LIKE 'nextval%'";
+        let select = "SELECT table_name::text
+                        FROM information_schema.columns
+                        WHERE table_schema = 'hubbub' AND column_name = 'id'
+                            AND column_default LIKE 'nextval%'";
         for row in self.connection.fetch_all(select, &[])? {
             let table: &str = row.get(0);
             self.connection.execute_batch(&format!(

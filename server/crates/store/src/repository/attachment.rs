@@ -185,7 +185,7 @@ pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Ve
 
 /// Returns the next page of `owner`'s charged attachments after a [`EvictionCandidate::cursor`], oldest
 /// first.
-pub fn oldest_of(
+pub fn oldest_by_owner(
     sql: &mut dyn Sql,
     owner: &str,
     after: (i64, i64),
@@ -199,8 +199,8 @@ pub fn oldest_of(
         .collect()
 }
 
-/// Like [`oldest_of`], for the complete attachments of all other owners.
-pub fn oldest_of_others(
+/// Like [`oldest_by_owner`], for the complete attachments of all other owners.
+pub fn oldest_by_other_owners(
     sql: &mut dyn Sql,
     owner: &str,
     after: (i64, i64),

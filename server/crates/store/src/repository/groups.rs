@@ -10,11 +10,14 @@ use std::time::Duration;
 /// The name of the queue in which failed jobs wait until they are published as dead letters.
 pub const DEAD_LETTER_QUEUE: &str = "dead-letters";
 
+/// The id of a group, which is also the id of its queue.
+pub type GroupId = QueueId;
+
 /// A stored consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     /// The id of the group and its queue.
-    pub queue: QueueId,
+    pub queue: GroupId,
     pub name: String,
     /// The channel or pattern that the group consumes.
     pub pattern: String,
@@ -27,7 +30,7 @@ pub struct Group {
 pub struct Backfill {
     pub id: i64,
     /// The group's id.
-    pub queue: QueueId,
+    pub queue: GroupId,
     /// The group's channel or pattern.
     pub pattern: String,
     /// If set, only messages accepted by this server are copied.
@@ -54,10 +57,10 @@ pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
 
 /// Returns the version, and whether there is background work.
 pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
-    let select =
-        "SELECT groups_version,
-            EXISTS (SELECT 1 FROM group_backfill) OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
-        FROM hub";
+    let select = "SELECT groups_version,
+                    EXISTS (SELECT 1 FROM group_backfill)
+                        OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
+                FROM hub";
     let row = sql.query_one(select, &[])?;
     Ok(Status {
         version: row.get(0)?,
@@ -90,8 +93,9 @@ pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group
 
 /// Returns the total number of groups and the number owned by `owner`.
 pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), Error> {
-    let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END) FROM consumer_group WHERE name \
-         IS NOT NULL";
+    let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END)
+            FROM consumer_group
+            WHERE name IS NOT NULL";
     let row = sql.query_one(select, &[&owner])?;
     Ok((row.get(0)?, row.get(1)?))
 }
@@ -121,7 +125,7 @@ pub fn create(
 }
 
 /// Sets the owner of a group.
-pub fn set_owner(sql: &mut dyn Sql, group: QueueId, owner: Option<&str>) -> Result<(), Error> {
+pub fn set_owner(sql: &mut dyn Sql, group: GroupId, owner: Option<&str>) -> Result<(), Error> {
     bump_version(sql)?;
     sql.execute(
         "UPDATE consumer_group SET owner = $2 WHERE queue = $1",
@@ -131,7 +135,7 @@ pub fn set_owner(sql: &mut dyn Sql, group: QueueId, owner: Option<&str>) -> Resu
 }
 
 /// Deletes a group, and frees its name. Its jobs are left to [`purge`].
-pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
+pub fn delete(sql: &mut dyn Sql, group: GroupId) -> Result<(), Error> {
     bump_version(sql)?;
     sql.execute(
         "UPDATE consumer_group SET name = NULL WHERE queue = $1",
@@ -153,7 +157,7 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
     let Some(row) = sql.query_opt(select, &[])? else {
         return Ok(false);
     };
-    let group: QueueId = row.get(0)?;
+    let group: GroupId = row.get(0)?;
     let delete = "DELETE FROM job WHERE id IN (SELECT id FROM job WHERE queue = $1 LIMIT $2)";
     if sql.execute(delete, &[&group, &limit])? < limit as u64 {
         queue::delete(sql, group)?;
@@ -162,7 +166,7 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
 }
 
 /// Records that the groups currently have members, which postpones their expiry.
-pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
+pub fn touch(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<(), Error> {
     sql.execute(
         "UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)",
         &[&groups],
@@ -195,7 +199,7 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error
 
 /// Returns the number of waiting and of leased jobs in a group. The cost is linear in the number of
 /// jobs.
-pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error> {
+pub fn count_jobs(sql: &mut dyn Sql, group: GroupId) -> Result<(u64, u64), Error> {
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
     let row = sql.query_one(select, &[&group])?;
@@ -210,7 +214,7 @@ pub type JobOrder = (i64, i64);
 /// in bytes.
 pub fn job_sizes(
     sql: &mut dyn Sql,
-    group: QueueId,
+    group: GroupId,
     before: JobOrder,
     limit: usize,
 ) -> Result<Vec<(JobOrder, usize)>, Error> {
@@ -226,7 +230,7 @@ pub fn job_sizes(
 /// counts.
 pub fn lock_waiting(
     sql: &mut dyn Sql,
-    group: QueueId,
+    group: GroupId,
     until: JobOrder,
     limit: usize,
 ) -> Result<Vec<(Lease, u32)>, Error> {
@@ -248,10 +252,11 @@ pub fn lock_waiting(
 }
 
 /// Returns the subset of `groups` that have a due job.
-pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueId>, Error> {
-    let select =
-        "SELECT id FROM queue
-        WHERE id = ANY($1) AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
+pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<Vec<GroupId>, Error> {
+    let select = "SELECT id
+                FROM queue
+                WHERE id = ANY($1)
+                    AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
     sql.query(select, &[&groups])?
         .iter()
         .map(|row| row.get(0))
@@ -262,13 +267,16 @@ pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueI
 /// [`crate::Transaction::enqueue_for_groups`].
 pub(crate) fn enqueue(
     sql: &mut (impl Sql + ?Sized),
-    groups: &[QueueId],
+    groups: &[GroupId],
     jobs: &[NewJob<'_>],
 ) -> Result<(), Error> {
     let insert =
-        "INSERT INTO job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
-        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9 FROM queue WHERE id = $1
-        ON CONFLICT DO NOTHING";
+                "INSERT INTO job
+                    (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+                SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
+                FROM queue
+                WHERE id = $1
+                ON CONFLICT DO NOTHING";
     for group in groups {
         sql.execute_many(
             insert,
@@ -324,7 +332,7 @@ pub fn charge_dead_letter(
 
 /// Returns the HLC value up to which a group's dead letters have been retried, or `None` if the
 /// group was deleted.
-pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
+pub fn retried_hlc(sql: &mut dyn Sql, group: GroupId) -> Result<Option<u64>, Error> {
     let select = "SELECT retried_place FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
     sql.query_opt(select, &[&group])?
         .map(|row| row.get(0))
@@ -334,7 +342,7 @@ pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Err
 /// Sets [`retried_hlc`] to `to` if it still equals `from`. Returns whether it was updated.
 pub fn advance_retried_hlc(
     sql: &mut dyn Sql,
-    group: QueueId,
+    group: GroupId,
     from: u64,
     to: u64,
 ) -> Result<bool, Error> {

@@ -60,7 +60,7 @@ pub fn import(
     mut record: Record<'_>,
     limits: Option<(u64, u64)>,
 ) -> Result<bool, Error> {
-    if record.hlc <= sql.last_hlc_of(channel)? {
+    if record.hlc <= sql.channel_last_hlc(channel)? {
         let state = sql.channel_state(channel)?;
         let is_full =
             |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
@@ -319,7 +319,7 @@ pub fn newest(
         }
     }
     page.end = keys.get(count).map(|(hlc, _)| *hlc);
-    page.finish(count);
+    page.sort_and_keep_last(count);
     Ok(page)
 }
 
@@ -350,7 +350,7 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
         let mut search = Search {
             sql,
             query,
-            keys: Vec::new(),
+            found: Vec::new(),
             end: None,
         };
         search.find_durable()?;
@@ -407,7 +407,7 @@ struct Search<'a> {
     sql: &'a mut dyn Sql,
     query: &'a Query<'a>,
     /// The HLC value, size and source of each message found so far.
-    keys: Vec<(u64, usize, Source)>,
+    found: Vec<(u64, usize, Source)>,
     /// The last HLC value covered by all scans so far, if any of them stopped early.
     end: Option<u64>,
 }
@@ -456,7 +456,7 @@ impl Search<'_> {
                     .collect::<Result<Vec<_>, _>>()?,
             )?;
         } else {
-            let previous_len = self.keys.len();
+            let previous_len = self.found.len();
             let end = self.scan_repeatedly(
                 Source::WriteBehind,
                 select_keys!("message WHERE server <> 0"),
@@ -466,11 +466,11 @@ impl Search<'_> {
             // If the scan over all channels found few matches, discard them and search the matching
             // channels individually.
             if end.is_none()
-                || self.keys.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16
+                || self.found.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16
             {
                 self.stop_at(end);
             } else {
-                self.keys.truncate(previous_len);
+                self.found.truncate(previous_len);
                 let ids = self.accepted_channels(after)?;
                 self.scan_channels(after, &ids)?;
             }
@@ -555,13 +555,13 @@ impl Search<'_> {
         mut after: u64,
         params: &[&dyn ToParam],
     ) -> Result<Option<u64>, Error> {
-        let target_len = self.keys.len() + self.query.max_messages;
+        let target_len = self.found.len() + self.query.max_messages;
         for _ in 0..SCAN_FACTOR {
             let Some(last) = self.scan(source, select, after, params)? else {
                 return Ok(None);
             };
             after = last;
-            if self.keys.len() > target_len {
+            if self.found.len() > target_len {
                 break;
             }
         }
@@ -584,11 +584,11 @@ impl Search<'_> {
         )?;
         for (count, row) in (1..).zip(&rows) {
             if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
-                self.keys.push((row.get(0)?, row.get(1)?, source));
+                self.found.push((row.get(0)?, row.get(1)?, source));
             } else if count == limit {
                 // This message does not match, but the limit may have cut off a matching one with
                 // the same HLC value. Record the value so that `fetch` looks it up.
-                self.keys.push((row.get(0)?, 0, source));
+                self.found.push((row.get(0)?, 0, source));
             }
         }
         rows.get(limit - 1).map(|row| row.get(0)).transpose()
@@ -607,14 +607,14 @@ impl Search<'_> {
             max_bytes,
             ..
         } = *self.query;
-        self.keys.sort_unstable();
+        self.found.sort_unstable();
         let count = count_fitting(
-            self.keys.iter().map(|(_, size, _)| *size),
+            self.found.iter().map(|(_, size, _)| *size),
             max_messages.max(1),
             max_bytes,
         );
-        if count < self.keys.len() {
-            self.stop_at(Some(self.keys[count - 1].0));
+        if count < self.found.len() {
+            self.stop_at(Some(self.found[count - 1].0));
         }
 
         let mut page = Page::default();
@@ -642,7 +642,7 @@ impl Search<'_> {
             ),
         ] {
             let keys = self
-                .keys
+                .found
                 .iter()
                 .filter(|key| key.2 == source && self.end.is_none_or(|end| key.0 <= end));
             let hlcs: Vec<i64> = keys.map(|key| key.0 as i64).collect();
@@ -656,7 +656,7 @@ impl Search<'_> {
             }
         }
         page.end = self.end;
-        page.finish(usize::MAX);
+        page.sort_and_keep_last(usize::MAX);
         Ok(page)
     }
 }

@@ -86,13 +86,13 @@ pub struct Lease {
 
 /// The limits of one claim.
 #[derive(Debug, Clone, Copy)]
-pub struct Claim {
+pub struct ClaimLimits {
     /// The maximum number of jobs.
-    pub jobs: usize,
+    pub max_jobs: usize,
     /// The maximum total size in bytes. The first job may exceed it.
-    pub bytes: usize,
+    pub max_bytes: usize,
     /// The duration of the leases.
-    pub lease: Duration,
+    pub lease_duration: Duration,
 }
 
 /// The size of a set of jobs.
@@ -148,13 +148,13 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
 }
 
 /// Leases the due jobs with the earliest due times, and returns them in that order.
-pub fn claim(sql: &mut dyn Sql, queue: QueueId, claim: Claim) -> Result<Vec<Job>, Error> {
+pub fn claim(sql: &mut dyn Sql, queue: QueueId, limits: ClaimLimits) -> Result<Vec<Job>, Error> {
     let select = "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
         ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED";
     let (mut ids, mut bytes) = (Vec::<i64>::new(), 0);
-    for row in sql.query(select, &[&queue, &claim.jobs])? {
+    for row in sql.query(select, &[&queue, &limits.max_jobs])? {
         bytes += row.get::<usize>(1)?;
-        if bytes > claim.bytes && !ids.is_empty() {
+        if bytes > limits.max_bytes && !ids.is_empty() {
             break;
         }
         ids.push(row.get(0)?);
@@ -168,7 +168,7 @@ pub fn claim(sql: &mut dyn Sql, queue: QueueId, claim: Claim) -> Result<Vec<Job>
         WHERE id = ANY($1) RETURNING ",
         columns!()
     );
-    let rows = sql.query(update, &[&ids, &millis(claim.lease)])?;
+    let rows = sql.query(update, &[&ids, &millis(limits.lease_duration)])?;
     let mut jobs = rows.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
     jobs.sort_by_cached_key(|job| ids.iter().position(|id| *id == job.lease.job));
     Ok(jobs)

@@ -94,7 +94,7 @@ impl Budget {
 }
 
 /// Returns `true` if the database has more than `max` channel rows.
-pub fn exceeds_channels(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
+pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
     // Counting is slow, so check the greatest id first, which is an upper bound.
     let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1 THEN (SELECT count(*) FROM channel) \
          > $1 ELSE false END";
@@ -328,7 +328,7 @@ impl Cleaner {
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
     let max = max - max / 4;
     let mut evicted_hlc = 0;
-    if exceeds_channels(sql, max)? {
+    if exceeds_channel_limit(sql, max)? {
         let excess = sql
             .query_one("SELECT count(*) FROM channel", &[])?
             .get::<usize>(0)?

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Files up to this size get a full integrity check on open, which takes an estimated 50 ms.
-const MAX_CHECKED_BYTES: u64 = 32 << 20;
+const MAX_FULL_CHECK_BYTES: u64 = 32 << 20;
 /// Pragmas for the write connection: checkpoint after 4,000 pages (16 MB) of write-ahead log, cache
 /// 16,000 KiB, and shrink an oversized log to 64 MiB.
 ///
@@ -172,8 +172,8 @@ impl Sqlite {
                 .optional()
                 .map_err(|error| files.convert_error(error))?;
             if let Some((server, origin, last_hlc)) = row {
-                let stores_counts = slot == 0;
-                let writer = WriterState::new(files, server, stores_counts, last_hlc);
+                let stores_publish_counts = slot == 0;
+                let writer = WriterState::new(files, server, stores_publish_counts, last_hlc);
                 return Ok(Sqlite {
                     connection,
                     writer,
@@ -385,7 +385,7 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
 
     let select_size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let bytes: i64 = connection.query_row(select_size, [], |row| row.get(0))?;
-    if !is_new && (files.is_suspect() || bytes as u64 <= MAX_CHECKED_BYTES) {
+    if !is_new && (files.is_suspect() || bytes as u64 <= MAX_FULL_CHECK_BYTES) {
         check_integrity(&connection, "PRAGMA integrity_check(1)")?;
         files.clear_suspect();
     }

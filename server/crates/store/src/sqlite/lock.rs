@@ -212,7 +212,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
-    fn timeout_names_holder_and_leaves_lock_usable() {
+    fn timeout_reports_holder_pid_and_leaves_lock_usable() {
         let directory = tempfile::tempdir().unwrap();
         let [mut first, mut second] =
             [(); 2].map(|()| WriteLock::open(&Files::new(directory.path())).unwrap());

@@ -132,7 +132,7 @@ impl Reader for SqliteReader {
         self.expiry
     }
 
-    fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
+    fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         // Only the server in slot 0 restores the `published` counts, because channel lists add up
         // the counts of all running servers.
         let select =

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn delayed_wills_move_to_dedicated_queue() {
+    fn upgrade_moves_mqtt_will_timers_to_separate_queue() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
         let sessions_step = steps
             .iter()
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn colliding_channel_names_stay_distinct_and_protected() {
+    fn colliding_channel_name_is_renamed_with_its_acl_rules() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
         upgrade(
             &connection,

@@ -105,7 +105,7 @@ impl SqliteTransaction<'_> {
                 (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
             VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)), ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
         )?;
-        let published = if self.writer.stores_counts {
+        let published = if self.writer.stores_publish_counts {
             published as i64
         } else {
             0

@@ -23,7 +23,7 @@ pub(crate) struct WriterState {
     pub server: u16,
     /// Whether this process stores the number of messages published to each channel. Channel lists
     /// add up the counts of all running servers, so only one server may store and restore them.
-    pub(super) stores_counts: bool,
+    pub(super) stores_publish_counts: bool,
     /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
     data_version: i64,
     /// `None` until first read, and whenever a statement or another connection may have changed the
@@ -53,7 +53,7 @@ impl WriterState {
     pub(crate) fn new(
         files: Files,
         server: u16,
-        stores_counts: bool,
+        stores_publish_counts: bool,
         last_hlc: u64,
     ) -> WriterState {
         WriterState {
@@ -61,7 +61,7 @@ impl WriterState {
             channels: ChannelCache::default(),
             space: SpaceLimit::default(),
             server,
-            stores_counts,
+            stores_publish_counts,
             data_version: 0,
             versions: None,
             last_origin: None,
@@ -123,8 +123,9 @@ impl<'a> SqliteTransaction<'a> {
     ) -> SqliteResult<SqliteTransaction<'a>> {
         writer.channels.clear_if_full();
         let insert = connection.prepare_cached(
-            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers, reply, is_json, payload, server, payload_bytes)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers,
+                            reply, is_json, payload, server, payload_bytes)
+                        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_hlc = writer.last_hlc;
@@ -266,9 +267,9 @@ impl<'a> SqliteTransaction<'a> {
         if let Some(versions) = self.writer.versions {
             return Ok(versions);
         }
-        let select =
-            "SELECT position, groups_version, coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
-            FROM durable_position, hub";
+        let select = "SELECT position, groups_version,
+                            coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
+                        FROM durable_position, hub";
         let row = self.query_one(select, &[])?;
         let versions = Versions {
             position: row.get(0)?,
@@ -312,9 +313,9 @@ impl Sql for SqliteTransaction<'_> {
 
 impl Transaction for SqliteTransaction<'_> {
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
-        let stores_counts = self.writer.stores_counts;
+        let stores_publish_counts = self.writer.stores_publish_counts;
         self.insert_message(channel, record, |cached| {
-            cached.published += u64::from(stores_counts);
+            cached.published += u64::from(stores_publish_counts);
             // A channel that becomes durable continues its sequence numbers.
             let last = if cached.durable_seq == 0 {
                 cached.last_seq
@@ -348,7 +349,7 @@ impl Transaction for SqliteTransaction<'_> {
         Ok(self.versions()?.sessions)
     }
 
-    fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error> {
+    fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error> {
         self.run(|this| {
             Ok(this
                 .writer
@@ -386,7 +387,7 @@ impl Transaction for SqliteTransaction<'_> {
                 .channels
                 .find_or_create(this.connection, channel, now_ms)?;
             cached.last_seq = cached.last_seq.max(last_seq);
-            if this.writer.stores_counts {
+            if this.writer.stores_publish_counts {
                 cached.published = cached.published.max(published);
             }
             Ok(())
@@ -420,8 +421,8 @@ impl Transaction for SqliteTransaction<'_> {
         self.run(|this| this.writer.space.apply(this.connection, Purpose::Deletion))?;
         self.run(|this| this.merge_staged(Some(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
-        let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq) VALUES ($1, now_ms(), \
-             $2, $3)";
+        let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq)
+                    VALUES ($1, now_ms(), $2, $3)";
         self.execute(insert, &[&name, &last_seq, &durable_seq])
             .map(drop)
     }
@@ -437,7 +438,7 @@ impl Transaction for SqliteTransaction<'_> {
         if self.query_opt(select_is_used, &[&name, &server])?.is_some() {
             return Ok(0);
         }
-        let last_hlc = self.last_hlc_of(name)?;
+        let last_hlc = self.channel_last_hlc(name)?;
         self.run(|this| this.unlink_channel(name).map(|_| last_hlc))
     }
 
@@ -491,12 +492,18 @@ impl Transaction for SqliteTransaction<'_> {
             ..
         } = *record;
         self.run(|this| {
-            let id = this.writer.channels.find_or_create(this.connection, channel, now_ms)?.id;
-            let insert =
-                "INSERT OR REPLACE INTO once (channel, stem, number, count, seq, place, at_ms, server)
-                          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)";
-            let mut insert = this.connection.prepare_cached(insert)?;
-            insert.execute(params![id, prefix, number as i64, count as i64, seq as i64, hlc as i64, now_ms, record.server.unwrap_or(this.writer.server)])?;
+            let channels = &mut this.writer.channels;
+            let id = channels
+                .find_or_create(this.connection, channel, now_ms)?
+                .id;
+            let server = record.server.unwrap_or(this.writer.server);
+            let [number, count, seq, hlc] = [number, count, seq, hlc].map(|n| n as i64);
+            let mut insert = this.connection.prepare_cached(
+                "INSERT OR REPLACE INTO once
+                                (channel, stem, number, count, seq, place, at_ms, server)
+                            VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
+            )?;
+            insert.execute(params![id, prefix, number, count, seq, hlc, now_ms, server])?;
             Ok(())
         })
     }
@@ -550,5 +557,5 @@ fn find_seq(
 
 /// An SQL expression for [`Record::bytes`]. `octet_length` avoids loading the values.
 pub(crate) const MESSAGE_BYTES_SQL: &str =
-    "octet_length(payload) + ifnull(octet_length(payload_bytes), 0) + octet_length(sender) + ifnull(octet_length(headers), 0)
-    + ifnull(octet_length(reply), 0)";
+    "octet_length(payload) + ifnull(octet_length(payload_bytes), 0) + octet_length(sender)
+            + ifnull(octet_length(headers), 0) + ifnull(octet_length(reply), 0)";

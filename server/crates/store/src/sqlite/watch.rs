@@ -11,7 +11,7 @@ impl Watch for SqliteReader {
         Ok(())
     }
 
-    fn incoming(&mut self, _: usize) -> Result<Vec<String>, Error> {
+    fn incoming_channels(&mut self, _: usize) -> Result<Vec<String>, Error> {
         Ok(Vec::new())
     }
 

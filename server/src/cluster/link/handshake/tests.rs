@@ -312,7 +312,7 @@ fn largest_member_fits_into_message() {
 }
 
 #[test]
-fn pieces_are_packed_into_few_records() {
+fn slices_are_packed_into_fewest_records() {
     let (mut encryptor, mut decryptor) = record_pair();
     let pieces = [vec![1; 40_000], vec![], vec![2; 40_000], vec![3; 120_000]];
     let (mut wire, mut plaintext) = (Vec::new(), Vec::new());

@@ -4,7 +4,9 @@
 //! implemented in [`crate::engine::attachments`].
 
 use crate::auth::random_secret;
-use crate::engine::attachments::{Attachments, CHUNK_BYTES, MAX_UPLOAD_MS, StoredAttachment};
+use crate::engine::attachments::{
+    Attachments, CHUNK_BYTES, StoredAttachment, UPLOAD_IDLE_TIMEOUT_MS,
+};
 use crate::net::connection_handler::wait_until;
 use crate::protocols::http::body::{self, Body};
 use crate::protocols::http::error::HttpError;
@@ -92,9 +94,9 @@ impl Session {
             .as_ref()
             .ok_or_else(|| HttpError::new(40014, "attachments are disabled on this server"))?;
         let max = MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame);
-        let mut charged = body.known_length();
-        body::check_length(charged, max)?;
-        if charged > files.budget {
+        let mut charged_bytes = body.known_length();
+        body::check_length(charged_bytes, max)?;
+        if charged_bytes > files.budget {
             return Err(HttpError::new(
                 41301,
                 format!(
@@ -103,9 +105,13 @@ impl Session {
                 ),
             ));
         }
-        self.caller
-            .charge_rate_limit(1, || name.len() + charged + message_bytes, Now::read())?;
-        self.wait_for(files.check_quota(tenant, charged)).await?;
+        self.caller.charge_rate_limit(
+            1,
+            || name.len() + charged_bytes + message_bytes,
+            Now::read(),
+        )?;
+        self.wait_for(files.check_quota(tenant, charged_bytes))
+            .await?;
 
         let first_chunk = body.peek(CHUNK_BYTES).await?;
         let (media_type, extension) = rt::unblock(move || sniff(&first_chunk)).await;
@@ -125,14 +131,15 @@ impl Session {
         let expires_ms = loop {
             // Without a deadline, a slow sender could hold its share of the incomplete-upload limit
             // indefinitely.
-            let deadline = Instant::now() + Duration::from_millis(MAX_UPLOAD_MS.unsigned_abs());
+            let deadline =
+                Instant::now() + Duration::from_millis(UPLOAD_IDLE_TIMEOUT_MS.unsigned_abs());
             let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
             let chunk =
                 chunk.ok_or_else(|| HttpError::new(40000, "upload timed out; please retry"))??;
             size += chunk.len();
             body::check_length(size, max)?;
-            if size > charged {
-                self.throttle(size - std::mem::replace(&mut charged, size))
+            if size > charged_bytes {
+                self.throttle(size - std::mem::replace(&mut charged_bytes, size))
                     .await?;
             }
 

@@ -232,7 +232,7 @@ impl Session {
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
                 match publication::from_matrix(body, &self.base_url(request))? {
                     Ok(publication) => publication,
-                    Err(key) => return Ok(response::json(&json!({"rejected": [key]}))),
+                    Err(pushkey) => return Ok(response::json(&json!({"rejected": [pushkey]}))),
                 }
             }
             ("OPTIONS", _) => {
@@ -353,7 +353,7 @@ impl Session {
             {
                 return Ok(web::respond("index.html", request).await);
             }
-            [] | [_] => response::ok(TEXT, format!("{WELCOME}{}\n", server.hub.name)),
+            [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.hub.name)),
             ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
             ["_matrix", "push", "v1", "notify"] => {
                 response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
@@ -487,7 +487,7 @@ impl Session {
                 &server.access,
             )?;
             let rendering =
-                BlockingTask::start(&server.templates, &self.client, move || job.render())?;
+                BlockingTask::start(&server.template_pool, &self.client, move || job.render())?;
             wait_until(&self.client, || !self.client.is_waiting()).await;
             let rendered = rendering
                 .take()
@@ -535,7 +535,7 @@ impl Session {
                 self.shared
                     .server
                     .authorize_publish(&self.caller, &channel, Now::read())?;
-            let message_bytes = text.len() + headers.bytes();
+            let message_bytes = text.len() + headers.byte_len();
             let new_file = NewFile {
                 name,
                 kind: SubjectKind::Channel,
@@ -549,7 +549,7 @@ impl Session {
             );
         }
 
-        let key = headers.get("sequence");
+        let sequence_id = headers.get("sequence");
         let response_fields = reply.map_or_else(
             || encode_response_fields(&channel, &headers, &text),
             str::to_owned,
@@ -558,7 +558,7 @@ impl Session {
         let published = self.execute(Some(&response_fields), |server, caller, turn| {
             let arguments = [
                 ("channel", Some(Value::Text(&channel))),
-                ("key", key.as_deref().map(Value::Text)),
+                ("key", sequence_id.as_deref().map(Value::Text)),
                 ("data", Some(Value::Text(&text))),
                 ("headers", headers.as_json().map(Value::Json)),
             ];
@@ -612,8 +612,8 @@ impl Session {
             ..
         } = publication::control_message(topic, "message_delete", sequence_id)?;
         let response_fields = encode_response_fields(&channel, &headers, &text);
-        let publish = move |context: RequestContext<'_>, was_only_scheduled| {
-            if was_only_scheduled {
+        let publish = move |context: RequestContext<'_>, was_never_published| {
+            if was_never_published {
                 return operations::reply_done("");
             }
             let arguments = [
@@ -687,7 +687,7 @@ impl Session {
 }
 
 /// The text served to non-browser clients in place of the web client. The hub's name is appended.
-const WELCOME: &str = "This is a Hubbub hub.\n\n  \
+const PLAIN_TEXT_INDEX: &str = "This is a Hubbub hub.\n\n  \
     curl -d 'disk full' HOST/ops      publish to the channel ops\n  \
     curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
     curl HOST/v1/channels             run a command; see /openapi.json\n\nName: ";

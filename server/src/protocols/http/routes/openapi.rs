@@ -188,7 +188,7 @@ impl Builder {
             "POST /v1/account/token",
             "account_token",
             "create a token for your account",
-        )["requestBody"] = json_object("Optionally `label`, and `expires` in Unix seconds.");
+        )["requestBody"] = json_request_body("Optionally `label`, and `expires` in Unix seconds.");
     }
 
     fn add_publishing(&mut self) {
@@ -238,7 +238,8 @@ impl Builder {
             "POST /",
             "post_json",
             "publish a message from a JSON body",
-        )["requestBody"] = json_object("`topic`, `message`, and the other fields of ntfy's API.");
+        )["requestBody"] =
+            json_request_body("`topic`, `message`, and the other fields of ntfy's API.");
         self.add_json::<JsonEvent<'_>>(
             "GET /{channel}/publish",
             "trigger",
@@ -342,7 +343,7 @@ fn parameter(location: &str, name: &str, description: &str) -> Value {
     json!({"name": name, "in": location, "description": description, "schema": {"type": "string"}})
 }
 
-fn json_object(description: &str) -> Value {
+fn json_request_body(description: &str) -> Value {
     json!({"required": true, "description": description, "content": {JSON: {"schema": {"type": "object"}}}})
 }
 

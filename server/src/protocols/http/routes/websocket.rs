@@ -156,7 +156,7 @@ impl WebSocketTunnel {
     fn process_pending(&mut self, turn: &mut TurnContext) {
         let consumed = self.inner.on_data(turn, Input::Borrowed(&self.pending));
         self.pending.drain(..consumed);
-        if let Some(next) = self.inner.successor() {
+        if let Some(next) = self.inner.take_next_protocol() {
             self.inner = next;
             return self.process_pending(turn);
         }
@@ -183,7 +183,7 @@ impl WebSocketTunnel {
         Ok(())
     }
 
-    fn push_message(&mut self, message: &[u8], turn: &mut TurnContext) {
+    fn buffer_message(&mut self, message: &[u8], turn: &mut TurnContext) {
         if !self.is_native {
             self.has_commands = true;
             return self.pending.extend_from_slice(message);
@@ -251,7 +251,7 @@ impl Protocol for WebSocketTunnel {
                 };
                 match decoded {
                     Decoded::Pending => {}
-                    Decoded::Message(_, message) => self.push_message(&message, turn),
+                    Decoded::Message(_, message) => self.buffer_message(&message, turn),
                     // Leave the ping unconsumed. It is decoded again after the preceding commands
                     // have run.
                     Decoded::Ping(_) if self.has_commands => break,

@@ -98,9 +98,10 @@ impl FleetConnection {
 
     /// Closes the connection. If the client has not finished, the report lists it as aborted with
     /// `reason`.
-    fn close(&mut self, close_reason: CloseReason, reason: &str, turn: &mut TurnContext) {
+    fn close(&mut self, close_reason: CloseReason, report_reason: &str, turn: &mut TurnContext) {
         if !std::mem::replace(&mut self.is_closed, true) {
-            self.fleet.handle_disconnect(&self.member, reason, turn);
+            self.fleet
+                .handle_disconnect(&self.member, report_reason, turn);
             self.fleet
                 .server
                 .hub

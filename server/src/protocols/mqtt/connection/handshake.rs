@@ -159,7 +159,7 @@ impl Handshake {
                 .is_ok()
         });
         if let Some(will) = &will {
-            caller.charge_rate_limit(1, || will.message.bytes(), turn.now)?;
+            caller.charge_rate_limit(1, || will.message.byte_len(), turn.now)?;
         }
 
         let client_id = self
@@ -274,7 +274,7 @@ impl Protocol for Handshake {
             })
     }
 
-    fn successor(&mut self) -> Option<Box<dyn Protocol>> {
+    fn take_next_protocol(&mut self) -> Option<Box<dyn Protocol>> {
         self.successor.take()
     }
 

@@ -440,7 +440,7 @@ impl Connection {
         // nor as a retained message.
         if self.needs_retained_refresh && !self.client.is_waiting() {
             self.needs_retained_refresh = false;
-            self.mqtt.catch_up(&self.client);
+            self.mqtt.catch_up_retained(&self.client);
         }
 
         let is_waiting = self.needs_retained_refresh || self.client.is_waiting();
@@ -509,7 +509,7 @@ impl Connection {
             match scan.step(&self.mqtt.retained, &self.session, turn) {
                 ScanStep::More => {}
                 ScanStep::Unsettled => {
-                    self.mqtt.catch_up(&self.client);
+                    self.mqtt.catch_up_retained(&self.client);
                     self.reads_left = Some(MAX_READ_AHEAD);
                 }
                 ScanStep::Done => drop(self.scans.pop_front()),

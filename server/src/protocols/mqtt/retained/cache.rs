@@ -47,7 +47,7 @@ impl RetainedMessage {
 
 /// Returns the bytes that a message counts against its owner's quota.
 pub(super) fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
-    OVERHEAD_BYTES + channel.len() + message.bytes()
+    OVERHEAD_BYTES + channel.len() + message.byte_len()
 }
 
 /// An update to a channel's retained message that has not been saved yet.

@@ -55,7 +55,7 @@ const MAX_UNCACHED_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
 /// The number of rows applied to the cache per turn: roughly half a millisecond of work.
-const ROWS_PER_TURN: usize = 500;
+const ROWS_PER_YIELD: usize = 500;
 
 /// This server's view of the hub's retained messages.
 pub(super) struct RetainedStore {
@@ -533,7 +533,7 @@ impl SyncTask {
                 .lock()
                 .cache
                 .put_stored(&channel, message);
-            if count % ROWS_PER_TURN == 0 {
+            if count % ROWS_PER_YIELD == 0 {
                 rt::acquire_time_slice().await;
             }
         }

@@ -89,7 +89,7 @@ impl RetainedScan {
             }
 
             if should_send && message.expires_ms > turn.now.unix_ms {
-                turn.consume_budget(MESSAGE_COST + message.content.bytes());
+                turn.consume_budget(MESSAGE_COST + message.content.byte_len());
                 let id = (
                     session
                         .server

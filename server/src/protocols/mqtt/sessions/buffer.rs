@@ -96,7 +96,7 @@ pub(crate) struct QueueProgress {
     pub remove: Vec<EntryId>,
     /// The connection's login and tenant. If the session has been deleted, the shared-subscription
     /// messages in `add` are redelivered with this login and charged to this tenant.
-    pub member: Option<(Option<Arc<Login>>, Tenant)>,
+    pub subscriber: Option<(Option<Arc<Login>>, Tenant)>,
 }
 
 impl QueueProgress {
@@ -123,7 +123,7 @@ impl SessionWrite {
                 let messages = batch
                     .messages
                     .iter()
-                    .map(|(.., message)| OVERHEAD_BYTES + message.bytes());
+                    .map(|(.., message)| OVERHEAD_BYTES + message.byte_len());
                 messages.sum::<usize>() + OVERHEAD_BYTES * batch.targets.len()
             }
             SessionWrite::Progress(_, progress) => progress

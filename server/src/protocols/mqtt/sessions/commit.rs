@@ -201,7 +201,7 @@ fn redeliver_orphans(
                 fence,
                 QueueProgress {
                     add: entries,
-                    member: Some((login, owner)),
+                    subscriber: Some((login, owner)),
                     ..
                 },
             ) if deleted.contains(&fence.session) => {

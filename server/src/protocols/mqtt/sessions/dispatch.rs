@@ -38,7 +38,7 @@ impl PublishHook for Mqtt {
         if !self.has_targets.load(Ordering::Acquire) {
             return 0;
         }
-        let mut targets = self.select_accepted(batch.channel, true, turn);
+        let mut targets = self.select_targets_for_accepted(batch.channel, true, turn);
 
         // A durable batch was queued for non-shared subscriptions in the transaction that committed
         // it. Only shared subscriptions remain, because their member is chosen now.
@@ -55,7 +55,7 @@ impl PublishHook for Mqtt {
             any_connected |= is_local || session.connected_server.is_some();
         }
         if any_connected {
-            self.runtime().engine.hints.broadcast(Hint::Sessions);
+            self.backend().engine.hints.broadcast(Hint::Sessions);
         }
         offline_count + self.dispatch(batch, targets, None, turn)
     }
@@ -234,7 +234,7 @@ impl Mqtt {
 
     /// Like [`Mqtt::select_targets`], for a message that this server accepted. Skips the groups
     /// that have a connected member on any server.
-    fn select_accepted(
+    fn select_targets_for_accepted(
         &self,
         channel: &str,
         include_ungrouped: bool,
@@ -276,7 +276,9 @@ impl Mqtt {
         channel: &str,
         turn: &mut TurnContext,
     ) -> bool {
-        !self.select_accepted(channel, false, turn).is_empty()
+        !self
+            .select_targets_for_accepted(channel, false, turn)
+            .is_empty()
     }
 
     /// Returns `true` if the target's session has read permission for `channel`.
@@ -462,7 +464,7 @@ fn queueable_messages<'a>(
 ) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
     let all = batch.items.iter().enumerate().map(|(n, item)| {
         (
-            batch.first_id.after(n),
+            batch.first_id.offset_by(n),
             MessageAttributes::from_headers(item.headers),
             item,
         )
@@ -481,6 +483,6 @@ impl Handler for Discard {
         _: Option<u64>,
         _: &mut TurnContext,
     ) -> HandlerAction {
-        HandlerAction::QueueFirst(0, 0)
+        HandlerAction::Deliver(0, 0)
     }
 }

@@ -89,7 +89,7 @@ impl StoredSession {
     /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub(crate) fn has_same_state(&self, row: &sessions::Session) -> bool {
         let Identity {
-            connected_server: holder,
+            connected_server,
             expiry_s,
             extra_bytes,
             ..
@@ -103,7 +103,7 @@ impl StoredSession {
         ) == (
             row.fence,
             row.disconnected_ms,
-            holder.as_deref(),
+            connected_server.as_deref(),
             *expiry_s,
             *extra_bytes,
         )
@@ -298,13 +298,13 @@ impl SessionIndex {
         // over and lost commits, in which case the table may never reach their versions.
         let pushed = self.pushed.take().filter(|_| !is_snapshot);
         for session in pushed.iter().flat_map(|pushed| pushed.all()) {
-            self.push(session);
+            self.add_pushed(session);
         }
     }
 
     /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
     /// [`SessionIndex::matching`].
-    pub(crate) fn push(&mut self, session: Arc<StoredSession>) {
+    pub(crate) fn add_pushed(&mut self, session: Arc<StoredSession>) {
         let existing = self
             .pushed
             .as_ref()

@@ -10,7 +10,7 @@
 //! stalled.
 
 use super::index::StoredSession;
-use super::{Mqtt, Runtime};
+use super::{Backend, Mqtt};
 use crate::rt;
 use futures::future::join_all;
 use hubbub_hub::{Client, PendingCommand};
@@ -28,11 +28,11 @@ impl Mqtt {
     /// acknowledge messages without delivering them to those sessions.
     pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
         let (
-            Runtime {
+            Backend {
                 sync_rpc, push_rpc, ..
             },
             expiry,
-        ) = (self.runtime(), Instant::now() + INDEX_LEASE);
+        ) = (self.backend(), Instant::now() + INDEX_LEASE);
         let update = |peer: Arc<str>| async move {
             if sync_rpc.call(peer.clone(), (), self.timeout()).await || !self.has_shared_database {
                 return;

@@ -74,11 +74,11 @@ pub(crate) struct Mqtt {
     has_targets: AtomicBool,
     buffer: Arc<WriteBuffer>,
     /// Set by [`Mqtt::start`] if the server has a database. Otherwise, no session is persistent.
-    runtime: OnceLock<Runtime>,
+    backend: OnceLock<Backend>,
     log_limit: Mutex<LogLimit>,
 }
 
-struct Runtime {
+struct Backend {
     /// Access to the database. If the cluster does not share one, it holds only this server's
     /// sessions.
     engine: Engine,
@@ -132,7 +132,7 @@ impl Mqtt {
             index_expiry: Mutex::default(),
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
-            runtime: OnceLock::new(),
+            backend: OnceLock::new(),
             log_limit: Mutex::default(),
         })
     }
@@ -154,7 +154,7 @@ impl Mqtt {
         let cluster = &self.server.cluster;
         let buffer = self.buffer.clone();
         let (this, receiver) = (self.clone(), self.clone());
-        self.runtime.get_or_init(|| Runtime {
+        self.backend.get_or_init(|| Backend {
             engine,
             writer: writer.clone(),
             sync_rpc: Rpc::start("mqtt-sessions", cluster, writer, move |(), _| {
@@ -170,26 +170,26 @@ impl Mqtt {
         });
 
         self.start_sync().await?;
-        self.runtime().engine.store.set_commit_hook(self.clone());
+        self.backend().engine.store.set_commit_hook(self.clone());
         let _ = self.server.hub.publish_hook.set(self.clone());
         Ok(())
     }
 
     /// Refreshes the session index and starts processing delayed wills and redeliveries. Call this
     /// after connecting to the peers.
-    pub(crate) async fn on_linked(self: &Arc<Self>) {
-        let Some(runtime) = self.runtime.get() else {
+    pub(crate) async fn on_peers_connected(self: &Arc<Self>) {
+        let Some(backend) = self.backend.get() else {
             return;
         };
         // Peers could not notify this server of session changes before it was connected to them.
         let _ = self.buffer.sync().await;
-        self.start_timers(runtime);
+        self.start_timers(backend);
         rt::spawn(self.clone().run_redelivery());
     }
 
     /// Detaches all connected sessions and flushes the write-behind buffers.
     pub(crate) async fn flush(&self) {
-        let Some(Runtime { writer, .. }) = self.runtime.get() else {
+        let Some(Backend { writer, .. }) = self.backend.get() else {
             return;
         };
         let mut turn = TurnContext::new(Now::read());
@@ -247,7 +247,7 @@ impl Mqtt {
             self.close_taken_over(old, turn);
         }
         let was_persistent = stored.is_some() || old.is_some_and(|old| old.fence.is_some());
-        Ok(self.runtime.get().is_some() && (request.expiry_s > 0 || was_persistent))
+        Ok(self.backend.get().is_some() && (request.expiry_s > 0 || was_persistent))
     }
 
     /// Opens a session that ends with its connection.
@@ -268,7 +268,7 @@ impl Mqtt {
         &self,
         mut request: SessionRequest,
     ) -> Result<OpenedSession, ProtocolError> {
-        let runtime = self.runtime();
+        let backend = self.backend();
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
 
@@ -277,7 +277,7 @@ impl Mqtt {
             if self.connected_session(old.key).is_none() {
                 let mut turn = TurnContext::new(Now::read());
                 self.restore_will(&old, will, &mut turn);
-                let _ = runtime.writer.submit(turn);
+                let _ = backend.writer.submit(turn);
             }
         }
 
@@ -295,7 +295,7 @@ impl Mqtt {
                 // The connection closed before the session was registered, so it could not detach.
                 self.detach(&opened.session, &mut turn);
             }
-            let _ = runtime.writer.submit(turn);
+            let _ = backend.writer.submit(turn);
             opened
         });
         self.opening.fetch_sub(1, Ordering::Relaxed);
@@ -303,7 +303,7 @@ impl Mqtt {
 
         // Wait for all servers to apply the takeover. The server that had the previous connection
         // closes it and commits its queue before it responds.
-        runtime.engine.hints.broadcast(Hint::Sessions);
+        backend.engine.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let current_token = self
             .stored_session(opened.session.key)
@@ -321,7 +321,7 @@ impl Mqtt {
 
         if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
             let tenant = opened.session.client.tenant().id;
-            (opened.backlog, opened.position) = runtime
+            (opened.backlog, opened.position) = backend
                 .engine
                 .store
                 .query(tenant, move |sql| read_queue(sql, fence, 0))
@@ -344,11 +344,11 @@ impl Mqtt {
             ..
         } = opened;
         session.state.lock().will = will;
-        session.load(backlog, position, turn);
+        session.load_stored(backlog, position, turn);
         session.register_filters(turn);
         if session.fence.is_some() {
             // Peers may have queued more messages since the backlog was read.
-            self.runtime().engine.hints.notify_local(&Hint::Sessions);
+            self.backend().engine.hints.notify_local(&Hint::Sessions);
         }
         session
     }
@@ -364,7 +364,7 @@ impl Mqtt {
     }
 
     /// See [`RetainedStore::catch_up`].
-    pub(super) fn catch_up(self: &Arc<Self>, client: &Arc<Client>) {
+    pub(super) fn catch_up_retained(self: &Arc<Self>, client: &Arc<Client>) {
         self.retained
             .catch_up(client, self.clone().await_stored_messages());
     }
@@ -374,7 +374,7 @@ impl Mqtt {
     /// This covers the durable messages and session queue entries that have been committed or
     /// submitted so far.
     async fn await_stored_messages(self: Arc<Self>) {
-        let store = &self.runtime().engine.store;
+        let store = &self.backend().engine.store;
         // Transactions complete in order, so an empty one waits for all earlier ones.
         let _ = store.transact_without_fsync(|_| Ok(())).await;
         await_commits(store, &self.server.hub).await;
@@ -392,8 +392,8 @@ impl Mqtt {
             .check(owner, bytes, capacity, "persistent sessions")
     }
 
-    fn runtime(&self) -> &Runtime {
-        self.runtime
+    fn backend(&self) -> &Backend {
+        self.backend
             .get()
             .expect("stored sessions require a started server")
     }
@@ -441,12 +441,12 @@ impl Mqtt {
                     .check_not_revoked(&old.login.principal, Now::read().unix_ms)
                     .is_err()
             };
-            let store = &self.runtime().engine.store;
+            let store = &self.backend().engine.store;
             let claim = AttachRequest {
                 identity: identity.clone(),
                 is_clean: request.clean_start || stored.as_ref().is_some_and(is_revoked),
                 expected: stored.map(|old| old.fence),
-                may_expire: store.may_expire(),
+                discard_if_expired: store.may_expire(),
             };
             if let Some(attached) = store
                 .transact(move |sql| sessions::attach(sql, &claim))
@@ -602,7 +602,7 @@ impl Mqtt {
         let mut will = will.map(|will| session.pending_will(will));
         let mut state = session.state.lock();
         if let Some(mut outbound) = state.outbound.take() {
-            session.push_progress(&mut outbound, true, turn);
+            session.submit_progress(&mut outbound, true, turn);
             self.push_detach(session, state.expiry_s, &mut will, turn);
         }
         drop(state);
@@ -665,7 +665,11 @@ impl Mqtt {
 
 /// Returns the bytes that a session is charged for its client ID and its will.
 fn extra_bytes(request: &SessionRequest) -> usize {
-    request.client_id.len() + request.will.as_ref().map_or(0, |will| will.message.bytes())
+    request.client_id.len()
+        + request
+            .will
+            .as_ref()
+            .map_or(0, |will| will.message.byte_len())
 }
 
 /// Reads a session's queue after position `after`. Returns the entries that are not already in

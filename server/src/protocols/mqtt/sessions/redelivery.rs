@@ -10,8 +10,8 @@ use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
 use super::super::session::{MESSAGE_COST, Session};
 use super::buffer::{Redelivery, SessionWrite};
-use super::timers::CLAIM;
-use super::{Mqtt, Runtime, record};
+use super::timers::CLAIM_LIMITS;
+use super::{Backend, Mqtt, record};
 use crate::engine::Hint;
 use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
 use crate::rt;
@@ -46,7 +46,7 @@ impl Mqtt {
     /// Queues a terminated session's unstored shared-subscription messages for redelivery.
     pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
         let entries = session.take_redeliverable();
-        if entries.is_empty() || self.runtime.get().is_none() {
+        if entries.is_empty() || self.backend.get().is_none() {
             return;
         }
         turn.consume_budget(entries.iter().map(QueueEntry::bytes).sum());
@@ -78,7 +78,7 @@ impl Mqtt {
     /// Wakes this server's consumer of the redelivery queue, so that it checks for new jobs
     /// immediately.
     pub(super) fn wake_redelivery(&self) {
-        self.runtime()
+        self.backend()
             .engine
             .hints
             .notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
@@ -86,10 +86,10 @@ impl Mqtt {
 
     /// Consumes the redelivery queue until the server drains.
     pub(super) async fn run_redelivery(self: Arc<Self>) {
-        let Runtime { engine, writer, .. } = self.runtime();
+        let Backend { engine, writer, .. } = self.backend();
         let consumer = engine.queue(redeliveries::QUEUE).consumer();
         loop {
-            let jobs = consumer.claim(CLAIM).await;
+            let jobs = consumer.claim(CLAIM_LIMITS).await;
             let leases = || jobs.iter().map(|job| job.lease).collect();
             // Refresh the index, so that the terminated session is not chosen as an offline member.
             if self.buffer.sync().await.is_err() {

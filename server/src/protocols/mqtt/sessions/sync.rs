@@ -64,7 +64,7 @@ impl Mqtt {
             return;
         };
         let session = Arc::new(self.decode_session(key, row, turn));
-        self.update_index(|index| index.push(session));
+        self.update_index(|index| index.add_pushed(session));
     }
 
     fn update_index<T>(&self, update: impl FnOnce(&mut SessionIndex) -> T) -> T {
@@ -135,8 +135,8 @@ struct SyncTask {
 impl SyncTask {
     async fn run(mut self) {
         let mqtt = self.mqtt.clone();
-        let (buffer, runtime) = (&mqtt.buffer, mqtt.runtime());
-        let mut poller = Poller::new(&runtime.engine, Hint::Sessions);
+        let (buffer, backend) = (&mqtt.buffer, mqtt.backend());
+        let mut poller = Poller::new(&backend.engine, Hint::Sessions);
         let mut trigger = Some(RefreshTrigger::Poll);
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
@@ -146,9 +146,9 @@ impl SyncTask {
             let mut turn = TurnContext::new(Now::read());
             while let Some(key) = buffer.take_dirty(now) {
                 if let Some(session) = mqtt.connected_session(key) {
-                    session.save(self.is_failing, &mut turn);
+                    session.save_if_due(self.is_failing, &mut turn);
                 }
-                runtime.writer.yield_if_needed(&mut turn).await;
+                backend.writer.yield_if_needed(&mut turn).await;
             }
             self.commit_buffer(is_awaited).await;
 
@@ -184,7 +184,7 @@ impl SyncTask {
     /// Commits the buffer if it is due or `is_forced`.
     async fn commit_buffer(&mut self, is_forced: bool) {
         let mqtt = self.mqtt.clone();
-        let engine = &mqtt.runtime().engine;
+        let engine = &mqtt.backend().engine;
         let mut transactions = mqtt.buffer.take_writes((!is_forced).then(Instant::now));
         while let Some(writes) = transactions.pop_front() {
             // Writes for connected sessions skip the fsync. They still survive a process crash,
@@ -196,7 +196,7 @@ impl SyncTask {
                         || batch.hold.is_some() && batch.targets.iter().any(is_offline)
                 }
                 SessionWrite::Progress(..) | SessionWrite::Redeliver(_) => false,
-                SessionWrite::Change(.., hold) => hold.is_some(),
+                SessionWrite::Change(.., pending) => pending.is_some(),
             });
 
             let writes = Arc::new(Mutex::new(writes));
@@ -253,14 +253,14 @@ impl SyncTask {
                     );
                     self.mqtt.wake_redelivery();
                 }
-                SessionWrite::Change(key, fence, changes, hold) => {
+                SessionWrite::Change(key, fence, changes, pending) => {
                     if stale_tokens.contains(&fence.token) {
                         self.evict(key, fence.token, &mut turn);
-                    } else if changes.iter().any(Change::is_cached) {
+                    } else if changes.iter().any(Change::affects_cache) {
                         should_notify_peers = true;
                         self.is_stale = true;
-                        if let Some(hold) = hold {
-                            self.unconfirmed.push(hold);
+                        if let Some(pending) = pending {
+                            self.unconfirmed.push(pending);
                             self.changed.insert(key);
                         }
                     }
@@ -268,10 +268,10 @@ impl SyncTask {
             }
         }
 
-        let runtime = self.mqtt.runtime();
-        let _ = runtime.writer.submit(turn);
+        let backend = self.mqtt.backend();
+        let _ = backend.writer.submit(turn);
         if should_notify_peers {
-            runtime.engine.hints.broadcast(Hint::Sessions);
+            backend.engine.hints.broadcast(Hint::Sessions);
         }
     }
 
@@ -303,9 +303,9 @@ impl SyncTask {
                     }
                     true
                 }
-                SessionWrite::Change(.., Some(hold)) => {
+                SessionWrite::Change(.., Some(pending)) => {
                     mqtt.server.hub.close(
-                        hold.client(),
+                        pending.client(),
                         CloseReason::Error(error.clone()),
                         &mut turn,
                     );
@@ -318,14 +318,14 @@ impl SyncTask {
         let retries: Vec<_> = retries.collect();
         self.is_failing = !retries.is_empty();
         mqtt.buffer.retry(retries, Instant::now() + POLL_INTERVAL);
-        let _ = mqtt.runtime().writer.submit(turn);
+        let _ = mqtt.backend().writer.submit(turn);
     }
 
     /// Releases the pending `SUBACK` and `UNSUBACK` packets once the peers have applied the
     /// changes.
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
-            let (mqtt, holds) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
+            let (mqtt, pending) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
             let changed: Vec<_> = self
                 .changed
                 .drain()
@@ -333,7 +333,7 @@ impl SyncTask {
                 .collect();
             rt::spawn(async move {
                 mqtt.await_peers(&changed).await;
-                drop(holds);
+                drop(pending);
             });
         }
     }
@@ -343,25 +343,26 @@ impl SyncTask {
     fn reject_subscriptions(&mut self, error: &ProtocolError) {
         let mut turn = TurnContext::new(Now::read());
         self.changed.clear();
-        for hold in self.unconfirmed.drain(..) {
-            self.mqtt
-                .server
-                .hub
-                .close(hold.client(), CloseReason::Error(error.clone()), &mut turn);
+        for pending in self.unconfirmed.drain(..) {
+            self.mqtt.server.hub.close(
+                pending.client(),
+                CloseReason::Error(error.clone()),
+                &mut turn,
+            );
         }
-        let _ = self.mqtt.runtime().writer.submit(turn);
+        let _ = self.mqtt.backend().writer.submit(turn);
     }
 
     /// Applies changed sessions to the index, and loads newly queued messages into connected
     /// sessions.
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let mqtt = self.mqtt.clone();
-        let (runtime, since, origin) =
-            (mqtt.runtime(), self.cursor, mqtt.server.hub.origin.clone());
+        let (backend, since, origin) =
+            (mqtt.backend(), self.cursor, mqtt.server.hub.origin.clone());
         let expiry = mqtt
             .has_shared_database
             .then(|| Instant::now() + INDEX_LEASE);
-        let read = runtime
+        let read = backend
             .engine
             .store
             .query(Tenant::default().id, move |sql| {
@@ -396,7 +397,7 @@ impl SyncTask {
         };
         for key in deleted.into_iter().filter(|key| !present.contains(key)) {
             self.apply(key, None, changes.cursor.version, &mut turn);
-            runtime.writer.yield_if_needed(&mut turn).await;
+            backend.writer.yield_if_needed(&mut turn).await;
         }
         for SessionUpdate {
             session: mut row,
@@ -429,7 +430,7 @@ impl SyncTask {
                     self.apply(key, Some(stored), changes.cursor.version, &mut turn);
                 }
             }
-            runtime.writer.yield_if_needed(&mut turn).await;
+            backend.writer.yield_if_needed(&mut turn).await;
         }
 
         self.cursor = changes.cursor;
@@ -452,7 +453,7 @@ impl SyncTask {
                 turn.record_push(&session.client, session.client.outbox.overflow());
             }
         }
-        let _ = runtime.writer.submit(turn);
+        let _ = backend.writer.submit(turn);
 
         // Read the messages that were queued for connected sessions since their last load.
         let queue_reads = backlogs.into_iter().filter_map(
@@ -471,7 +472,7 @@ impl SyncTask {
                     .filter(|cursor| *cursor < last_queued)?;
                 let (fence, tenant) = (session.fence?, session.client.tenant().id);
                 Some((
-                    runtime
+                    backend
                         .engine
                         .store
                         .query(tenant, move |sql| read_queue(sql, fence, cursor)),
@@ -483,8 +484,8 @@ impl SyncTask {
         for (read, session, last_queued) in queue_reads.collect::<Vec<_>>() {
             let (entries, position) = read.await?;
             let mut turn = TurnContext::new(Now::read());
-            session.load(entries, position.max(last_queued), &mut turn);
-            let _ = runtime.writer.submit(turn);
+            session.load_stored(entries, position.max(last_queued), &mut turn);
+            let _ = backend.writer.submit(turn);
         }
         Ok(())
     }
@@ -494,23 +495,23 @@ impl SyncTask {
     fn update_subscriptions(
         &self,
         session: &Arc<StoredSession>,
-        mut numbers: Vec<u64>,
+        mut removed: Vec<u64>,
         row: sessions::Session,
         turn: &mut TurnContext,
     ) {
-        numbers.extend(
+        removed.extend(
             row.subscriptions
                 .iter()
                 .map(|subscription| subscription.number),
         );
-        turn.consume_budget(2 * MESSAGE_COST * numbers.len());
+        turn.consume_budget(2 * MESSAGE_COST * removed.len());
         let new: Vec<_> = row
             .subscriptions
             .into_iter()
             .map(StoredSubscription::new)
             .collect();
         if let Some(proxy) = &session.proxy {
-            for number in &numbers {
+            for number in &removed {
                 self.mqtt
                     .server
                     .hub
@@ -521,7 +522,7 @@ impl SyncTask {
                 .subscribe_proxy(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
         }
         self.mqtt
-            .update_index(|index| index.replace_subscriptions(session, &numbers, new));
+            .update_index(|index| index.replace_subscriptions(session, &removed, new));
         session.version.store(row.version, Ordering::Relaxed);
     }
 

@@ -2,7 +2,7 @@
 //! claim a timer.
 
 use super::record::{PendingWill, Will};
-use super::{Mqtt, Runtime};
+use super::{Backend, Mqtt};
 use crate::engine::{Engine, Hint};
 use crate::operations::{Caller, PublishFuture};
 use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
@@ -13,7 +13,7 @@ use hubbub_hub::{Now, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions;
-use hubbub_store::repository::queue::{Claim, Lease};
+use hubbub_store::repository::queue::{ClaimLimits, Lease};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,23 +21,23 @@ use std::time::Duration;
 ///
 /// A job that is not completed within its lease is claimed again. An outage longer than the lease
 /// may therefore cause a will or a message to be published twice.
-pub(super) const CLAIM: Claim = Claim {
-    jobs: 128,
-    bytes: 1 << 20,
-    lease: Duration::from_secs(30),
+pub(super) const CLAIM_LIMITS: ClaimLimits = ClaimLimits {
+    max_jobs: 128,
+    max_bytes: 1 << 20,
+    lease_duration: Duration::from_secs(30),
 };
 
 impl Mqtt {
-    pub(super) fn start_timers(self: &Arc<Self>, runtime: &Runtime) {
-        rt::spawn(expire_sessions(runtime.engine.clone()));
+    pub(super) fn start_timers(self: &Arc<Self>, backend: &Backend) {
+        rt::spawn(expire_sessions(backend.engine.clone()));
         rt::spawn(self.clone().publish_delayed_wills());
     }
 
     async fn publish_delayed_wills(self: Arc<Self>) {
-        let Runtime { engine, writer, .. } = self.runtime();
+        let Backend { engine, writer, .. } = self.backend();
         let consumer = engine.queue(sessions::WILLS).consumer();
         loop {
-            let jobs = consumer.claim(CLAIM).await;
+            let jobs = consumer.claim(CLAIM_LIMITS).await;
             // The connections to other servers may already be closed, so let another server publish
             // these wills.
             if writer.hub.is_draining() {
@@ -116,7 +116,7 @@ impl Mqtt {
 async fn expire_sessions(engine: Engine) {
     let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
     loop {
-        let jobs = consumer.claim(CLAIM).await;
+        let jobs = consumer.claim(CLAIM_LIMITS).await;
         let expire = engine.store.transact_without_fsync(move |sql| {
             jobs.iter().try_for_each(|job| sessions::expire(sql, job))
         });
@@ -165,7 +165,7 @@ mod tests {
             identity,
             expected: None,
             is_clean: false,
-            may_expire: false,
+            discard_if_expired: false,
         };
         let resume = first.clone();
 
@@ -190,13 +190,15 @@ mod tests {
 
             let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));
             let expiries = engine.queue(sessions::EXPIRIES);
-            assert!(!is_due(expiries.expiry_consumer().try_claim(CLAIM).await));
-            assert!(is_due(expiries.consumer().try_claim(CLAIM).await));
+            assert!(!is_due(
+                expiries.expiry_consumer().try_claim(CLAIM_LIMITS).await
+            ));
+            assert!(is_due(expiries.consumer().try_claim(CLAIM_LIMITS).await));
             assert!(is_due(
                 engine
                     .queue(sessions::WILLS)
                     .consumer()
-                    .try_claim(CLAIM)
+                    .try_claim(CLAIM_LIMITS)
                     .await
             ));
             assert!(

@@ -7,7 +7,7 @@ fn direct_conversation_follows_user_across_servers() {
     let mut app = app_in_ops();
     set_live_servers(&mut app, &["alpha", "beta", "gamma"]);
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
-    assert_eq!(names(&app), ["(hub)", "ops", "dev", "eve"]);
+    assert_eq!(conversation_names(&app), ["(hub)", "ops", "dev", "eve"]);
     assert_eq!(unread_counts(&app, "eve"), (1, 1));
     press(&mut app, "alt-a");
     type_text(&mut app, "yes?");
@@ -47,7 +47,7 @@ fn direct_conversation_follows_user_across_servers() {
         "the conversation's server is added"
     );
     app.close_direct("eve");
-    assert_eq!(names(&app), ["(hub)", "ops", "dev"]);
+    assert_eq!(conversation_names(&app), ["(hub)", "ops", "dev"]);
 }
 
 #[test]
@@ -58,7 +58,10 @@ fn draft_never_reaches_other_user_with_same_name() {
     app.activate_target(&Target::User("eve@beta".into()));
     type_text(&mut app, "my secret is");
     receive_direct(&mut app, "Eve", "gamma-1234ab", "so am I");
-    assert_eq!(names(&app), ["(hub)", "ops", "dev", "eve", "Eve@gamma"]);
+    assert_eq!(
+        conversation_names(&app),
+        ["(hub)", "ops", "dev", "eve", "Eve@gamma"]
+    );
     // A conversation with a draft is not reassigned, even if its server is dead.
     set_live_servers(&mut app, &["alpha", "gamma", "delta"]);
     receive_direct(&mut app, "eve", "delta-1234ab", "me too");
@@ -67,7 +70,10 @@ fn draft_never_reaches_other_user_with_same_name() {
         submitted_lines(&mut app),
         [("my secret is".into(), user("eve@beta"))]
     );
-    assert_eq!(names(&app)[3..], ["eve", "Eve@gamma", "eve@delta"]);
+    assert_eq!(
+        conversation_names(&app)[3..],
+        ["eve", "Eve@gamma", "eve@delta"]
+    );
     receive_direct(&mut app, "eve", "gamma-1234ab", "hm");
     assert_eq!(unread_counts(&app, "Eve@gamma"), (2, 2));
 }
@@ -85,7 +91,7 @@ fn anonymous_senders_share_one_saved_conversation() {
     }
     receive_direct(&mut app, "anon-y", "beta-1234ab", "I chose that name");
     assert_eq!(
-        names(&app),
+        conversation_names(&app),
         ["(hub)", "ops", "dev", "(anonymous)", "anon-y"]
     );
     assert_eq!(unread_counts(&app, "(anonymous)"), (4, 4));
@@ -122,17 +128,17 @@ fn anonymous_senders_share_one_saved_conversation() {
     restored.restore(&saved);
     restored.activate_initial(&[saved.active.unwrap()]);
     assert_eq!(
-        (names(&restored), entry_texts(&restored)),
+        (conversation_names(&restored), entry_texts(&restored)),
         (vec!["(hub)", "(anonymous)"], expected_texts.to_vec())
     );
     assert_eq!(restored.saved_state().anonymous, saved.anonymous);
     type_text(&mut restored, "/part");
     press(&mut restored, "enter");
-    assert_eq!(names(&restored), ["(hub)"]);
+    assert_eq!(conversation_names(&restored), ["(hub)"]);
 }
 
 #[test]
-fn message_to_disconnected_user_fails_without_redirect() {
+fn message_to_disconnected_user_is_not_rerouted() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     app.activate_target(&Target::User("eve@beta".into()));

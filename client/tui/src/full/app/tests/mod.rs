@@ -140,7 +140,7 @@ fn entry_texts(app: &App) -> Vec<String> {
         .collect()
 }
 
-fn names(app: &App) -> Vec<&str> {
+fn conversation_names(app: &App) -> Vec<&str> {
     app.conversations.iter().map(|c| c.name()).collect()
 }
 
@@ -150,7 +150,7 @@ fn unread_counts(app: &App, name: &str) -> (u64, u64) {
     (c.unread, c.mentions)
 }
 
-fn advance(app: &mut App, ms: i64) {
+fn advance_clock(app: &mut App, ms: i64) {
     app.set_now(app.now() + ms);
     app.tick();
 }
@@ -238,7 +238,7 @@ fn skipped_messages_are_counted_until_end_is_pressed() {
 }
 
 #[test]
-fn messages_received_while_inactive_are_not_skipped() {
+fn inactive_conversation_counts_no_skipped_messages() {
     let mut app = app_in_ops();
     app.activate(2);
     for n in 0..50 {
@@ -252,7 +252,7 @@ fn messages_received_while_inactive_are_not_skipped() {
 }
 
 #[test]
-fn view_survives_eviction_of_its_anchor() {
+fn scrolling_works_after_visible_entries_are_evicted() {
     let mut app = new_app("scrollback = 100");
     join(&mut app, &["ops"]);
     app.activate(1);
@@ -283,10 +283,10 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
     assert!(rings(&mut app));
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     assert!(!rings(&mut app), "the bell is rate-limited");
-    advance(&mut app, 2_000);
+    advance_clock(&mut app, 2_000);
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     assert!(rings(&mut app));
-    advance(&mut app, 2_000);
+    advance_clock(&mut app, 2_000);
     type_text(&mut app, "x");
     receive(&mut app, "ops", "eve", json!("bob, here"));
     assert!(!rings(&mut app), "the user is watching");
@@ -296,7 +296,7 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
     assert_eq!(unread_counts(&app, "ops"), (1, 1));
     app.set_focused(true);
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
-    advance(&mut app, 2_000);
+    advance_clock(&mut app, 2_000);
     press(&mut app, "alt-3 alt-m alt-2");
     receive(&mut app, "dev", "eve", json!("bob!"));
     assert!(!rings(&mut app), "dev is muted");
@@ -320,7 +320,7 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
 #[test]
 fn notification_shows_metadata_and_rings_by_priority() {
     let rings = |app: &mut App, headers| {
-        advance(app, 2_000);
+        advance_clock(app, 2_000);
         app.take_effects();
         receive_notification(app, headers);
         app.take_effects().contains(&Effect::Bell)
@@ -368,7 +368,7 @@ fn disconnect_and_missed_messages_are_reported() {
         reason: "it went away".into(),
     }));
     app.take_effects();
-    advance(&mut app, 2_500);
+    advance_clock(&mut app, 2_500);
     assert_eq!(
         (app.connection.lost_at, app.take_effects()),
         (Some(NOON), vec![]),
@@ -405,11 +405,11 @@ fn disconnect_and_missed_messages_are_reported() {
 }
 
 #[test]
-fn idle_sets_away_and_input_restores_welcome() {
+fn away_status_is_set_when_idle_and_cleared_on_input() {
     let mut app = new_app("away-after = \"10m\"");
-    advance(&mut app, 599_000);
+    advance_clock(&mut app, 599_000);
     assert!(app.away.is_none());
-    advance(&mut app, 2_000);
+    advance_clock(&mut app, 2_000);
     let text = "away since 12:00".to_owned();
     assert!(
         app.take_effects()
@@ -465,7 +465,7 @@ fn exact_channel_takes_precedence_over_pattern() {
     press(&mut app, "enter");
     assert_eq!(submitted_lines(&mut app)[0].0, "/part ops.>");
     join(&mut app, &["ops.db"]);
-    assert_eq!(names(&app), ["(hub)", "ops.db"]);
+    assert_eq!(conversation_names(&app), ["(hub)", "ops.db"]);
 }
 
 #[test]
@@ -480,7 +480,10 @@ fn saved_state_restores_conversations() {
     join(&mut restored, &["ops", "dev"]);
     restored.restore(&saved);
     restored.activate_initial(&[saved.active.clone().unwrap()]);
-    assert_eq!(names(&restored), ["(hub)", "ops", "dev", "eve"]);
+    assert_eq!(
+        conversation_names(&restored),
+        ["(hub)", "ops", "dev", "eve"]
+    );
     assert_eq!(
         restored.conversations[3].target(),
         user("eve@beta"),

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn input_targets_active_conversation() {
+fn input_is_sent_to_active_conversation() {
     let mut app = app_in_ops();
     type_text(&mut app, "hello");
     press(&mut app, "enter");
@@ -137,7 +137,7 @@ fn switcher_selects_conversation_by_fuzzy_match() {
 #[test]
 fn tab_completes_and_fetches_names() {
     let mut app = app_in_ops();
-    advance(&mut app, 10_000);
+    advance_clock(&mut app, 10_000);
     app.take_effects();
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
@@ -355,7 +355,7 @@ fn delayed_join_reply_does_not_interrupt_typing() {
 }
 
 #[test]
-fn copy_mode_anchors_view_and_restores_mouse_capture() {
+fn copy_mode_freezes_view_and_suspends_mouse_capture() {
     let mut app = new_app("scrollback = 100");
     join(&mut app, &["ops", "dev"]);
     app.activate(1);
@@ -419,7 +419,7 @@ fn local_commands_update_state() {
 #[test]
 fn disconnect_cancels_pending_queries() {
     let mut app = app_in_ops();
-    advance(&mut app, 10_000);
+    advance_clock(&mut app, 10_000);
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
     app.handle_incoming(Incoming::Event(Event::Disconnected {

@@ -55,10 +55,10 @@ impl CommandInfo<'static> {
             aliases: spec.aliases,
             usage: spec.usage,
             about: spec.about,
-            arg_types: (0..positional(spec).count())
+            arg_types: (0..positional_args(spec).count())
                 .map(|index| spec_arg_type(spec, index))
                 .collect(),
-            repeats: positional(spec)
+            repeats: positional_args(spec)
                 .last()
                 .is_some_and(|arg| arg.kind == ArgKind::Words),
             flags: spec
@@ -114,7 +114,7 @@ impl CommandInfo<'_> {
 }
 
 /// Returns the positional arguments of a hub command.
-fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
+fn positional_args(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
     spec.args
         .iter()
         .filter(|arg| !matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly))
@@ -122,13 +122,13 @@ fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
 
 /// Returns the type of a hub command's positional argument at `index`.
 pub(crate) fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
-    let repeated = positional(spec).last().filter(|arg| {
+    let repeated = positional_args(spec).last().filter(|arg| {
         matches!(
             arg.kind,
             ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data
         )
     });
-    let Some(arg) = positional(spec).nth(index).or(repeated) else {
+    let Some(arg) = positional_args(spec).nth(index).or(repeated) else {
         return ArgType::Other;
     };
     match (arg.kind, arg.name, spec.op) {
@@ -358,7 +358,7 @@ fn name_candidates(
 /// Returns the matching commands. Commands whose name starts with `prefix` come first, then those
 /// with such an alias, then those that contain `prefix` elsewhere in their name.
 fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
-    let alias = |command: &CommandInfo<'_>| {
+    let matching_alias = |command: &CommandInfo<'_>| {
         let matching = command
             .aliases
             .iter()
@@ -367,10 +367,10 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
         matching.min_by_key(|alias| alias.len())
     };
     let mut found = best_matches(commands.iter(), |command| {
-        match (rank(prefix, command.name), alias(command)) {
+        match (rank(prefix, command.name), matching_alias(command)) {
             (Some(0), _) => Some(0),
             (_, Some(_)) => Some(1),
-            (Some(class), None) => Some(class + 1),
+            (Some(name_rank), None) => Some(name_rank + 1),
             (None, None) => None,
         }
     });
@@ -378,7 +378,8 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
 
     let mut candidates = Vec::with_capacity(found.len());
     for command in found {
-        let matched_alias = alias(command).filter(|_| rank(prefix, command.name) != Some(0));
+        let matched_alias =
+            matching_alias(command).filter(|_| rank(prefix, command.name) != Some(0));
         let space = if command.usage.is_empty() { "" } else { " " };
         let text = format!("{sigil}{}{space}", matched_alias.unwrap_or(command.name));
         let usage = match matched_alias {
@@ -396,23 +397,23 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
 }
 
 /// The number of distinct ranks: the three that [`rank`] returns, plus one for command aliases.
-const RANK_CLASSES: usize = 4;
+const RANK_COUNT: usize = 4;
 
 /// Returns up to [`MAX_CANDIDATES`] distinct matches, stably sorted by rank.
 fn best_matches<T: PartialEq + Copy>(
     list: impl Iterator<Item = T>,
     rank: impl Fn(T) -> Option<usize>,
 ) -> Vec<T> {
-    let mut classes: [Vec<T>; RANK_CLASSES] = Default::default();
+    let mut buckets: [Vec<T>; RANK_COUNT] = Default::default();
     for item in list {
-        let Some(class) = rank(item).and_then(|class| classes.get_mut(class)) else {
+        let Some(bucket) = rank(item).and_then(|item_rank| buckets.get_mut(item_rank)) else {
             continue;
         };
-        if class.len() < MAX_CANDIDATES && !class.contains(&item) {
-            class.push(item);
+        if bucket.len() < MAX_CANDIDATES && !bucket.contains(&item) {
+            bucket.push(item);
         }
     }
-    let mut best = classes.concat();
+    let mut best = buckets.concat();
     best.truncate(MAX_CANDIDATES);
     best
 }

@@ -8,7 +8,7 @@ fn strings(words: &[&str]) -> Vec<String> {
 }
 
 /// Completes `line` at the cursor marker `|`, using a fixed set of names.
-fn tab(line: &str) -> Option<Completion> {
+fn complete_at_marker(line: &str) -> Option<Completion> {
     let cursor = line
         .find('|')
         .expect("the line must contain a cursor marker");
@@ -25,14 +25,14 @@ fn tab(line: &str) -> Option<Completion> {
 
 /// Returns the candidates for `line`.
 fn candidates(line: &str) -> Vec<String> {
-    tab(line).map_or(Vec::new(), |completion| {
+    complete_at_marker(line).map_or(Vec::new(), |completion| {
         completion.candidates.into_iter().map(|c| c.text).collect()
     })
 }
 
 /// Returns `line` after one press of Tab.
 fn after_tab(line: &str) -> String {
-    let completion = tab(line).expect("expected a candidate");
+    let completion = complete_at_marker(line).expect("expected a candidate");
     let mut menu = CompletionMenu::new(
         &line.replacen('|', "", 1),
         line.find('|').unwrap_or(0),
@@ -45,7 +45,7 @@ fn after_tab(line: &str) -> String {
 }
 
 #[test]
-fn slash_completes_commands() {
+fn command_names_are_completed_after_slash() {
     assert_eq!(candidates("/wh|"), ["/whoami", "/whois ", "/who "]);
     assert_eq!(
         candidates("/who|"),
@@ -67,7 +67,7 @@ fn slash_completes_commands() {
 #[test]
 fn aliases_are_offered_on_prefix_match() {
     assert_eq!(candidates("/jo|"), ["/join "]);
-    let description = tab("/jo|")
+    let description = complete_at_marker("/jo|")
         .map(|completion| completion.candidates[0].about.clone())
         .unwrap_or_default();
     assert!(
@@ -157,7 +157,7 @@ fn completed_word_gets_exactly_one_space() {
 fn cursor_inside_word_replaces_whole_word() {
     assert_eq!(after_tab("/whois ev|ery"), "/whois eve |");
     assert_eq!(after_tab("/su|xx ops"), "/subscribe |ops");
-    let completion = tab("/who db|").expect("expected a candidate");
+    let completion = complete_at_marker("/who db|").expect("expected a candidate");
     assert_eq!((completion.start, completion.end), (5, 7));
 }
 
@@ -183,7 +183,7 @@ fn reports_argument_type_at_cursor() {
 fn argument_types_match_command_table() {
     for spec in COMMANDS {
         let command = CommandInfo::from_spec(spec);
-        for (index, arg) in positional(spec).enumerate() {
+        for (index, arg) in positional_args(spec).enumerate() {
             assert_eq!(
                 command.arg_type(index),
                 spec_arg_type(spec, index),
@@ -206,7 +206,7 @@ fn argument_types_match_command_table() {
 
 #[test]
 fn menu_cycles_and_reverts() {
-    let completion = tab("say @ev| now").expect("expected candidates");
+    let completion = complete_at_marker("say @ev| now").expect("expected candidates");
     let mut menu = CompletionMenu::new("say @ev now", 7, completion);
     assert_eq!(
         (menu.selected_index(), menu.apply()),

@@ -58,12 +58,12 @@ pub(super) fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
             // Lock.
             c => match lower(c) {
                 Some(lowercase) => (KeyCode::Char(lowercase), modifiers),
-                None => normalize_symbol(c, modifiers),
+                None => normalize_non_uppercase(c, modifiers),
             },
         },
         KeyCode::Char(c) => match lower(c) {
             Some(lowercase) => (KeyCode::Char(lowercase), modifiers | KeyModifiers::SHIFT),
-            None => normalize_symbol(c, modifiers),
+            None => normalize_non_uppercase(c, modifiers),
         },
         code => (code, modifiers),
     }
@@ -72,7 +72,7 @@ pub(super) fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
 /// Normalizes any character other than an uppercase letter. Shift is kept for a lowercase letter.
 /// It is dropped for a symbol such as `!`, where the character itself already shows the effect of
 /// Shift.
-fn normalize_symbol(c: char, modifiers: KeyModifiers) -> Chord {
+fn normalize_non_uppercase(c: char, modifiers: KeyModifiers) -> Chord {
     let keep_shift = upper(c).is_some();
     (
         KeyCode::Char(c),

@@ -46,8 +46,8 @@ impl<'a> Lexer<'a> {
     /// Returns the offset and kind of the next token.
     fn locate_next(&self) -> Option<(usize, TokenKind)> {
         let bytes = &self.raw.as_bytes()[self.pos..];
-        let space = bytes.iter().position(|b| !is_space(*b as char))?;
-        let kind = match bytes[space] {
+        let space_len = bytes.iter().position(|b| !is_space(*b as char))?;
+        let kind = match bytes[space_len] {
             b'{' | b'[' => TokenKind::Open,
             b'}' | b']' => TokenKind::Close,
             b',' => TokenKind::Comma,
@@ -56,7 +56,7 @@ impl<'a> Lexer<'a> {
             b'-' | b'0'..=b'9' => TokenKind::Number,
             _ => TokenKind::Literal,
         };
-        Some((self.pos + space, kind))
+        Some((self.pos + space_len, kind))
     }
 
     /// Returns the kind of the next token without consuming it.

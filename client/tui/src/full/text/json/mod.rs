@@ -324,18 +324,18 @@ impl<'a> FoldWriter<'a> {
     /// it does not fit; the caller must then roll back.
     fn write_member(&mut self, pos: usize, limit: usize, depth: usize) -> Option<usize> {
         let mut lexer = Lexer { raw: self.raw, pos };
-        let mut value = lexer;
+        let mut value_start = lexer;
         let (mut kind, mut token) = lexer.next()?;
         if lexer.peek() == Some(TokenKind::Colon) {
             self.write_key(token, MAX_KEY_COLUMNS);
             self.write(": ", Highlight::Punctuation);
             lexer.next();
-            value = lexer;
+            value_start = lexer;
             (kind, token) = lexer.next()?;
         }
 
         let remaining = limit.checked_sub(self.columns)?;
-        if let Some(end) = self.try_write_full(value.pos, limit) {
+        if let Some(end) = self.try_write_full(value_start.pos, limit) {
             return Some(end);
         }
         if kind != TokenKind::Open {

@@ -10,8 +10,9 @@
 //! reused.
 
 use super::redeliveries;
+use super::sessions::SessionId;
 use crate::repository::lock_hub;
-use crate::repository::queue::{self, Job, NewJob, QueueId, Usage};
+use crate::repository::queue::{self, Job, NewJob, Usage};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -63,18 +64,20 @@ impl Occupancy<'_> {
 /// Returns the sessions that no longer exist, whose writes are ignored.
 pub fn write(
     sql: &mut dyn Sql,
-    writes: &BTreeMap<QueueId, Writes<'_>>,
-    mut has_capacity: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
-) -> Result<HashSet<QueueId>, Error> {
-    let mut missing: HashSet<QueueId> = writes.keys().copied().collect();
+    writes: &BTreeMap<SessionId, Writes<'_>>,
+    mut has_capacity: impl FnMut(SessionId, &Occupancy<'_>, &NewJob<'_>) -> bool,
+) -> Result<HashSet<SessionId>, Error> {
+    let mut missing: HashSet<SessionId> = writes.keys().copied().collect();
     if writes.is_empty() {
         return Ok(missing);
     }
     lock_hub(sql)?;
-    let select =
-        "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
-            coalesce(bytes, 0), (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
-        FROM mqtt_session LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner WHERE id = ANY($1)";
+    let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued,
+                    queued_bytes, last_position, coalesce(bytes, 0),
+                    (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
+                FROM mqtt_session
+                LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner
+                WHERE id = ANY($1)";
     let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
 
     let mut growth = HashMap::<&str, i64>::new();
@@ -154,7 +157,7 @@ pub fn write(
 }
 
 /// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
-pub fn read(sql: &mut dyn Sql, session: QueueId, after: i64) -> Result<Vec<Job>, Error> {
+pub fn read(sql: &mut dyn Sql, session: SessionId, after: i64) -> Result<Vec<Job>, Error> {
     queue::list(sql, session, (after, i64::MAX), usize::MAX)
 }
 
@@ -190,7 +193,7 @@ pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, 
 
 /// Records that the session's current connection, if any, missed a message because the queue was
 /// full.
-pub fn record_overflow(sql: &mut dyn Sql, session: QueueId) -> Result<(), Error> {
+pub fn record_overflow(sql: &mut dyn Sql, session: SessionId) -> Result<(), Error> {
     let update =
         "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
     sql.execute(update, &[&session]).map(drop)
@@ -203,8 +206,9 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
         FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
         GROUP BY mqtt_session.id, mqtt_session.owner";
     for row in sql.query(select, &[&channel])? {
-        let update = "UPDATE mqtt_session SET queued = queued - $2, queued_bytes = queued_bytes - $3 WHERE \
-             id = $1";
+        let update = "UPDATE mqtt_session
+                    SET queued = queued - $2, queued_bytes = queued_bytes - $3
+                    WHERE id = $1";
         sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
         charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
     }
@@ -213,16 +217,18 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
 
 /// Recomputes a session's queue usage and charges it to `owner`. This corrects the double counting
 /// of writes that were retried after an in-doubt commit.
-pub(crate) fn recount(sql: &mut dyn Sql, session: QueueId, owner: &str) -> Result<(), Error> {
+pub(crate) fn recount(sql: &mut dyn Sql, session: SessionId, owner: &str) -> Result<(), Error> {
     let old = sql.query_one(
         "SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1",
         &[&session],
     )?;
     charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
-    let update =
-        "UPDATE mqtt_session SET queued = (SELECT count(*) FROM job WHERE queue = $1),
-            queued_bytes = (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
-        WHERE id = $1 RETURNING queued_bytes";
+    let update = "UPDATE mqtt_session
+                SET queued = (SELECT count(*) FROM job WHERE queue = $1),
+                    queued_bytes = (
+                        SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
+                WHERE id = $1
+                RETURNING queued_bytes";
     let bytes = sql.query_one(update, &[&session])?.get(0)?;
     charge(sql, owner, bytes)
 }

@@ -127,7 +127,7 @@ pub enum Change {
 impl Change {
     /// Returns `true` if the change affects state that servers cache. Packet ids are not cached, so
     /// each step of a QoS 2 exchange writes only one small row.
-    pub fn is_cached(&self) -> bool {
+    pub fn affects_cache(&self) -> bool {
         !matches!(
             self,
             Change::Receive(_) | Change::Release(_) | Change::RetainedSent
@@ -150,7 +150,7 @@ pub struct AttachRequest {
     /// Whether to discard the stored session.
     pub is_clean: bool,
     /// Whether to also discard the stored session if it is past its expiry.
-    pub may_expire: bool,
+    pub discard_if_expired: bool,
 }
 
 /// The result of [`attach`].
@@ -183,7 +183,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     let starts_fresh = request.is_clean
         || row.map_or(Ok(true), |row| {
             row.get(2)
-                .map(|is_expired: bool| is_expired && request.may_expire)
+                .map(|is_expired: bool| is_expired && request.discard_if_expired)
         })?;
     let wills = queue::open(sql, WILLS)?;
     let will = queue::get(sql, wills, &identity.key)?;
@@ -227,12 +227,12 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         }
     };
 
-    let upsert =
-        "INSERT INTO mqtt_session
-            (id, key, version, token, client_id, name, principal, owner, extra_bytes, holder, expiry_s)
-        VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (id) DO UPDATE
-        SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7, extra_bytes = $8,
-            holder = $9, expiry_s = $10, left_ms = NULL";
+    let upsert = "INSERT INTO mqtt_session (id, key, version, token, client_id, name,
+                    principal, owner, extra_bytes, holder, expiry_s)
+                VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10)
+                ON CONFLICT (id) DO UPDATE
+                SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
+                    extra_bytes = $8, holder = $9, expiry_s = $10, left_ms = NULL";
     let Identity {
         key,
         client_id,
@@ -279,7 +279,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
 
     let version = changes
         .iter()
-        .any(Change::is_cached)
+        .any(Change::affects_cache)
         .then(|| feed::advance(sql, FEED))
         .transpose()?;
     if let Some(version) = version {
@@ -312,10 +312,12 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                 lacks_retained,
             }) => {
                 let upsert =
-                    "INSERT INTO mqtt_subscription
-                        (session, number, filter, options, identifier, lacks_retained, version)
-                    VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT (session, number) DO UPDATE
-                    SET filter = $3, options = $4, identifier = $5, lacks_retained = $6, version = $7";
+                                        "INSERT INTO mqtt_subscription
+                                            (session, number, filter, options, identifier, lacks_retained, version)
+                                        VALUES ($1, $2, $3, $4, $5, $6, $7)
+                                        ON CONFLICT (session, number) DO UPDATE
+                                        SET filter = $3, options = $4, identifier = $5,
+                                            lacks_retained = $6, version = $7";
                 let version = version.map_or(0, |version| version.number);
                 sql.execute(
                     upsert,
@@ -337,13 +339,15 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                 )?;
             }
             Change::RetainedSent => {
-                let update = "UPDATE mqtt_subscription SET lacks_retained = false WHERE session = $1 AND \
-                     lacks_retained";
+                let update = "UPDATE mqtt_subscription
+                                    SET lacks_retained = false
+                                    WHERE session = $1 AND lacks_retained";
                 sql.execute(update, &[&id])?;
             }
             Change::Receive(packet) => {
-                let insert = "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO \
-                     NOTHING";
+                let insert = "INSERT INTO mqtt_received (session, packet)
+                                    VALUES ($1, $2)
+                                    ON CONFLICT DO NOTHING";
                 sql.execute(insert, &[&id, packet])?;
             }
             Change::Release(packet) => {
@@ -416,12 +420,13 @@ pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) ->
     Ok(())
 }
 
-/// Selects the columns that [`with_subscriptions`] expects.
+/// Selects the columns that [`load_sessions`] expects.
 macro_rules! select_sessions {
     ($rest:literal) => {
         concat!(
-            "SELECT id, token, version, key, client_id, name, principal, owner, extra_bytes, holder, expiry_s, left_ms,
-                queued FROM mqtt_session ",
+            "SELECT id, token, version, key, client_id, name, principal, owner,
+                            extra_bytes, holder, expiry_s, left_ms, queued
+                        FROM mqtt_session ",
             $rest
         )
     };
@@ -438,10 +443,10 @@ pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Sessio
         let (updated, reattached): (Vec<_>, Vec<_>) = rows
             .into_iter()
             .partition(|row| decode_fence(row).is_ok_and(|fence| fence.token <= after));
-        let partial = with_subscriptions(sql, &updated, after)?
+        let partial = load_sessions(sql, &updated, after)?
             .into_iter()
             .map(|session| (session, Some(Vec::new())));
-        let full = with_subscriptions(sql, &reattached, ALL_VERSIONS)?
+        let full = load_sessions(sql, &reattached, ALL_VERSIONS)?
             .into_iter()
             .map(|session| (session, None));
         Ok(partial
@@ -478,7 +483,7 @@ pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Sessio
 /// Returns the sessions whose latest change is newer than `version`, with all their subscriptions.
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<Session>, Error> {
     let rows = sql.query(select_sessions!("WHERE version > $1"), &[&version])?;
-    with_subscriptions(sql, &rows, ALL_VERSIONS)
+    load_sessions(sql, &rows, ALL_VERSIONS)
 }
 
 /// Lists up to `limit` sessions in id order, optionally filtered by client id or name.
@@ -487,7 +492,7 @@ pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<S
         "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
     );
     let rows = sql.query(select, &[&name, &limit])?;
-    with_subscriptions(sql, &rows, ALL_VERSIONS)
+    load_sessions(sql, &rows, ALL_VERSIONS)
 }
 
 fn detach(
@@ -549,7 +554,7 @@ fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Er
 }
 
 /// Decodes sessions, with the subscriptions whose version exceeds `after`.
-fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Session>, Error> {
+fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Session>, Error> {
     if rows.is_empty() {
         return Ok(Vec::new());
     }

@@ -272,7 +272,7 @@ fn out_of_order_lines_have_no_effect() {
 }
 
 #[test]
-fn runs_restart_ids_and_have_unique_names() {
+fn each_run_has_fresh_ids_and_unique_name() {
     let mut fleet = Fleet::new();
     let mut names = BTreeSet::new();
     for _ in 0..3 {
@@ -293,7 +293,7 @@ fn runs_restart_ids_and_have_unique_names() {
 }
 
 #[test]
-fn queued_clients_start_next_run_after_full_run() {
+fn client_beyond_run_limit_waits_for_next_run() {
     let mut fleet = Fleet::new();
     fleet.send(0, "get_cid");
     for key in 1..MAX_CLIENTS_PER_RUN {
