@@ -27,7 +27,7 @@ const NUMBER_WORDS: [&str; 12] = [
 /// order: `tomorrow at 9:30`, `6am Monday`, `Dec 24th`, `2026-12-24 18:00`.
 ///
 /// A time without a day means its next occurrence, and a day without a time uses the time of `now`.
-/// A weekday never means today.
+/// A weekday means its next occurrence after today.
 ///
 /// # Errors
 ///
@@ -103,7 +103,7 @@ fn parse_delay_words(words: &[&str]) -> Option<Duration> {
         .ok()
 }
 
-/// Parses at most one day and one time of day. Returns `None` if any word is left over.
+/// Parses at most one day and one time of day. Returns `None` if any word is not recognized.
 fn parse_day_and_time(
     words: &[&str],
     today: NaiveDate,
@@ -179,7 +179,7 @@ fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
 }
 
 fn parse_time(word: &str) -> Option<NaiveTime> {
-    // chrono requires minutes.
+    // chrono requires minutes, so expand `9am` to `9:00am`.
     let is_hour_only = word.ends_with('m') && !word.contains(':');
     let word = if is_hour_only {
         word.replace("am", ":00am").replace("pm", ":00pm")

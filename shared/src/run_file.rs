@@ -1,8 +1,9 @@
 //! The formats of the ready file and the run file.
 //!
 //! A server writes both files so that peers and command-line tools on the same machine can discover
-//! it. The *ready file* signals that the server accepts clients. The *run file* adds the server's
-//! cluster and paths, and is named after its run ID (unique to each start of a server).
+//! it. The *ready file* signals that the server accepts clients. The *run file* has the same
+//! fields, plus the server's cluster name and paths. It is named after the run ID, which is unique
+//! to each start of a server.
 //!
 //! This module performs no I/O.
 
@@ -12,7 +13,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The maximum size of a run file, which holds a few addresses and paths of at most 4 KiB each.
+/// The maximum size of a run file. It holds only a few addresses and paths, each at most 4 KiB
+/// long.
 pub const MAX_RUN_FILE_BYTES: usize = 64 << 10;
 /// The maximum number of entries read from a runtime directory.
 pub const MAX_RUN_FILES: usize = 4096;
@@ -32,10 +34,12 @@ pub struct ReadyInfo {
     pub client_addr: SocketAddr,
     /// The TCP and UDP address that peers connect to.
     pub peer_addr: Option<SocketAddr>,
-    /// The addresses of the legacy listeners, by protocol name.
+    /// The addresses of the legacy listeners, by protocol name. Serialized as `doors` for
+    /// compatibility.
     #[serde(rename = "doors")]
     pub legacy: BTreeMap<String, SocketAddr>,
-    /// The first address of each protocol that has dedicated listeners.
+    /// The addresses of single-protocol listeners, by protocol name. If a protocol has several,
+    /// only the first is listed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, SocketAddr>,
     /// The path of the server's certificate, if TLS is enabled.

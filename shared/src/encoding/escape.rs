@@ -12,8 +12,8 @@ pub fn needs_escape(ch: char) -> bool {
         | '\u{2028}' | '\u{2029}')
 }
 
-/// Appends `text`, escaped for display on a single terminal line. Line breaks become `⏎`, tabs are
-/// preserved, and any other character that [`needs_escape`] becomes `\xNN` or `\u{NNNN}`.
+/// Appends `text`, escaped for display on a single terminal line. Line breaks become `⏎` and tabs
+/// are preserved. Any other unsafe character (see [`needs_escape`]) becomes `\xNN` or `\u{NNNN}`.
 pub fn push_escaped(text: &str, out: &mut Vec<u8>) {
     if is_printable_ascii(text.as_bytes()) {
         out.extend_from_slice(text.as_bytes());

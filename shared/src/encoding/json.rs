@@ -109,7 +109,8 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         );
         return Err(with_id(ProtocolError::bad_argument(message)));
     }
-    // Only a name longer than the canonical one can be a `get …` or `set …` alias.
+    // Aliases such as `get name` and `set name` need an extra check. They are always longer than
+    // the canonical name, so the length test skips the check for most commands.
     if op.len() > spec.name.len() {
         command.check_alias(&op).map_err(with_id)?;
     }
@@ -205,7 +206,7 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_after_payload(message, out);
 }
 
-/// Appends a `message` event with the delivery id and attempt number of a job.
+/// Appends a work-queue job: a `message` event that also has a delivery id and an attempt number.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
     push_message(message, out);
     // Remove the closing brace.
@@ -226,13 +227,14 @@ fn has_line_feed(raw: &str) -> bool {
     memchr::memchr(b'\n', raw.as_bytes()).is_some()
 }
 
-/// Encodes the prefix (everything before the payload) of each message in a batch, into a single
-/// buffer.
+/// Encodes the prefix (everything before the payload) of each message in a batch. All prefixes must
+/// be appended to the same buffer.
 ///
 /// The prefixes differ only in `seq` and `id`, so most are copied from an earlier one and patched.
 pub(crate) struct BatchPrefixes<'a> {
     first: &'a MessageRef<'a>,
-    /// The range of the prefix to copy, and the offset of the last digit of its `seq`.
+    /// The range of an earlier prefix in the output buffer, and the offset of the last digit of its
+    /// `seq`.
     template: Option<(Range<usize>, usize)>,
 }
 
@@ -248,7 +250,7 @@ impl<'a> BatchPrefixes<'a> {
     /// at 0.
     #[inline]
     pub(crate) fn push(&mut self, n: usize, out: &mut Vec<u8>) {
-        // The template can be patched only while `seq` differs from it in just the last digit.
+        // Only the last digit of `seq` is patched, so each multiple of 10 needs a new template.
         let (start, seq) = (out.len(), self.first.seq + n as u64);
         let Some((template, last_digit)) =
             self.template.as_ref().filter(|_| !seq.is_multiple_of(10))
@@ -370,8 +372,8 @@ pub fn push_notice(code: &str, message: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Appends an `access` notice. `key` is `channel` or `service`, and `name` identifies the revoked
-/// resource.
+/// Appends an `access` notice, which reports a revoked permission. `key` is `channel` or `service`,
+/// and `name` is the name of that channel or service.
 pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) {
     push_notice("access", message, out);
     out.pop();
@@ -382,7 +384,7 @@ pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) 
     out.push(b'}');
 }
 
-/// Appends a `closing` event.
+/// Appends a `closing` event. Its `try` field lists other servers that the client can connect to.
 pub fn push_closing(
     error: &ProtocolError,
     retry_ms: u64,
@@ -406,8 +408,8 @@ pub fn push_closing(
     out.extend_from_slice(b"]}");
 }
 
-/// Appends the reply to a publish. It is the only reply on the hot path, so it is written without
-/// serde.
+/// Appends the reply to a publish. This reply is on the hot path, so it is written without serde.
+/// `id` is the command's id, which replies echo in their `re` field.
 pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.as_bytes());
@@ -439,8 +441,8 @@ pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
     out.extend_from_slice(br#","ok":"#);
     let at = out.len();
     serde_json::to_writer(&mut *out, reply).expect("replies have only string keys");
-    // Payloads from peers may contain line feeds between tokens, which a client would parse as the
-    // start of a new event.
+    // Payloads from other servers may contain line feeds between tokens, which a client would parse
+    // as the start of a new event.
     for byte in &mut out[at..] {
         if *byte == b'\n' {
             *byte = b' ';

@@ -47,8 +47,8 @@ pub struct MessageRef<'a> {
     pub seq: u64,
     /// The message's id, if the recipient requested ids.
     pub id: Option<MessageId>,
-    /// The source that numbered the message: one run of a server, or the database for a durable
-    /// channel.
+    /// The source that assigned `seq`: the database for a durable channel, otherwise a server
+    /// process. A server has a new origin after each restart.
     pub origin: &'a str,
     /// When the server accepted the message (RFC 3339).
     pub at: &'a str,
@@ -78,7 +78,7 @@ pub struct DirectRef<'a> {
 /// A borrowed reply to `publish`, for encoding.
 #[derive(Debug, Clone, Copy)]
 pub struct PublishedRef<'a> {
-    /// The source that numbered the message; see [`MessageRef::origin`].
+    /// The source that assigned `seq`; see [`MessageRef::origin`].
     pub origin: &'a str,
     /// The message's sequence number within its channel and origin.
     pub seq: u64,
@@ -148,8 +148,8 @@ impl Encoding {
         }
     }
 
-    /// Appends a reply or event. In JSON and frames, a successful reply to a command without an id
-    /// is omitted.
+    /// Appends a reply or event. With the `Json` and `Frame` encodings, a successful command gets a
+    /// reply only if it has an id.
     #[inline]
     pub fn push(self, item: &Outgoing<'_>, out: &mut Vec<u8>) {
         match self {
@@ -197,8 +197,8 @@ impl Encoding {
         }
     }
 
-    /// Returns the encoded payload if encoding needs no copy, that is, if the result is a slice of
-    /// the original.
+    /// Returns the encoded payload if it is a slice of the original, which means that it needs no
+    /// escaping or reformatting.
     ///
     /// The caller can then share these bytes between recipients and encode the rest with
     /// [`Encoding::push_without_payload`].
@@ -209,8 +209,8 @@ impl Encoding {
         }
     }
 
-    /// Appends a message without its payload of `length` bytes, and returns the offset in `out` at
-    /// which the payload belongs.
+    /// Appends a message but leaves out its payload, which is `length` bytes long. Returns the
+    /// offset in `out` at which the caller must insert the payload.
     pub fn push_without_payload(
         self,
         message: &MessageRef<'_>,
@@ -261,8 +261,8 @@ impl Encoding {
     }
 }
 
-/// Fills in the length prefix of the frame that spans `out[at..]`, plus `deferred_len` bytes that
-/// will be inserted later.
+/// Fills in the length prefix of the frame at `out[at..]`. The length includes `deferred_len` bytes
+/// that will be inserted later.
 pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
     let length =
         u32::try_from(out.len() - at - 4 + deferred_len).expect("frame is smaller than 4 GiB");

@@ -28,8 +28,8 @@ impl PublishPrefix {
     /// payload. Otherwise clears the cache.
     pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
-        // The values are channel, data, headers, reply, once (the idempotency key), repeat and
-        // resume.
+        // The arguments are, in order: `channel`, `data`, `headers`, `reply`, `once` (the
+        // idempotency key), `repeat` (marks a retry) and `resume`.
         let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else {
             return;
         };
@@ -45,8 +45,9 @@ impl PublishPrefix {
         self.store(unit, quote_len, name, payload);
     }
 
-    /// Like [`Self::update`], for a publish with an idempotency key. The key is the variable part
-    /// instead of the channel name, so [`Self::match_any_name`] extracts the next key.
+    /// Like [`Self::update`], but for a publish with an idempotency key. The key is the variable
+    /// part instead of the channel name, so [`Self::match_any_name`] returns the key of a later
+    /// publish.
     pub fn update_with_key(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         let [
@@ -71,9 +72,9 @@ impl PublishPrefix {
     /// the length of each quote around `name`, and also of the closing brace after `payload`.
     fn store(&mut self, unit: &[u8], quote_len: usize, name: &str, payload: &str) {
         let (name, payload) = (range_in(unit, name), range_in(unit, payload));
-        // `match_any_name` finds the end of a later name by searching for the byte that followed
-        // this one. Do not cache a name that is followed by a tab: if a later name ended at a
-        // space, the search would run past it.
+        // `match_any_name` assumes that every name is followed by the same delimiter as the cached
+        // one. If that were a tab, it would read past the end of a name that is followed by a
+        // space.
         let has_usable_delimiter = unit.get(name.end) != Some(&b'\t');
         if has_usable_delimiter
             && payload.start <= MAX_PREFIX_LEN
@@ -173,8 +174,8 @@ mod tests {
     use crate::names::validate_channel_name;
     use proptest::prelude::*;
 
-    /// Returns whether the prefix of `first` matches `second` exactly, and with any channel name.
-    /// Asserts that the full parser agrees with each match.
+    /// Caches the prefix of `first`, and returns whether `match_exact` and `match_any_name` match
+    /// `second`. Asserts that the full parser agrees with each match.
     fn fast_path_matches(encoding: Encoding, first: &str, second: &str) -> (bool, bool) {
         let mut prefix = PublishPrefix::default();
         let Some(Ok(command)) = encoding.parse(first.as_bytes()) else {

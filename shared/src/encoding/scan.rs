@@ -96,7 +96,8 @@ impl<'a> Scanner<'a> {
         self.expect_end()
     }
 
-    /// Scans the value of an object's last member and the closing brace. Returns the raw value.
+    /// Scans input that starts at the value of an object's last member, up to and including the
+    /// closing brace. Returns the raw value.
     pub fn last_member(mut self) -> Result<&'a str, ScanError> {
         self.skip_value(1)?;
         let value = &self.text[..self.pos];
@@ -350,8 +351,8 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// After this many plain bytes, [`plain_prefix_len`] switches to [`long_plain_prefix_len`]. Must be
-/// a multiple of 32.
+/// The length at which [`plain_prefix_len`] switches to [`long_plain_prefix_len`]. Must be a
+/// multiple of 32.
 const LONG_PREFIX_THRESHOLD: usize = 256;
 
 /// Returns the number of bytes before the first quote, backslash or control character.
@@ -381,8 +382,8 @@ fn plain_prefix_len(bytes: &[u8]) -> usize {
     len + bytes[len..].iter().take_while(|b| is_plain(b)).count()
 }
 
-/// A variant of [`plain_prefix_len`] that is faster on long inputs. It may undercount if there is a
-/// control character.
+/// A variant of [`plain_prefix_len`] that is faster on long inputs. If the input contains a control
+/// character, the result may be too small, and the caller must scan the rest.
 fn long_plain_prefix_len(bytes: &[u8]) -> usize {
     let mut len = 0;
     // Work in blocks, so that the second pass hits the CPU cache.
@@ -400,8 +401,8 @@ fn long_plain_prefix_len(bytes: &[u8]) -> usize {
 }
 
 /// Sets the high bit of each byte in `word` that is a quote, backslash or control character,
-/// testing all eight bytes at once. Only the lowest set bit is reliable, because a borrow can set
-/// higher ones.
+/// testing all eight bytes at once. Only the lowest set bit is reliable, because the subtractions
+/// can borrow from higher bytes.
 fn special_bytes(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGH_BITS: u64 = 0x8080_8080_8080_8080;

@@ -1,10 +1,11 @@
 //! Batched UTF-8 validation of many short slices of one buffer.
 
 /// The number of bytes to validate ahead. One long pass is much cheaper than many short ones: in
-/// benchmarks, validating 130 bytes separately cost as much as 600 additional bytes in a long pass.
+/// benchmarks, a separate call for 130 bytes took as long as extending a long pass by 600 bytes.
 const WINDOW: usize = 8 << 10;
 
-/// Converts slices of a buffer to `str`, validating a window ahead to amortize the cost.
+/// Converts slices of a buffer to `str`. Validates 8 KiB at a time, so that later slices within
+/// that window need no further validation.
 #[derive(Debug, Default)]
 pub struct Utf8Window<'a> {
     buffer: &'a [u8],

@@ -1,7 +1,7 @@
 //! Events and reports published by the coordinator of the legacy fleet protocol.
 //!
 //! The fleet protocol coordinates a *test run*, in which test clients write files and report
-//! statistics. The server implements the wire protocol of these clients.
+//! statistics. The server acts as the coordinator.
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -39,13 +39,14 @@ impl Status {
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
 pub enum Event {
-    /// The client was queued because five clients are already running.
+    /// The client was queued because five clients are already running. Its position in the queue is
+    /// serialized as `place`.
     Waiting {
         client: String,
         #[serde(rename = "place")]
         position: usize,
     },
-    /// The client left the queue.
+    /// The client left the queue, which the wire format calls `line`.
     #[serde(rename = "left_line")]
     LeftQueue { client: String },
     /// The client was assigned an id.
@@ -79,7 +80,8 @@ pub enum Event {
     },
     /// The client completed a file. `files` is the total so far.
     FileRoll { id: u64, files: u64 },
-    /// The client sent an invalid line. These events are rate-limited.
+    /// The client sent an invalid line. These events are rate-limited, and are serialized as
+    /// `nonsense`.
     #[serde(rename = "nonsense")]
     InvalidLine {
         id: u64,
@@ -108,10 +110,12 @@ pub struct ClientReport {
     pub addr: String,
     /// Seconds from `start` until the client finished or disconnected.
     pub ran_s: f64,
-    /// The writer's average CPU usage as a percentage of one core, if reported.
+    /// The average CPU usage of the client's file-writing process as a percentage of one core, if
+    /// reported.
     #[serde(serialize_with = "serialize_rounded_option")]
     pub cpu_percent: Option<f64>,
-    /// The writer's average memory usage as a percentage of the machine's memory, if reported.
+    /// The average memory usage of that process as a percentage of the machine's memory, if
+    /// reported.
     #[serde(serialize_with = "serialize_rounded_option")]
     pub memory_percent: Option<f64>,
     /// The number of completed files.

@@ -1,4 +1,5 @@
-//! The legacy points protocol: an 81-byte response whose 16 random bytes encode two points.
+//! The legacy *points* protocol. The server sends an 81-byte response, in which 16 random bytes
+//! encode the coordinates of two points.
 
 /// The exact length of a response, in bytes.
 pub const RESPONSE_LEN: usize = 81;

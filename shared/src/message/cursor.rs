@@ -8,8 +8,9 @@ use std::str::FromStr;
 /// The point from which a subscriber resumes. Its text form is accepted by `subscribe … since`:
 /// either `id` alone, or `id` and `position` as two message ids separated by a dot.
 ///
-/// Durable messages are tracked separately, in `position`. They are delivered only after they have
-/// been committed, so non-durable messages with greater ids can overtake them.
+/// Durable messages, which are stored in the database, are tracked separately in `position`. They
+/// are delivered only after they have been committed, so non-durable messages with greater ids can
+/// overtake them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
     /// The greatest id received.

@@ -6,8 +6,8 @@ use crate::encoding::{Encoding, MessageRef, json};
 /// Appends a batch of messages. `first` supplies the fields that they share, and the sequence
 /// number and id of the first message.
 ///
-/// The output is the same as from converting each item with [`Item::in_batch`] and passing it to
-/// [`Encoding::push_message`], but this function is faster.
+/// This is a faster equivalent of converting each item with [`Item::in_batch`] and passing it to
+/// [`Encoding::push_message`].
 pub fn push_batch(
     encoding: Encoding,
     first: &MessageRef<'_>,

@@ -1,4 +1,4 @@
-//! Message headers.
+//! Message headers: string names and values, stored as a JSON object.
 
 use crate::encoding::scan::{Scanner, parse_string};
 use crate::protocol::error::{Code, ProtocolError};
@@ -188,8 +188,11 @@ impl Serialize for Headers<'_> {
 
 impl<'de> Deserialize<'de> for Headers<'_> {
     /// Accepts any object of strings, without the checks of [`Headers::parse`], so that stored
-    /// messages remain readable. A dead letter may have too many headers, because the hub adds its
-    /// own. Earlier versions also accepted duplicate names if they were escaped differently.
+    /// messages remain readable.
+    ///
+    /// A stored message can fail those checks in two ways. The hub adds headers to a dead letter,
+    /// which may then exceed [`MAX_HEADERS`]. Also, earlier versions accepted duplicate names if
+    /// they were escaped differently.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(json) = Option::<Box<RawValue>>::deserialize(deserializer)? else {
             return Ok(Headers(None));

@@ -18,8 +18,8 @@ pub const LENGTH: usize = 12;
 /// The number of digits that encode the Unix time in milliseconds. Seven are enough until the year 2081.
 const TIME_LENGTH: usize = 7;
 const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
-/// The width of the counter within a millisecond. On overflow, it carries into the next
-/// millisecond.
+/// The width of the counter that orders ids within a millisecond. On overflow, the counter carries
+/// into the next millisecond.
 const COUNTER_BITS: u32 = 13;
 
 /// A message id: 12 letters and digits. Ids sort by time.
@@ -77,7 +77,7 @@ impl MessageId {
         (self.hlc >> COUNTER_BITS) as i64
     }
 
-    /// Returns the id `n` messages later in the same batch.
+    /// Returns the id of the message that comes `n` messages after this one in the same batch.
     #[inline]
     pub const fn offset_by(self, n: usize) -> MessageId {
         MessageId {
@@ -90,7 +90,8 @@ impl MessageId {
     #[inline]
     pub fn to_text(self) -> [u8; LENGTH] {
         let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
-        // Split into two halves of six digits. The last digit of the time starts the low half.
+        // Split the 12 digits into two halves of six. The time has seven digits, so its last digit
+        // is the first of the low half.
         let (ms, rest) = (
             self.hlc >> COUNTER_BITS,
             counter << 16 | u64::from(self.server),

@@ -24,8 +24,8 @@ pub const TRANSIENT_SEQ: u64 = 0;
 /// A message without the metadata that the hub assigns on acceptance. `Message<'static>` owns its
 /// contents.
 ///
-/// Serialization writes the payload as [text](Payload::to_text). MQTT wills are stored in this
-/// form.
+/// Serde writes the payload as [text](Payload::to_text). The server stores MQTT will messages in
+/// that form.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Serialized", into = "Serialized")]
 pub struct Message<'a> {
@@ -114,7 +114,8 @@ impl<'a> Message<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Returns this item as the message at index `n` of the batch that starts with `first`.
+    /// Combines this item with the metadata of its batch. `first` is the batch's first message, and
+    /// `n` is this item's index.
     #[inline]
     pub fn in_batch(&'a self, first: &MessageRef<'a>, n: usize) -> MessageRef<'a> {
         MessageRef {

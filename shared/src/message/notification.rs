@@ -17,14 +17,15 @@ pub const DEFAULT_PRIORITY: u8 = 3;
 /// The maximum number of action buttons in a notification.
 pub const MAX_ACTIONS: usize = 3;
 
-/// The maximum number of tags parsed per message: as many as fit in ntfy's limit of 512 bytes.
+/// The maximum number of tags parsed per message. The ntfy notification service limits tags to 512
+/// bytes in total, which is enough for this many.
 const MAX_TAGS: usize = 256;
 
 /// The maximum size of an `actions` header, equal to the limit on the JSON body of an HTTP publish.
 /// A larger header is ignored.
 const MAX_ACTIONS_BYTES: usize = 64 << 10;
 
-/// The parsed notification headers of a message.
+/// The parsed notification headers of a message. Each field's documentation names its header.
 #[derive(Debug, Clone, Default)]
 pub struct Notification<'a> {
     /// `title`: the heading shown with the text.
@@ -80,25 +81,25 @@ pub struct Action {
     /// Whether the button also dismisses the notification.
     #[serde(default)]
     pub clear: bool,
-    /// `view`, `http`: the URL to open or request.
+    /// For `view` and `http` actions, the URL to open or request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// `http`: the request method; POST by default.
+    /// For `http` actions, the request method; POST by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
-    /// `http`: the request's headers.
+    /// For `http` actions, the request's headers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<BTreeMap<String, String>>,
-    /// `http`: the request's body.
+    /// For `http` actions, the request's body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
-    /// `broadcast`: the Android intent.
+    /// For `broadcast` actions, the Android intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<String>,
-    /// `broadcast`: the extras of the intent.
+    /// For `broadcast` actions, the extras of the intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extras: Option<BTreeMap<String, String>>,
-    /// `copy`: the text to copy.
+    /// For `copy` actions, the text to copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }

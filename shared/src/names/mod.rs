@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
-/// The first tokens of system channels, which are reserved for the hub.
+/// The prefixes (first tokens) of system channels, which are reserved for the hub.
 pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 
 macro_rules! name_type {
@@ -29,7 +29,7 @@ macro_rules! name_type {
                 &self.0
             }
 
-            /// Returns the underlying reference-counted string.
+            /// Returns a clone of the underlying `Arc`.
             pub fn shared(&self) -> Arc<str> {
                 self.0.clone()
             }
@@ -50,8 +50,8 @@ macro_rules! name_type {
 }
 
 name_type! {
-    /// A client's name: 1–32 of `A-Z a-z 0-9 _ - . [ ] { } ^ |`, starting with a letter, digit or
-    /// `_`.
+    /// A client's name: 1 to 32 characters from `A-Z a-z 0-9 _ - . [ ] { } ^ |`, starting with a
+    /// letter, digit or `_`.
     ClientName
 }
 name_type! {
@@ -182,7 +182,8 @@ pub fn is_inbox(channel: &str) -> bool {
     channel.starts_with("$inbox.") || is_nats_inbox(channel)
 }
 
-/// Returns `true` if `channel` holds the dead letters of a consumer group.
+/// Returns `true` if `channel` holds a consumer group's dead letters (jobs that are no longer
+/// retried).
 pub fn is_dead_letter_channel(channel: &str) -> bool {
     channel.starts_with("$dead.")
 }
@@ -235,8 +236,8 @@ impl Pattern {
 
 /// Compares the sets of channels that two patterns match.
 ///
-/// Returns `Some(true)` if `first` matches every channel that `second` matches, `Some(false)` if
-/// they otherwise intersect, and `None` if they are disjoint.
+/// Returns `Some(true)` if `first` matches every channel that `second` matches, `Some(false)` if it
+/// matches only some of them, and `None` if it matches none.
 pub fn overlap(first: &str, second: &str) -> Option<bool> {
     // A leading wildcard does not match system channels.
     if is_system_channel(first) != is_system_channel(second) {
@@ -271,7 +272,7 @@ fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
 const PLAIN: u8 = 1;
 const DOT: u8 = 2;
 const WILDCARD: u8 = 3;
-/// Valid only in some contexts, which [`check_canonical`] verifies.
+/// A byte that is valid only in some contexts. [`check_canonical`] checks the context.
 const CONTEXTUAL: u8 = 4;
 const BYTE_CLASSES: [u8; 256] = {
     let mut table = [0u8; 256];
@@ -574,7 +575,7 @@ mod tests {
     }
 
     proptest! {
-        /// Compares the sets of matching channels, among all channels of up to five tokens.
+        /// Checks `overlap` by matching both patterns against every channel of up to five tokens.
         #[test]
         fn overlap_agrees_with_brute_force(
             a in "[ab*](\\.[ab*]){0,2}(\\.>)?|>", b in "[ab*](\\.[ab*]){0,2}(\\.>)?|>"

@@ -37,8 +37,8 @@ pub const fn is_plain(byte: u8) -> bool {
         )
 }
 
-/// Appends the canonical token for `text`. If `is_first`, a leading `$` is escaped, because it
-/// would mark a system channel.
+/// Appends the canonical token for `text`. In the first token of a name (`is_first`), a leading `$`
+/// is escaped, because it would mark a system channel.
 pub fn encode(text: &str, is_first: bool, out: &mut String) {
     if text.is_empty() {
         return out.push_str(EMPTY);
@@ -48,7 +48,7 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
     }
 
     let is_normalized = is_nfc(text);
-    // The previous character, unless it was escaped.
+    // The previous character, or `None` if it was escaped.
     let mut previous = None;
     for (at, ch) in text.char_indices() {
         let (before, after) = (&text[..at], &text[at + ch.len_utf8()..]);
@@ -109,8 +109,8 @@ fn is_invisible(ch: char) -> bool {
             | '\u{e0000}'..='\u{e0fff}')
 }
 
-/// Returns whether `ch` is a joiner or variation selector that can change how `previous` is drawn:
-/// in Arabic and Indic scripts, and in emoji.
+/// Returns whether `ch` is a joiner or variation selector that can change how `previous` is drawn.
+/// This happens in Arabic and Indic scripts and in emoji.
 fn is_valid_joiner(previous: char, ch: char) -> bool {
     match previous {
         '\u{600}'..='\u{dff}' => matches!(ch, '\u{200c}' | '\u{200d}'),

@@ -150,7 +150,7 @@ impl Subject {
             "*" => 1,
             _ => 0,
         };
-        // A pattern sorts before any longer pattern that it is a prefix of.
+        // If the ranks of one pattern are a prefix of another's, the shorter pattern sorts first.
         (
             self.is_universal(),
             self.pattern.split('.').map(rank).collect(),
@@ -177,7 +177,7 @@ impl FromStr for Subject {
     }
 }
 
-/// An ACL rule without its account, such as `read-write=team.>`.
+/// An ACL rule, such as `read-write=team.>`. The account that it belongs to is stored separately.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(
     feature = "schema",

@@ -74,9 +74,9 @@ pub struct CommandSpec {
     pub op: Op,
     /// The canonical name, in every encoding.
     pub name: &'static str,
-    /// Alternative names, mostly from IRC and similar systems. An alias may have two words. With an
-    /// alias such as `get name`, the last argument must be absent, and with `set name` it must be
-    /// present.
+    /// Alternative names, mostly from IRC and similar systems. An alias may have two words. An
+    /// alias that starts with `set` requires the command's last argument, and one that starts with
+    /// `get` forbids it.
     pub aliases: &'static [&'static str],
     /// The arguments, in the order of the text syntax.
     pub args: &'static [Arg],
@@ -163,6 +163,10 @@ use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
 // Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], required access,
 // and optionally the only encoding that supports the command.
+//
+// Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
+// retention period, `wait` is an ack timeout, `right` is a permission, and `can` is a list of ACL
+// rules.
 commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "publish a message to a channel"
@@ -318,8 +322,7 @@ impl CommandSpec {
         let names = COMMANDS
             .iter()
             .flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
-        // Do not suggest the input itself. That could happen for `hello`, which is in the table but
-        // is unknown in the text encoding.
+        // Never suggest the word that was just rejected.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
         ProtocolError::new(
             Code::BadCommand,
@@ -335,7 +338,8 @@ impl CommandSpec {
         )
     }
 
-    /// Returns the arguments that name subjects of the given kind, for authorization.
+    /// Returns the arguments that name a channel, service or user (depending on `kind`) and must
+    /// therefore be authorized.
     pub fn subject_args(&self, kind: SubjectKind) -> impl Iterator<Item = &'static Arg> {
         let names: &[&str] = match kind {
             SubjectKind::Channel => &["channel", "channels"],
@@ -471,8 +475,8 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Rejects `get …` with a value and `set …` without one. `spelling` is the command name as the
-    /// client sent it.
+    /// Rejects a `get …` alias that has a value, and a `set …` alias that lacks one. `spelling` is
+    /// the command name as the client sent it.
     #[cold]
     pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), ProtocolError> {
         let Some(last) = self.spec.args.last() else {

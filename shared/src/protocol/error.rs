@@ -153,7 +153,7 @@ impl ProtocolError {
         )
     }
 
-    /// Sets the retry delay, which is at least 1 ms.
+    /// Sets the retry delay. A delay below 1 ms is rounded up to 1 ms.
     pub fn retry_after(self, delay: Duration) -> Self {
         ProtocolError {
             retry_ms: Some((delay.as_millis() as u64).max(1)),

@@ -1,4 +1,4 @@
-//! Events and replies as deserialized by clients.
+//! Events and replies, in the form in which clients deserialize them.
 //!
 //! The server encodes the same objects directly through [`crate::encoding`], without these types.
 
@@ -39,7 +39,7 @@ pub enum Event {
     Notice(Notice),
     /// The hub is about to close the connection.
     Closing(Closing),
-    /// A heartbeat. Sending any data counts as a response.
+    /// A heartbeat. The client must respond, but any data counts as a response.
     Ping,
     /// The name of an event that this version does not recognize. Clients should ignore it.
     Unknown(String),
@@ -104,8 +104,8 @@ pub struct Message {
     pub from: String,
     /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
     pub seq: u64,
-    /// The source that numbered the message: one run of a server, or the database for a durable
-    /// channel.
+    /// The source that assigned `seq`: the database for a durable channel, otherwise a server
+    /// process. A server has a new origin after each restart.
     pub origin: String,
     /// When the server accepted the message (RFC 3339).
     pub at: String,
@@ -123,7 +123,8 @@ pub struct Message {
     /// The channel to reply to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
-    /// The delivery id to pass to `ack`, in a consumer group with acknowledgments.
+    /// The delivery id to pass to `ack`. Present only if the message was delivered to a consumer
+    /// group that uses acknowledgments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
     /// How many times the message has been delivered to the consumer group, including this time. It
@@ -251,8 +252,8 @@ struct TrailingFields {
     attempt: u32,
 }
 
-/// Consumes a string without escapes from `rest`, followed by `suffix`, which starts with the
-/// closing quote.
+/// Consumes a string that has no escapes, and then `suffix`, from the start of `rest`. `suffix`
+/// must begin with the string's closing quote.
 fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
     let (text, after) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
     *rest = after.strip_prefix(suffix)?;
@@ -292,10 +293,10 @@ pub struct Notice {
     pub code: String,
     /// A human-readable description.
     pub message: String,
-    /// For `access`: the channel or pattern whose subscription was revoked.
+    /// In an `access` notice, the channel or pattern whose subscription was revoked.
     #[serde(default)]
     pub channel: Option<String>,
-    /// For `access`: the service that the client may no longer provide.
+    /// In an `access` notice, the service that the client may no longer provide.
     #[serde(default)]
     pub service: Option<String>,
 }
@@ -320,6 +321,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    /// Returns a sample message in which `replacement.0` is replaced with `replacement.1`.
     fn message_json(replacement: (&str, &str)) -> String {
         concat!(
             r#"{"event":"message","channel":"ops.builds","from":"bob","seq":17,"origin":"alpha-1","#,

@@ -1,13 +1,14 @@
 //! Resource limits.
 //!
-//! Every resource that a client or peer can grow is bounded here. The constants are fixed, and
-//! [`Limits`] holds the configurable limits. Where a comment names an error code in parentheses,
-//! the hub returns that error when the limit is exceeded.
+//! Every resource that a client or another server can consume has a limit here. The constants are
+//! fixed, and [`Limits`] holds the configurable limits. Where a comment names an error code in
+//! parentheses, the hub returns that error when the limit is exceeded.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Maximum JSON nesting depth of a command (`too-deep`). The connection stays open.
+/// Maximum JSON nesting depth of a command (`too-deep`). Exceeding it does not close the
+/// connection.
 pub const MAX_JSON_DEPTH: usize = 32;
 /// Maximum number of keys in a command object (`bad-json`).
 pub const MAX_COMMAND_KEYS: usize = 16;
@@ -28,8 +29,8 @@ pub const MAX_CHANNEL_TOKENS: usize = 32;
 /// Maximum length of a channel's topic (its description), a welcome text or a service description
 /// (`too-large`).
 pub const MAX_SHORT_TEXT_BYTES: usize = 1024;
-/// Maximum number of connections per server that receive a copy of a direct message. The most
-/// recent connections are chosen.
+/// Maximum number of connections per server that receive a copy of a direct message. If the
+/// recipient has more connections, the most recent ones are chosen.
 pub const MAX_RECIPIENTS: usize = 100;
 /// Maximum number of headers in a message (`too-many`).
 pub const MAX_HEADERS: usize = 64;
@@ -40,10 +41,10 @@ pub const MAX_LIST_ROWS: usize = 10_000;
 pub const DEFAULT_LIST_ROWS: usize = 1_000;
 /// Maximum number of ACL rules per token (`too-many`). Every authorization scans all of them.
 pub const MAX_TOKEN_RULES: usize = 100;
-/// Maximum number of ACL rules per account, or for `everyone` (`too-many`). Bounds an authorization
-/// to roughly 30 µs.
+/// Maximum number of ACL rules per account, or for `everyone` (`too-many`). Keeps an authorization
+/// check under roughly 30 µs.
 pub const MAX_ACCOUNT_RULES: usize = 1_000;
-/// Maximum number of distinct HTTP stream filters per server (status 429). Bounds filtering to
+/// Maximum number of distinct HTTP stream filters per server (status 429). Keeps filtering under
 /// roughly 1 ms per message.
 pub const MAX_STREAM_FILTERS: usize = 500;
 /// Maximum number of channels or patterns in a command or URL (`too-many`). The server authorizes
@@ -74,48 +75,51 @@ pub const MAX_MISSED_HEARTBEATS: u8 = 3;
 pub const MAX_HEARTBEAT_S: u64 = 86_400;
 /// Number of closed connections retained for `clients closed`. The oldest are evicted first.
 pub const MAX_CLOSED_CLIENTS: usize = 10_000;
-/// Maximum number of commands per client that are waiting for responses from other servers. The
+/// Maximum number of a client's commands that may be waiting for responses from other servers. The
 /// limit exists because each command may collect a list from every server. Further commands are
 /// delayed until one completes.
 pub const MAX_PENDING_COMMANDS: u32 = 16;
-/// Maximum number of groups per channel or pattern (`too-many`). Every message requires selecting a
-/// member of each group.
+/// Maximum number of consumer groups per channel or pattern (`too-many`). For every message, the
+/// server has to select a member of each group.
 pub const MAX_GROUPS_PER_CHANNEL: usize = 256;
-/// Maximum number of consumer groups with acknowledgments per hub (`too-many`). Every server
-/// caches all of them. If the hub has accounts, the last tenth is reserved for admins.
+/// Maximum number of work queues (consumer groups that use acknowledgments) per hub (`too-many`).
+/// Every server caches all of them. If the hub has accounts, the last tenth of this limit is
+/// reserved for admins.
 pub const MAX_CONSUMER_GROUPS: usize = 1_000;
-/// Maximum number of consumer groups with acknowledgments per account. Admins are exempt.
+/// Maximum number of work queues per account. Admins are exempt.
 pub const MAX_CONSUMER_GROUPS_PER_ACCOUNT: usize = MAX_CONSUMER_GROUPS / 10;
 /// Maximum number of active tokens per account (`too-many`).
 pub const MAX_TOKENS: usize = 200;
 /// Maximum number of expired and logged-out tokens retained per account. The oldest are deleted
 /// first.
 pub const MAX_INACTIVE_TOKENS: usize = 1_000;
-/// Maximum number of tokens that an account may create per day and server (`too-many`). Creating a
-/// token costs a database commit, which every server then has to read. Admins are exempt.
+/// Maximum number of tokens that an account may create per day on each server (`too-many`).
+/// Creating a token costs a database commit, which every server then has to read. Admins are
+/// exempt.
 pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
-/// Maximum length of a chain of tokens, each created with the previous one. Bounds the cost of
-/// validating a token.
+/// Maximum length of a chain of tokens in which each token was used to create the next. Bounds the
+/// cost of validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
-/// How long a consumer group with acknowledgments is retained without members.
+/// How long a work queue is retained while it has no members.
 pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
-/// Maximum size of a group's dead letters (jobs that are no longer retried). The oldest are deleted
-/// first. Dead letters are retained for [`CONSUMER_GROUP_TTL`] unless a `--keep` rule applies.
+/// Maximum total size of a group's dead letters (jobs that are no longer retried). The oldest are
+/// deleted first. Dead letters are retained for [`CONSUMER_GROUP_TTL`] unless a `--keep` retention
+/// rule applies.
 pub const MAX_DEAD_LETTER_BYTES: u64 = 1 << 30;
-/// Maximum size of the dead letters that an account's groups may produce from channels that the
-/// account can read but not write. The limit applies per [`CONSUMER_GROUP_TTL`]. Beyond it, failed
-/// jobs are discarded.
+/// Maximum total size of an account's dead letters from channels to which it has read-only access,
+/// per period of [`CONSUMER_GROUP_TTL`]. Beyond this limit, failed jobs are discarded.
 pub const MAX_READER_DEAD_LETTER_BYTES: u64 = 32 << 20;
 /// Maximum number of unacknowledged jobs that a consumer may request (`bad-argument`).
 pub const MAX_IN_FLIGHT: u64 = 10_000;
-/// Maximum ack timeout and redelivery delay of a job (`bad-argument`).
+/// Upper bound for both the ack timeout and the redelivery delay of a job (`bad-argument`).
 pub const MAX_JOB_TIME: Duration = Duration::from_secs(86_400);
 /// Maximum number of permanent channels (see `create` and `topic`) per hub (`too-many`). They are
 /// never evicted, and every server caches them.
 pub const MAX_PERMANENT_CHANNELS: usize = 100_000;
 /// Maximum number of channels owned by one anonymous connection (`too-many`).
 pub const MAX_ANONYMOUS_CHANNELS: usize = 1_000;
-/// Maximum number of existing channels created by one account or anonymous address (`too-many`).
+/// Maximum number of channels that were created by one account or anonymous IP address and still
+/// exist (`too-many`).
 pub const MAX_CHANNELS_PER_TENANT: usize = 10_000;
 /// Maximum length of an idempotency key, the `once` argument of a command (`bad-argument`).
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 64;
@@ -126,33 +130,36 @@ pub const DEDUP_WINDOW: Duration = Duration::from_secs(120);
 /// idempotency keys share one entry. The oldest entries are evicted first. A message that is
 /// retried after its key was evicted is delivered twice.
 pub const MAX_DEDUP_ENTRIES: usize = 1 << 17;
-/// Maximum size of a server's cached responses to requests with an idempotency key. The oldest
-/// responses are evicted first. A request that is retried after its response was evicted is
-/// executed twice.
+/// Maximum total size of the responses that a server caches to deduplicate requests with an
+/// idempotency key. The oldest responses are evicted first. A request that is retried after its
+/// response was evicted is executed twice.
 pub const MAX_DEDUP_RESPONSE_BYTES: usize = 16 << 20;
-/// Maximum size of the requests that a server keeps running after their clients have disconnected.
-/// It does so for requests with an idempotency key, which may be retried. The oldest are canceled
-/// first, and retrying a canceled request executes it again.
+/// Maximum total size of the requests that a server keeps running after their clients have
+/// disconnected. Only requests with an idempotency key keep running, because they may be retried.
+/// The oldest are canceled first, and retrying a canceled request executes it again.
 pub const MAX_ORPHANED_REQUEST_BYTES: u64 = 16 << 20;
 /// Maximum size of an attachment.
 pub const MAX_ATTACHMENT_BYTES: usize = 16 << 20;
-/// Maximum size of a server's incomplete uploads in the database, unless `--files` is lower
-/// (`too-many`).
+/// Maximum total size of a server's incomplete uploads in the database (`too-many`). If the
+/// `--files` limit is lower, it applies instead.
 pub const MAX_INCOMPLETE_UPLOAD_BYTES: usize = 256 << 20;
 /// How far in the future a message may be scheduled (`bad-argument`).
 pub const MAX_SCHEDULE_AHEAD: Duration = Duration::from_secs(366 * 86_400);
-/// Maximum length of a schedule key (`bad-argument`). Matches ntfy's sequence ids.
+/// Maximum length of a schedule key (`bad-argument`). Equal to ntfy's limit for sequence ids.
 pub const MAX_SCHEDULE_KEY_BYTES: usize = 64;
-/// Maximum size of all scheduled messages in the hub, including about 450 bytes of overhead each
-/// (`too-many`).
+/// Maximum total size of the scheduled messages in the hub (`too-many`). Each message counts with
+/// about 450 bytes of overhead.
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
-/// Maximum size of the scheduled messages of one account or anonymous address (`too-many`).
+/// Maximum total size of the scheduled messages of one account or anonymous IP address
+/// (`too-many`).
 pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
-/// Maximum size of each kind of stored MQTT state (`too-many`). The effective limit is at most an
-/// eighth of the memory limit, because every server caches the retained messages and subscriptions.
+/// The byte budget for stored MQTT state, such as retained messages and sessions (`too-many`). The
+/// effective budget is at most an eighth of the memory limit, because every server caches the
+/// retained messages and subscriptions.
 pub const MAX_MQTT_BYTES: usize = 256 << 20;
 /// Maximum number of messages queued for an offline MQTT session; ten times Mosquitto's default.
-/// Their total size is limited to [`Limits::max_queue`]. Newer messages are dropped.
+/// Their total size is limited to [`Limits::max_queue`]. Once the queue is full, new messages are
+/// dropped.
 pub const MAX_SESSION_MESSAGES: usize = 10_000;
 /// Maximum number of delivery attempts for a message of an MQTT shared subscription, after which
 /// the message is dropped. An attempt fails when the member's session ends without acknowledging
@@ -163,8 +170,8 @@ pub const MAX_SESSION_MESSAGES: usize = 10_000;
 pub const MAX_SHARED_ATTEMPTS: u8 = 100;
 /// Maximum expiry interval of an MQTT session, in seconds.
 pub const MAX_SESSION_EXPIRY_S: u32 = CONSUMER_GROUP_TTL.as_secs() as u32;
-/// Maximum size of the send queue to another server, excluding the state snapshot that is sent when
-/// the two connect. This is about one second of a burst on a fast network. The effective limit is
+/// Maximum size of the send queue of a link (a connection to another server), excluding the initial
+/// state snapshot. It holds about one second of traffic on a fast network. The effective limit is
 /// at least twice [`Limits::max_frame`]. If the queue overflows, the servers reconnect, and the
 /// lost messages appear as gaps in `seq`.
 pub const MAX_LINK_QUEUE_BYTES: usize = 64 << 20;
@@ -187,7 +194,7 @@ pub struct Limits {
     /// `slow-consumer`, in seconds.
     pub stall_timeout_s: u64,
     /// Maximum number of subscriptions per client (`too-many`). An MQTT filter such as `a/#` counts
-    /// twice.
+    /// as two, `a` and `a.>`.
     pub max_subscriptions: usize,
     /// Memory limit in bytes; by default a quarter of the machine's memory. Near the limit, idle
     /// channels and history are evicted, and the clients that use the most memory are rejected with
@@ -200,8 +207,8 @@ pub struct Limits {
     /// used channels that have no subscribers and were not created explicitly. If there are none,
     /// the error is `too-many`.
     pub max_channels: usize,
-    /// Maximum bytes of jobs per account, divided equally among its groups. Beyond it, the oldest
-    /// waiting jobs are dead-lettered. Admins are exempt.
+    /// Maximum total size of an account's jobs in bytes, divided equally among its consumer groups.
+    /// Beyond it, the oldest waiting jobs are dead-lettered. Admins are exempt.
     pub max_job_bytes: usize,
     /// Maximum number of messages in a channel's history. The oldest are dropped first.
     pub history_messages: usize,
@@ -212,11 +219,11 @@ pub struct Limits {
     /// Maximum size of the history cache in bytes, across all channels. Beyond it, busy channels
     /// lose messages that have not yet been written to the database.
     pub history_total_bytes: usize,
-    /// Maximum bytes of non-durable history in the database. Beyond it, the largest channels lose
-    /// their oldest messages.
+    /// Maximum total size in bytes of the history that non-durable channels store in the database.
+    /// Beyond it, the largest channels lose their oldest messages.
     pub history_disk_bytes: usize,
-    /// Maximum bit length of the input to the `factor` service (`too-large`). The default takes
-    /// milliseconds to factor.
+    /// Maximum bit length of the input to the `factor` service (`too-large`). A number of the
+    /// default length takes milliseconds to factor.
     pub max_factor_bits: u32,
     /// Maximum index accepted by the `fibonacci` service (`too-large`). At the default, the 208,988
     /// digits of the result fit in a frame.
@@ -224,8 +231,8 @@ pub struct Limits {
     /// How long a new connection may be idle before its first complete command, in seconds. It is
     /// then closed with `timeout`.
     pub idle_timeout_s: u64,
-    /// Idle timeout of the legacy persistent protocol in seconds; by default three keep-alive
-    /// intervals. The server then sends an error and closes the connection.
+    /// Idle timeout of the legacy *persistent* protocol in seconds; by default three keep-alive
+    /// intervals. When it expires, the server sends an error and closes the connection.
     pub persistent_timeout_s: u64,
 }
 
@@ -240,8 +247,8 @@ impl Limits {
         self.max_queue / 2
     }
 
-    /// Returns the equivalent of [`Limits::max_message`] for binary payloads, which allows for the
-    /// overhead of Base64.
+    /// Returns the equivalent of [`Limits::max_message`] for binary payloads. It is higher, to
+    /// allow for the overhead of Base64.
     pub fn max_binary_message(&self) -> usize {
         self.max_queue / 4 * 3
     }

@@ -98,7 +98,8 @@ pub struct HelloReply {
     pub restricted: bool,
     /// The server's name.
     pub server: String,
-    /// The `origin` of the messages that this server accepts. It changes when the server restarts.
+    /// The value of the `origin` field in the messages that this server accepts. It changes when
+    /// the server restarts.
     pub origin: String,
     /// The server's version.
     pub version: String,
@@ -140,7 +141,7 @@ pub struct ClientInfo {
     /// The duration of the connection, in seconds.
     pub duration_s: f64,
     /// The number of connections with this name, if `whois` found several. The other fields
-    /// describe the latest.
+    /// describe the most recent connection.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub connections: Option<u64>,
     /// The name of the server that the client is connected to.
@@ -246,9 +247,9 @@ pub struct ServersReply {
 pub struct StoreInfo {
     /// Whether durable channels accept messages.
     pub writable: bool,
-    /// The durability of a commit: `two-machines` (synchronous replication), `two-machines-soon`
-    /// (asynchronous replication), `one-machine` (no replication), `no-replica` (the synchronous
-    /// replica is missing) or `unavailable`.
+    /// The durability guarantee of a commit: `two-machines` (synchronous replication),
+    /// `two-machines-soon` (asynchronous replication), `one-machine` (no replication), `no-replica`
+    /// (the synchronous replica is missing) or `unavailable`.
     pub promise: String,
     /// A human-readable explanation of `promise`.
     pub about: String,
@@ -264,17 +265,16 @@ pub struct ChannelInfo {
     pub topic: String,
     /// The number of subscribers, including those with a matching wildcard.
     pub subscribers: u64,
-    /// The number of messages that the currently running servers have accepted, including messages
-    /// from before a restart. If the channel stores more messages than that, this is the number of
-    /// stored messages.
+    /// The number of messages accepted by the servers that are currently running, or the number of
+    /// stored messages if that is greater. The count includes messages from before a restart.
     pub messages: u64,
     /// When the channel was created (RFC 3339).
     pub created_at: String,
     /// Whether messages are committed to the database before they are acknowledged.
     #[serde(default)]
     pub durable: bool,
-    /// The retention policy: a duration or `forever`, then other limits after slashes, such as
-    /// `30days/4.0MiB/10000msgs`.
+    /// The retention policy: a duration or `forever`, followed by any other limits and separated by
+    /// slashes, such as `30days/4.0MiB/10000msgs`.
     #[serde(default)]
     pub retention: String,
 }
@@ -331,8 +331,8 @@ pub struct SubscribedReply {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedReply {
-    /// The source that numbered the message: one run of a server, or the database for a durable
-    /// channel.
+    /// The source that assigned `seq`: the database for a durable channel, otherwise a server
+    /// process. A server has a new origin after each restart.
     pub origin: String,
     /// The message's sequence number within its channel and origin.
     pub seq: u64,
@@ -376,8 +376,8 @@ pub struct HistoryReply {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ImportReply {
-    /// The number of imported messages, which excludes duplicates and messages beyond their
-    /// channel's retention.
+    /// The number of imported messages. Duplicates and messages that their channel would no longer
+    /// retain are not counted.
     pub added: u64,
 }
 
@@ -427,7 +427,7 @@ pub struct ScheduleInfo {
 #[derive(Debug, Clone, Serialize, Deserialize, Default)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SchedulesReply {
-    /// The scheduled messages, by due time.
+    /// The scheduled messages, sorted by due time.
     pub schedules: Vec<ScheduleInfo>,
     /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
@@ -512,7 +512,8 @@ pub struct ServiceInfo {
     pub name: String,
     /// The service's description.
     pub about: String,
-    /// The number of clients that provide the service. The hub counts as one.
+    /// The number of clients that provide the service. For a built-in service, the hub counts as
+    /// one provider.
     pub providers: u64,
     /// The number of requests since the service was registered.
     pub requests: u64,
@@ -538,7 +539,7 @@ pub struct ServicesReply {
     pub missing: Vec<String>,
 }
 
-/// A consumer group with acknowledgments.
+/// A consumer group that uses acknowledgments.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GroupInfo {
@@ -646,7 +647,7 @@ pub struct AccessReply {
     pub bans: Vec<BanInfo>,
 }
 
-/// The reply to `access WHO RIGHT SUBJECT`.
+/// The reply to `access WHO read|write SUBJECT`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DecisionReply {
@@ -733,7 +734,7 @@ pub struct StatsReply {
     /// Bytes of allocated memory.
     #[serde(default)]
     pub memory_bytes: u64,
-    /// Active links to other servers.
+    /// Active links (connections to other servers).
     #[serde(default)]
     pub peers: u64,
     /// Bytes of membership packets received.
@@ -742,10 +743,10 @@ pub struct StatsReply {
     /// Bytes of membership packets sent.
     #[serde(default)]
     pub gossip_bytes_out: u64,
-    /// Bytes read from links to other servers; also in `bytes_in`.
+    /// Bytes read from links. They are also counted in `bytes_in`.
     #[serde(default)]
     pub link_bytes_in: u64,
-    /// Bytes written to links to other servers; also in `bytes_out`.
+    /// Bytes written to links. They are also counted in `bytes_out`.
     #[serde(default)]
     pub link_bytes_out: u64,
 }

@@ -1,8 +1,8 @@
 //! The text encoding, for interactive use and simple scripts.
 //!
-//! Every reply ends with a line that starts with `ok` or `error`. List rows precede that line,
-//! indented by two spaces. The prefix of a line identifies its kind, so client-supplied text is
-//! always escaped and never starts a line.
+//! Every reply ends with a line that starts with `ok` or `error`. The rows of a list come before
+//! that line and are indented by two spaces. Because the prefix of a line identifies its kind,
+//! client-supplied text is always escaped and never starts a line.
 
 use super::escape::{is_printable_ascii, push_escaped};
 use super::{DirectRef, MessageRef, Payload, json};
@@ -82,16 +82,18 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
         id: None,
         values,
     };
+    // Aliases such as `get name` need an extra check, and are longer than the canonical name.
     if spelling.len() > spec.name.len() {
         command.check_alias(spelling)?;
     }
     Ok(command)
 }
 
-/// Splits a line into its command (if known), the command name as typed without a leading slash,
-/// and the arguments.
+/// Splits a line into three parts: the command's definition (`None` if unknown), the command name
+/// as typed but without a leading slash, and the arguments.
 ///
-/// A two-word alias takes precedence: `list clients` is not `list` with a pattern.
+/// A two-word alias takes precedence, so `list clients` is not parsed as `list` with the pattern
+/// `clients`.
 #[inline]
 pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
     let (word, rest) = split_word(line);
@@ -253,7 +255,7 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the output of [`push_payload`] if it is a slice of the payload.
+/// Returns what [`push_payload`] would write, provided that it is a slice of the payload.
 pub fn verbatim_payload(payload: Payload<'_>) -> Option<&str> {
     let rendered = match payload {
         Payload::Text(text) => Cow::Borrowed(text),
@@ -336,7 +338,7 @@ pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends a request to a service provider.
 ///
-/// Its prefix differs from that of a direct message, so that clients cannot forge requests.
+/// The line's prefix differs from that of a direct message, so that clients cannot forge requests.
 pub fn push_request(
     request_id: &str,
     service: &str,

@@ -106,7 +106,7 @@ fn help_fits_into_80_columns() {
     );
 }
 
-/// Classifies a line by its prefix, as a script would.
+/// Returns the prefix by which a script would classify `line`.
 fn line_prefix(line: &str) -> &'static str {
     const PREFIXES: [&str; 8] = [
         "[",
@@ -124,7 +124,7 @@ fn line_prefix(line: &str) -> &'static str {
         .unwrap_or("unknown")
 }
 
-/// Encodes `item` and classifies each resulting line.
+/// Encodes `item` and returns the prefix of each resulting line.
 fn line_prefixes(item: &Outgoing<'_>) -> Vec<&'static str> {
     let mut out = Vec::new();
     Encoding::Text.push(item, &mut out);

@@ -102,8 +102,8 @@ fn stem_to_name(stem: &str) -> String {
     name
 }
 
-/// Converts a request name to a stem. Returns `None` if the conversion is not reversible: `a-b`
-/// would become `AB`, which maps to `ab`.
+/// Converts a request name to a class stem. Returns `None` if the conversion is not reversible. For
+/// example, `a-b` would become `AB`, which converts back to `ab`.
 pub fn name_to_stem(name: &str) -> Option<String> {
     let to_stem = |acronyms: &[&str]| {
         let mut stem = String::with_capacity(name.len());

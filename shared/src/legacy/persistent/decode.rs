@@ -17,7 +17,7 @@ use std::borrow::Cow;
 pub struct Message<'a> {
     /// The format that the message was sent in.
     pub dialect: Dialect,
-    /// The `name` in the plain dialect, or the class in the jsonpickle dialect.
+    /// The value of `name` in the plain dialect, or the class name in the jsonpickle dialect.
     pub type_name: Cow<'a, str>,
     /// The raw JSON payload, or `null` if absent.
     pub data: &'a str,
@@ -30,7 +30,7 @@ struct Members<'a> {
     name: Option<&'a str>,
     class: Option<&'a str>,
     data: Option<&'a str>,
-    /// Written by jsonpickle for classes that define their own state.
+    /// The `py/state` member, which jsonpickle writes for classes that define their own state.
     state: Option<&'a str>,
     duplicate_key: Option<&'a str>,
 }
@@ -65,7 +65,8 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Detects the dialect of a first frame, tolerating syntax errors after the identifying key.
+/// Detects the dialect from a connection's first frame. Syntax errors after the `name` or
+/// `py/object` member are ignored.
 pub(super) fn detect_dialect(text: &str) -> Option<Dialect> {
     Members::scan(text).0.dialect()
 }
@@ -123,7 +124,7 @@ impl<'a> Message<'a> {
 
     /// Parses a response in the exact layout that this crate emits, without validating its data.
     ///
-    /// Returns `None` for any other layout; fall back to [`Message::parse`].
+    /// Returns `None` for any other layout. The caller should then use [`Message::parse`].
     pub fn parse_canonical(text: &'a str, dialect: Dialect) -> Option<Self> {
         let (key, type_name, rest) = Scanner::new(text).first_member().ok()?;
         let data = rest

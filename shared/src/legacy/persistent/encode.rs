@@ -1,7 +1,7 @@
 //! Encoding of frames for the legacy *persistent* protocol.
 //!
-//! The plain dialect is compact JSON. The jsonpickle dialect has a space after each comma and
-//! colon, matching the legacy Python server.
+//! The protocol has two dialects. The plain dialect is compact JSON. The other is the format of
+//! Python's jsonpickle library, with a space after each comma and colon to match the legacy server.
 
 use super::classes::{data_class, name_to_stem, request_class};
 use super::decode::without_class;
@@ -137,7 +137,8 @@ fn push_with_class<E>(
     push_json_string(&data_class(type_name), out);
     out.push(b',');
 
-    // Write the payload in place, then overwrite its opening brace with the space after the comma.
+    // Write the payload directly to `out`. If it is an object, its opening brace is redundant and
+    // is replaced with a space.
     let at = out.len();
     write_data(out)?;
     match out[at..].trim_ascii() {

@@ -1,8 +1,9 @@
 //! The codec of the legacy *persistent* protocol, which sends many requests over one connection.
 //!
-//! Its clients send frames on the client port, either as plain JSON such as
-//! `{"name":"open-req","data":null}` or in jsonpickle format, with a class in place of the name.
-//! Class names are only mapped as text (see [`classes`]), never loaded.
+//! Its clients connect to the regular client port and send length-prefixed frames. A frame is
+//! either plain JSON, such as `{"name":"open-req","data":null}`, or in the format of Python's
+//! jsonpickle library, which has a class name instead of `name`. Class names are treated as text
+//! (see [`classes`]), and no class is ever loaded.
 
 pub mod classes;
 mod decode;
