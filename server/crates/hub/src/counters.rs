@@ -66,9 +66,9 @@ pub struct Counters {
     pub messages_out: Counter,
     pub bytes_in: Counter,
     pub bytes_out: Counter,
-    /// Bytes received from other servers.
+    /// Bytes received over links, the connections to other servers.
     pub link_bytes_in: Counter,
-    /// Bytes sent to other servers.
+    /// Bytes sent over links.
     pub link_bytes_out: Counter,
     pub slow_consumers: Counter,
     pub errors: Counter,
@@ -80,7 +80,7 @@ pub struct Counters {
     pub failed_commits: Counter,
     /// Totals of closed connections, by format name. Not in `stats`.
     pub closed_traffic: Mutex<BTreeMap<&'static str, Traffic>>,
-    /// Number of replies sent after a command completed in the background. A draining server
-    /// watches it for progress. Not exported.
+    /// Number of replies sent after a command completed in the background. During shutdown, the
+    /// server watches this counter to see whether work is still finishing. Not exported.
     pub deferred_replies: Counter,
 }

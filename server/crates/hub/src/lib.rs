@@ -1,8 +1,8 @@
 //! The core of the server: connected clients, their subscriptions, and message delivery.
 //!
-//! This crate is synchronous and performs no I/O. Work happens in *turns*, the scheduling slices of
-//! a connection. Callers pass in a [`TurnContext`], which supplies the current time and collects
-//! the outboxes (output queues) that need flushing.
+//! This crate is synchronous and performs no I/O. Work happens in *turns*: a turn is one scheduling
+//! slice of a connection. Callers pass in a [`TurnContext`], which supplies the current time and
+//! collects the outboxes (output queues) that need flushing.
 //!
 //! The rest of the server plugs in through traits: a [`Stream`] carries bytes, a [`Format`] encodes
 //! messages for one protocol, a [`Remote`] represents another server of the cluster (a *peer*), and
@@ -67,18 +67,18 @@ const CLOSE_COST: usize = 8 << 10;
 const UNSUBSCRIBE_COST: usize = 256;
 
 /// Pseudo-channel under which the idempotency keys of direct messages are cached. It is not a valid
-/// channel name.
+/// channel name, so it cannot collide with a real channel.
 const DIRECT_NAMESPACE: &str = "$msg";
 
 /// The reason for closing a connection.
 pub enum CloseReason {
-    /// Closes the connection without sending an error, for example because the client has
-    /// disconnected. The text is recorded as the reason.
+    /// The connection is closed without sending an error, for example because the client has
+    /// already disconnected. The text is recorded as the reason.
     Silent(&'static str),
     /// The server closes the connection and sends this error.
     Error(ProtocolError),
-    /// The server sends this error along with a reconnect delay in milliseconds and a list of
-    /// alternative servers.
+    /// The server closes the connection and asks the client to reconnect. Holds the error, the
+    /// delay before reconnecting in milliseconds, and the alternative servers.
     Reconnect(ProtocolError, u64, Vec<String>),
 }
 
@@ -94,19 +94,20 @@ pub trait Observer: Send + Sync {
         info: &ClientInfo,
         turn: &mut TurnContext,
     );
-    /// Called after this server commits a batch of durable messages.
+    /// Called after this server commits a batch of messages to a durable channel.
     fn batch_committed(&self, _batch: &MessageBatch<'_>, _turn: &mut TurnContext) {}
     /// Called at the end of each turn, before outboxes are flushed.
     fn turn_ended(&self, _hub: &Hub, _turn: &mut TurnContext) {}
 }
 
-/// Stores messages for offline subscribers. Runs after the fan-out, outside the channel's lock.
+/// A hook that stores messages for offline subscribers. It runs after delivery to the connected
+/// subscribers, outside the channel's lock.
 pub trait PublishHook: Send + Sync {
     /// Handles a batch published on this server. Returns the number of offline subscribers it was
     /// stored for.
     fn on_accepted(&self, batch: &AcceptedBatch<'_>, turn: &mut TurnContext) -> u64;
-    /// Handles a batch that a peer forwarded for the subscribers in `audience`. The batch may be
-    /// transient (see [`DeliveryScope::Transient`]).
+    /// Handles a batch that a peer forwarded for the subscribers in `audience`. This includes
+    /// batches that must not be stored (see [`DeliveryScope::Transient`]).
     fn on_forwarded(
         &self,
         batch: &MessageBatch<'_>,
@@ -119,8 +120,8 @@ pub trait PublishHook: Send + Sync {
 pub struct Hub {
     /// This server's name.
     pub name: String,
-    /// An ID that is unique to each start of this server. Messages carry it as their `origin`, the
-    /// source of their sequence numbers.
+    /// A unique ID, generated each time this server starts. Messages carry it in their `origin`
+    /// field to show which process assigned their sequence numbers.
     pub origin: String,
     pub clients: ClientManager,
     /// Connections that may be evicted when the server is full, usually because they have not
@@ -130,7 +131,7 @@ pub struct Hub {
     /// Recently used idempotency keys. This lock is acquired before any channel's lock, and is held
     /// while a batch with keys is published.
     pub dedup: Mutex<DedupCache>,
-    /// Consumer groups, whose members acknowledge messages.
+    /// Consumer groups: work queues whose members acknowledge each message.
     pub groups: Groups,
     pub publish_hook: OnceLock<Arc<dyn PublishHook>>,
     pub counters: Counters,
@@ -168,7 +169,8 @@ impl Hub {
         }
     }
 
-    /// Registers a new connection. `format` applies until the client's protocol is detected.
+    /// Registers a new connection. Output is encoded in `format` until the client's protocol is
+    /// detected.
     pub fn open(
         &self,
         addr: SocketAddr,
@@ -315,14 +317,14 @@ impl Hub {
         }
     }
 
-    /// Returns `true` if data may be expired by age. Expiry is paused for an hour after the wall
+    /// Returns `true` if old data may be deleted now. Expiry is paused for an hour after the wall
     /// clock jumps.
     pub fn may_expire(&self, now: Now) -> bool {
         self.channels.history.clock.lock().is_steady(now)
     }
 
-    /// Returns the time before which a channel's messages have expired, in milliseconds since the
-    /// Unix epoch. Returns `i64::MIN` if there is no age limit or expiry is paused.
+    /// Returns a channel's expiry cutoff, in milliseconds since the Unix epoch: older messages have
+    /// expired. Returns `i64::MIN` if there is no age limit or expiry is paused.
     pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
         let default = Some(self.limits.history_age_s as u64);
         let seconds = self
@@ -441,8 +443,9 @@ impl Hub {
             .add(std::mem::take(&mut turn.messages_out));
     }
 
-    /// Encodes `output` in the client's format and queues it, counting it as `messages` messages.
-    /// Returns `true` if it was queued.
+    /// Encodes `output` in the client's format and queues it. Returns `true` if it was queued.
+    ///
+    /// `messages` is added to the number of messages that the client has received.
     pub fn send(
         &self,
         client: &Arc<Client>,

@@ -18,14 +18,15 @@ pub struct Publisher<'a> {
     pub name: &'a str,
     /// The publisher's connection, if any.
     pub client: Option<&'a Arc<Client>>,
-    /// If the publisher's acknowledgment must wait for database commits, this receipt records
-    /// whether any of them failed.
+    /// Set if the publisher's acknowledgment must wait for database commits. Records whether any of
+    /// those commits failed.
     pub receipt: Option<&'a CommitReceipt>,
     /// Whether the publisher receives its own messages.
     pub echo: bool,
-    /// The buffer that contains the payloads, if large ones may be retained without copying.
+    /// The network buffer that contains the payloads. If it is set, large payloads can be retained
+    /// by reference instead of being copied.
     pub receive_buffer: Option<&'a ReceiveBuffer>,
-    /// The messages' idempotency keys, which are forwarded to peers.
+    /// The messages' idempotency keys, which are forwarded to the other servers.
     pub idempotency_keys: &'a [IdempotencyKeys<'a>],
     pub scope: DeliveryScope,
     /// Set if the messages were committed to the database before delivery.
@@ -73,16 +74,16 @@ pub enum DeliveryScope {
     Server,
     /// Subscribers on all servers.
     Cluster,
-    /// Currently connected subscribers on all servers. The batch holds a single message, whose
-    /// `seq` is [`TRANSIENT_SEQ`](hubbub_shared::message::TRANSIENT_SEQ), and is not stored in any
-    /// history, consumer group or session.
+    /// Currently connected subscribers on all servers. The batch is not stored in any history,
+    /// consumer group or session. It holds a single message, whose `seq` is
+    /// [`TRANSIENT_SEQ`](hubbub_shared::message::TRANSIENT_SEQ).
     Transient,
 }
 
 /// Consecutive messages from one publisher to one channel.
 pub struct MessageBatch<'a> {
     pub channel: &'a str,
-    /// The source that assigned the sequence numbers: one run of a server process, or the database
+    /// The ID of the source that assigned the sequence numbers: a server process, or the database
     /// if the batch is durable.
     pub origin: &'a str,
     /// The publisher's name.

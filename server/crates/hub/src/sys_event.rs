@@ -7,7 +7,7 @@ use uuid::Uuid;
 /// A system event. Its fields form the JSON payload and are documented in
 /// `docs/reference/protocol.md`.
 ///
-/// In server events, `origin` is the ID that is unique to each start of that server.
+/// In server events, `origin` is a unique ID that the server generates each time it starts.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum SysEvent<'a> {
@@ -44,7 +44,7 @@ pub enum SysEvent<'a> {
         name: &'a str,
         origin: &'a str,
     },
-    /// A peer became unreachable.
+    /// Another server became unreachable.
     ServerDown {
         name: &'a str,
         origin: &'a str,

@@ -1,5 +1,7 @@
-//! The clocks are read once per turn (scheduling slice) and passed down as a [`Now`], which lets
-//! tests control time.
+//! Clock readings and timestamp formatting.
+//!
+//! The clocks are read once each time a connection is scheduled, and the result is passed down as a
+//! [`Now`]. This also lets tests control time.
 
 use arrayvec::ArrayString;
 use std::cell::Cell;

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// The work budget of one turn, in work units. It amounts to about a millisecond, which is enough
-/// to queue to a thousand receivers or to write a few hundred kilobytes of replies.
+/// to queue a message for a thousand receivers or to write a few hundred kilobytes of replies.
 pub const MAX_WORK: usize = 256 << 10;
 /// Approximate duration of one work unit.
 pub const NANOS_PER_WORK_UNIT: usize = 4;
-/// Number of commands between clock reads. Measuring the elapsed time catches commands that
-/// underestimate their cost, but each read takes about 20 ns.
+/// Number of commands between clock reads. Measuring the elapsed time catches commands that cost
+/// more than estimated, but each read takes about 20 ns.
 const COMMANDS_PER_CLOCK_CHECK: u8 = 4;
 /// Fixed cost of queueing to one outbox, in work units.
 const ENQUEUE_COST: usize = 256;
@@ -47,8 +47,8 @@ pub struct TurnContext {
     pub timestamp: Timestamp,
     /// Whether any receiver's outbox is more than half full, which calls for backpressure.
     pub congested: bool,
-    /// Number of consumer groups that this turn's publishes have matched. If a publish increases
-    /// it, the caller must enqueue jobs for those groups.
+    /// Number of consumer groups that matched the messages published in this turn. If a publish
+    /// increases this number, the caller must enqueue jobs for those groups.
     pub matched_groups: usize,
     /// Work done so far. One unit is roughly the time needed to write one byte of a reply.
     work: usize,
@@ -106,7 +106,7 @@ impl TurnContext {
         self.max_work < MAX_WORK
     }
 
-    /// Enables charging of elapsed time, measured from the start of the turn.
+    /// Makes the time elapsed since the start of the turn count against the budget.
     pub fn start_timing(&mut self) {
         self.clock = Some((self.now.instant, 0));
     }
@@ -123,7 +123,8 @@ impl TurnContext {
         }
     }
 
-    /// Raises the consumed work to match the time since the turn started, if timing is enabled.
+    /// Raises the consumed work to at least the equivalent of the time elapsed in this turn. Has no
+    /// effect before [`TurnContext::start_timing`].
     pub fn charge_elapsed(&mut self) {
         if let Some((started, _)) = self.clock {
             self.work = self
@@ -222,8 +223,8 @@ impl TurnContext {
         }
     }
 
-    /// Removes a client from the dirty list. If this returns `true`, the caller must flush the
-    /// client's outbox.
+    /// Removes a client from the list of outboxes to flush. Returns `true` if it was listed, in
+    /// which case the caller must flush its outbox.
     pub fn take_dirty(&mut self, client: &Arc<Client>) -> bool {
         let index = self
             .dirty

@@ -1,7 +1,8 @@
 //! Delivery of messages that were committed to the database.
 //!
-//! Subscribers outside any group receive them in commit order, which [`crate::channel::tail::Tail`]
-//! enforces. Groups receive them immediately from the server that accepted them.
+//! Ordinary subscribers receive these messages in commit order, which
+//! [`crate::channel::tail::Tail`] enforces. Groups, in which each message goes to one member,
+//! receive them immediately from the server that accepted them.
 
 use super::{Channel, ChannelRemoved, PUBLISH_COST};
 use crate::message::{MessageBatch, Publisher};
@@ -18,11 +19,11 @@ impl Channel {
         self.state.lock().durable_seq
     }
 
-    /// Adds a batch that this server has committed to the channel's counts, and delivers it to
-    /// groups on all servers.
+    /// Updates the channel's counters for a batch that this server has committed, and delivers the
+    /// batch to groups on all servers.
     ///
-    /// Returns two numbers: the receivers that are in groups or on other servers, and the local
-    /// subscriptions outside any group.
+    /// Returns two counts. The first covers the receivers that are in groups or on other servers.
+    /// The second covers the local subscriptions that are not in a group.
     pub(crate) fn accept_committed(
         &self,
         batch: &MessageBatch<'_>,

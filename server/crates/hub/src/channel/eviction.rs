@@ -6,8 +6,8 @@ use crate::quota::{Tenant, Tier};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The idle channels, in one CLOCK (second-chance) queue for each tenant that created some. A
-/// tenant is an account or an anonymous address.
+/// The idle channels, in one CLOCK (second-chance) queue per tenant. A tenant is an account or an
+/// anonymous address, and a channel belongs to the tenant that created it.
 ///
 /// Eviction deletes a channel's history. Channels are evicted from the longest queue, so a tenant
 /// that keeps creating channels displaces only its own.
@@ -15,8 +15,9 @@ use std::sync::Arc;
 pub(crate) struct IdleChannels(HashMap<u64, EvictionQueue, foldhash::fast::RandomState>);
 
 impl IdleChannels {
-    /// The tenant for channels created by messages from other servers, whose publishers are
-    /// unknown. Its ID differs from the fixed keys in [`IdleChannels::key`].
+    /// The tenant that owns channels created by messages from other servers, since the publishers
+    /// of those messages are unknown. Its ID must differ from the keys 0 and 1 in
+    /// [`IdleChannels::key`].
     pub(crate) const PEERS: Tenant = Tenant {
         id: 2,
         tier: Tier::Account,

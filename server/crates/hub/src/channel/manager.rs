@@ -1,5 +1,5 @@
-//! The registry of channels and wildcard patterns, including subscriptions and the eviction of idle
-//! channels.
+//! The registry of channels and wildcard patterns. It adds and removes subscriptions, and evicts
+//! idle channels.
 //!
 //! Commands never scan all channels, so their latency does not grow with the number of channels.
 
@@ -32,8 +32,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// Maximum number of channels examined per eviction, which bounds the latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
-/// While memory is exhausted, publishers cannot create channels if more than this many are waiting
-/// to be saved. That many use about 0.5 MB.
+/// While memory is exhausted, publishers cannot create channels if more than this many channels are
+/// waiting to be saved. Together, they use about 0.5 MB.
 const MAX_UNSAVED_CHANNELS: usize = 1_000;
 /// Memory used by one subscription, measured with short patterns of 16 tokens.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
@@ -108,10 +108,11 @@ pub struct ChannelManager {
     /// Eviction candidates: channels that are not permanent and have no subscribers.
     idle: Mutex<IdleChannels>,
     pub history: History,
-    /// Tracks how far this server has delivered the durable messages, which have one global order.
+    /// Tracks this server's progress in delivering durable messages, which are ordered across all
+    /// channels.
     pub tail: Tail,
-    /// The highest sequence number of any removed channel. New channels start after it, so that a
-    /// recreated channel never reuses a number.
+    /// The highest sequence number of any removed channel. New channels start counting from here,
+    /// so that a recreated channel never reuses a sequence number.
     channel_watermark: AtomicU64,
     /// Like `channel_watermark`, for inboxes (temporary reply channels), which are removed much
     /// more often.
@@ -123,7 +124,8 @@ pub struct ChannelManager {
     /// Subscription changes not yet advertised to peers.
     pub interest: InterestLog,
     pub metadata: MetadataCache,
-    /// The metadata version at which new channels start.
+    /// The current version of the channel metadata in the database. New channels record it, so that
+    /// earlier deletions do not affect them.
     metadata_version: AtomicI64,
     max_channels: usize,
 }
@@ -224,12 +226,12 @@ impl ChannelManager {
         Ok(channel)
     }
 
-    /// Returns the channel to which `tenant` is about to publish `messages` messages, creating it
-    /// if necessary.
+    /// Returns the channel with this name, creating it if necessary. `tenant` is the account or
+    /// address that is about to publish, and `messages` is the size of its batch.
     ///
     /// An inbox without subscribers gets a temporary channel that is not registered. Otherwise
-    /// inboxes would fill the registry, because every reply uses a new one and even read-only
-    /// clients may publish to them.
+    /// inboxes would fill the registry, because every reply uses a new inbox and even read-only
+    /// clients may publish to one.
     pub fn open_for_publish(
         &self,
         name: &str,
@@ -268,8 +270,8 @@ impl ChannelManager {
         Ok(())
     }
 
-    /// Restores a stored channel at startup. Returns `false` if it was skipped for lack of
-    /// capacity.
+    /// Restores a stored channel at startup. Returns `false` if it was skipped because of the
+    /// channel limit or low memory.
     pub fn restore(&self, row: RestoredChannel<'_>) -> bool {
         // The row of a deleted channel is kept only for its last sequence number.
         let is_tombstone = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
@@ -347,8 +349,8 @@ impl ChannelManager {
         }
     }
 
-    /// Delivers a durable batch to the local subscribers outside any group, and returns their
-    /// number.
+    /// Delivers a durable batch to the local subscribers that are not in a group. Returns the
+    /// number of receivers.
     ///
     /// Returns `None` if the batch was already delivered, or if it is out of order and will be read
     /// from the database instead.
@@ -391,7 +393,7 @@ impl ChannelManager {
             })
     }
 
-    /// Delivers a batch from a peer to local subscribers, and returns their number.
+    /// Delivers a batch from a peer to local subscribers. Returns the number of receivers.
     pub fn deliver(
         &self,
         batch: &MessageBatch<'_>,
@@ -533,16 +535,16 @@ impl ChannelManager {
             .retention(name, self.history.configured_retention(name))
     }
 
-    /// Returns the retention that the `--keep` rules assign to a channel when it receives its first
-    /// durable message.
+    /// Returns the retention that the `--keep` rules specify for a channel. It is assigned to the
+    /// channel when its first durable message is published.
     pub fn rule_retention(&self, name: &str) -> Option<Retention> {
         self.history
             .configured_retention(name)
             .or_else(|| self.metadata.adopted_rule(name))
     }
 
-    /// Sets the metadata version at which new channels start. Call this before applying the changes
-    /// up to that version.
+    /// Sets the metadata version that new channels record. Call this before applying the metadata
+    /// changes up to that version.
     ///
     /// If the version decreases, every existing channel is updated too.
     pub fn set_metadata_version(&self, version: i64) {
@@ -588,8 +590,8 @@ impl ChannelManager {
         )
     }
 
-    /// Removes the handler from a client's subscription, if it has one. Delivery is blocked while
-    /// `flush` runs.
+    /// Removes the handler from a client's subscription, if it has one. Calls `flush` first, with
+    /// delivery blocked, so that the handler can send the messages that it has buffered.
     pub fn remove_handler(&self, client: &Arc<Client>, pattern: &Pattern, flush: impl FnOnce()) {
         client.remove_handler(pattern, |subscription| {
             if pattern.has_wildcards() {
@@ -701,7 +703,7 @@ impl ChannelManager {
         self.unsubscribe_first(client, |subscription| subscription.pattern == *pattern)
     }
 
-    /// Removes all of a client's subscriptions with this number.
+    /// Removes all of a client's subscriptions whose [`Subscription::number`] is `number`.
     pub fn unsubscribe_number(&self, client: &Client, number: u64) {
         while self.unsubscribe_first(client, |subscription| subscription.number == number) {}
     }
@@ -757,8 +759,7 @@ impl ChannelManager {
         self.subscription_count.load(Ordering::Relaxed)
     }
 
-    /// Returns the watermark that applies to `name`: the highest sequence number of any removed
-    /// channel of the same kind.
+    /// Returns `inbox_watermark` if `name` is an inbox, and `channel_watermark` otherwise.
     fn seq_watermark(&self, name: &str) -> &AtomicU64 {
         if is_inbox(name) {
             &self.inbox_watermark

@@ -1,8 +1,8 @@
 //! This server's cache of the channel metadata in the database.
 //!
 //! The cache is separate from the channels because channels may be evicted. It is updated through
-//! [`crate::ChannelManager::set_metadata`]. Only quota locks may be acquired while its lock is
-//! held.
+//! [`crate::ChannelManager::set_metadata`]. While its lock is held, no other lock may be acquired,
+//! except those of quotas.
 
 use crate::channel::Retention;
 use crate::quota::Lease;
@@ -19,7 +19,7 @@ pub struct Metadata {
     /// The retention stored in the database. It overrides the `--keep` rules, which make all
     /// channels that match a pattern durable.
     pub retention: Option<Retention>,
-    /// The channel's share of its creator's quota, released on drop.
+    /// The charge for this channel against its creator's quota, released on drop.
     pub lease: Lease,
 }
 
@@ -34,12 +34,12 @@ pub struct Topic {
     pub at_ms: i64,
 }
 
-/// Caches the metadata of channels that are permanent or whose retention differs from this server's
-/// `--keep` rules.
+/// Caches the metadata of a channel if the channel is permanent, or if its retention differs from
+/// this server's `--keep` rules.
 ///
-/// Another server may have different rules, which can make any number of channels durable. If those
-/// channels exceed the capacity, the cache *adopts* the other server's rule: it applies the rule
-/// itself instead of storing an entry for each channel.
+/// Another server may have a rule that this server lacks, and that rule can make any number of
+/// channels durable. If those channels exceed the capacity, the cache *adopts* the rule: it
+/// evaluates the rule itself instead of storing an entry for each channel.
 pub struct MetadataCache(RwLock<Entries>);
 
 #[derive(Default)]

@@ -5,7 +5,7 @@
 //! under the lock.
 //!
 //! Recent messages are cached in a log that all channels share. Before the log drops a channel's
-//! messages, they are *spilled*: copied to a buffer of the channel's own. See [`History`].
+//! messages, they are *spilled*: copied to a per-channel buffer. See [`History`].
 
 mod durable;
 pub(crate) mod eviction;
@@ -34,15 +34,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 /// repeats the lookup.
 const MAX_CACHED_MATCHES: usize = 8;
 
-/// Cost of publishing a batch without subscribers (about 0.5 µs with warm caches), in the work
-/// units of a turn's budget.
+/// Cost of publishing a batch to a channel without subscribers (about 0.5 µs with warm caches).
+/// Costs are in work units, and count against the budget of the current turn (scheduling slice).
 const PUBLISH_COST: usize = 128;
 /// Estimated cost of comparing a channel with one pattern, in work units.
 const PATTERN_COMPARE_COST: usize = 64;
 /// Maximum batch length while the number of receiving groups is unknown.
 const INITIAL_BATCH_LEN: usize = 16;
-/// Limit on the product of a batch's length and the number of groups that receive it. Amounts to
-/// about a millisecond of work.
+/// Limit on the number of messages in a batch multiplied by the number of groups that receive it.
+/// Amounts to about a millisecond of work.
 const MAX_GROUP_MESSAGES: usize = 2_000;
 /// A value that never equals a matcher version.
 const UNKNOWN_VERSION: u64 = u64::MAX;
@@ -75,7 +75,7 @@ pub struct Channel {
     is_removed: AtomicBool,
     /// Number of groups that received the last batch.
     group_count: AtomicUsize,
-    /// The matcher version for which `group_count` is valid.
+    /// The version of the pattern [`Matcher`] for which `group_count` is valid.
     group_count_version: AtomicU64,
     state: Mutex<State>,
 }
@@ -84,8 +84,8 @@ pub struct Channel {
 struct State {
     seq: u64,
     is_permanent: bool,
-    /// The metadata version at which the channel was created or last cleared. Deletions up to this
-    /// version happened before its messages, and so do not affect them.
+    /// The version of the database's channel metadata when this channel was created or last
+    /// cleared. Deletions up to this version predate the channel's messages, and are ignored.
     epoch: i64,
     subscribers: Option<Box<Subscribers>>,
     /// The non-wildcard subscriptions of peers (other servers) to this channel.
@@ -175,8 +175,8 @@ impl Channel {
         }
     }
 
-    /// Numbers a batch, delivers it and appends it to the history. `origin` identifies the current
-    /// run of this server.
+    /// Assigns sequence numbers to a batch, delivers it and appends it to the history. `origin` is
+    /// the ID of this server process.
     ///
     /// Returns the outcome, and whether the history log is now full.
     pub fn publish(
@@ -412,7 +412,7 @@ impl Channel {
         }
     }
 
-    /// Removes a subscription's handler. Delivery is blocked while `flush` runs.
+    /// Calls `flush` with delivery blocked, and then removes a subscription's handler.
     pub(crate) fn remove_handler(
         &self,
         client: &Arc<Client>,
@@ -550,8 +550,9 @@ impl Channel {
             .read(&history.log.lock(), since, limit, state.seq, history.limits)
     }
 
-    /// Spills the channel's messages after the log has checked the channel out. The log does so
-    /// before it drops a segment, or with `is_saving` set before the channel is saved.
+    /// Spills the channel's messages, after [`History`] has taken the channel from the log's list
+    /// of registered channels. This happens before the log drops a segment, and before the channel
+    /// is saved. `is_saving` is set in the latter case.
     ///
     /// If the messages can stay in the log for now, the channel is registered with a later segment
     /// instead. Returns the change in the spill buffer's size in bytes, or `None` if nothing was

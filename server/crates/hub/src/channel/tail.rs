@@ -6,8 +6,8 @@
 //!
 //! A batch arrives from a local commit or from another server. If it is next in order, it is
 //! delivered immediately. Otherwise it is dropped, and the server catches up by reading the
-//! database. This also recovers from lost connections between servers, crashed servers, and commits
-//! whose outcome is unknown.
+//! database. The same mechanism recovers from a lost connection between servers, a server crash, or
+//! a commit whose outcome is unknown.
 
 use crate::client::Client;
 use crate::message::MessageBatch;
@@ -41,12 +41,12 @@ pub struct TailState {
     started_after: u64,
     /// The local publishers of undelivered batches, in position order.
     publishers: VecDeque<LocalPublisher>,
-    /// Batches that were overtaken: a message with a higher ID was delivered before them. Each
-    /// entry holds the position before the batch, and the highest HLC value seen when the batch was
-    /// delivered.
+    /// Batches that were overtaken, meaning that a message with a higher ID was delivered before
+    /// them. Each entry holds the position just before the batch, and the highest HLC value that
+    /// this server had seen when it delivered the batch.
     overtaken: VecDeque<(u64, u64)>,
     /// The *lagging* clients, which missed durable messages while the database was unavailable.
-    /// Maps each client's key to the client and the last position that it received.
+    /// Maps each client's key to a pair: the client, and the last position that it received.
     lagging: HashMap<u64, (Weak<Client>, u64)>,
 }
 
@@ -74,8 +74,8 @@ impl Tail {
         };
     }
 
-    /// Returns the ID that durable messages carry in their `origin` field, or `None` if the servers
-    /// share no database.
+    /// Returns the database's ID, which durable messages carry in their `origin` field. Returns
+    /// `None` if the servers share no database.
     #[inline]
     pub fn origin(&self) -> Option<&Arc<str>> {
         self.origin.get()
@@ -121,7 +121,7 @@ impl TailState {
     /// that message.
     ///
     /// All durable messages up to the returned position were delivered before the message at `hlc`.
-    /// Returns `None` if that message is older than the current run of this server.
+    /// Returns `None` if that message predates the start of this server process.
     pub fn position_at(&self, hlc: u64) -> Option<u64> {
         let overtaken = self
             .overtaken

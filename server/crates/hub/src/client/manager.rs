@@ -19,8 +19,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Maximum number of subscribed channels recorded for a closed connection. Bounds the memory used
-/// by the list of recently closed connections.
+/// Maximum number of subscriptions listed in the record of a closed connection. Bounds the memory
+/// used by these records.
 const MAX_CLOSED_CHANNELS: usize = 16;
 
 /// The prefix of generated client names.
@@ -105,8 +105,8 @@ impl ClientManager {
 
     /// Renames a client.
     ///
-    /// `is_reserved` means that the name is reserved for the client's account. The rename then
-    /// succeeds even if the name is in use.
+    /// Set `is_reserved` if the name is reserved for the client's account. The rename then succeeds
+    /// even if the name is in use.
     ///
     /// # Errors
     /// `name-taken` if a client with a different owner uses the name.
@@ -157,10 +157,11 @@ impl ClientManager {
         }
     }
 
-    /// Returns the connections with this name, ignoring case, most recent claim first.
+    /// Returns the connections with this name, ignoring case. The connection that claimed the name
+    /// last comes first.
     ///
-    /// A client may log in to another account after it has claimed the name. The result therefore
-    /// includes only connections that have the same owner as the most recent one.
+    /// The result includes only connections with the same owner as that one. Owners can differ,
+    /// because a client may log in to another account after it has claimed the name.
     pub fn find(&self, name: &str) -> Vec<Arc<Client>> {
         let Some(connections) = self.by_name.get(&*fold_case(name)) else {
             return Vec::new();

@@ -27,8 +27,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Maximum number of other clients that are tracked so that a welcome text is shown only once.
-/// Beyond this limit, welcome texts are no longer shown.
+/// A client's welcome text is shown once to each client that sends it a direct message. This is the
+/// maximum size of the sets that track who has seen a text. Once a set is full, no more texts are
+/// shown.
 const MAX_WELCOMED: usize = 1_000;
 
 /// A connected client.
@@ -38,6 +39,7 @@ pub struct Client {
     /// A compact, process-local ID, used as the key in subscriber tables.
     pub key: u64,
     pub addr: SocketAddr,
+    /// When the client connected.
     pub connected: Now,
     pub outbox: Outbox,
     /// Number of messages that the client has published or sent.
@@ -50,8 +52,8 @@ pub struct Client {
     pub awaits_drain: AtomicBool,
     /// Wakes the connection's task when the client is closed or an awaited reply arrives.
     pub waker: AtomicWaker,
-    /// The client's quota and the shares of it that the connection holds. No other client lock may
-    /// be acquired while this one is held.
+    /// The client's quota, and the parts of it that this connection is using. No other client lock
+    /// may be acquired while this one is held.
     pub admission: Mutex<Admission>,
     /// Set while the client is anonymous and its address has too many connections. Logging in is
     /// then the only command allowed.
@@ -134,14 +136,15 @@ struct ExtraState {
     trailer: Option<Trailer>,
 }
 
-/// Appends the final bytes of a connection. Receives the error code if the hub closed the
-/// connection with one.
+/// A callback that appends the last bytes to send on a connection. It receives the error code if
+/// the connection was closed with an error.
 type Trailer = Box<dyn FnOnce(Option<Code>, &mut Vec<u8>) + Send>;
 
 /// The authentication state of a connection.
 #[derive(Debug)]
 pub struct Login {
-    /// Unique to each login, so that cached authorization decisions can be tied to it.
+    /// An ID that is unique to each login, so that cached authorization decisions can be tied to
+    /// it.
     pub number: u32,
     pub principal: Principal,
 }
@@ -165,7 +168,8 @@ impl Owner {
         }
     }
 
-    /// Replaces a loopback address with `host`, so that owners can be compared across servers.
+    /// Replaces a loopback address with `host`, the address of the server that the client is
+    /// connected to. Owners can then be compared across servers.
     pub fn with_host(self, host: IpAddr) -> Owner {
         match self {
             Owner::Address(ip) if ip.is_loopback() => Owner::new(None, host),
@@ -214,28 +218,28 @@ pub trait Handler: Send + Sync {
         None
     }
 
-    /// Called with the group's internal name whenever the subscription joins a group.
+    /// Called when the subscription joins a group, with the value of [`Subscription::group`].
     fn set_group(&self, _group: &Arc<str>) {}
 
-    /// Returns `true` if the subscription's group may select it for the next message.
+    /// Returns `true` if the subscription can accept another message from its group.
     fn has_capacity(&self) -> bool {
         true
     }
 
     /// Called instead of [`Handler::on_messages`] for batches with very large messages.
     ///
-    /// Each such message is encoded once, as a *template*. Subscriptions share most of its bytes
-    /// and rewrite only the header, in [`Handler::rewrite_prefix`].
+    /// Each message is encoded only once. All subscriptions share the encoded bytes, except for a
+    /// short prefix that each of them replaces in [`Handler::rewrite_prefix`].
     ///
-    /// Returns how many of the `count` messages to deliver, and the subscription number with which
-    /// to encode the templates. Handlers that return the same number share templates. Returning
+    /// Returns how many of the `count` messages to deliver, and the subscription number to encode
+    /// them with. Handlers that return the same subscription number share one encoding. Returning
     /// `None` falls back to `on_messages`.
     fn on_large_messages(&self, _count: usize) -> Option<(usize, u64)> {
         None
     }
 
-    /// Appends this subscription's version of a template's header, and returns the offset at which
-    /// the shared remainder starts.
+    /// Appends this subscription's replacement for the start of an encoded message to `out`.
+    /// Returns the length of the replaced prefix. The rest of the message is sent unchanged.
     fn rewrite_prefix(&self, _encoded: &[u8], _out: &mut Vec<u8>) -> usize {
         0
     }
@@ -250,8 +254,8 @@ pub trait ChannelFilter {
 
 /// The result of [`Handler::on_messages`].
 pub enum HandlerAction {
-    /// `QueueFirst(count, number)`: the hub queues the first `count` messages, encoded with
-    /// subscription number `number`. Clients can share the encoded bytes.
+    /// `Deliver(count, number)`: the hub queues the first `count` messages of the batch, encoded
+    /// with `number` as the subscription number. Clients can share the encoded bytes.
     Deliver(usize, u64),
     /// The handler has queued the messages itself.
     Handled,
@@ -261,10 +265,11 @@ pub enum HandlerAction {
 #[derive(Clone)]
 pub struct Subscription {
     pub pattern: Pattern,
-    /// The group among whose members the messages are distributed, if any.
+    /// The internal name of the subscription's group, if any. Each message goes to only one member
+    /// of a group.
     pub group: Option<Arc<str>>,
-    /// The group name that the client asked for, if the group has no acknowledgments. The internal
-    /// name in `group` is derived from this name and the client's permissions.
+    /// The group name as the client spelled it. Set only for groups without acknowledgments, whose
+    /// internal name is derived from this name and the client's permissions.
     pub group_name: Option<Arc<str>>,
     /// A client-assigned identifier, which some protocols include in each message.
     pub number: u64,
@@ -272,12 +277,12 @@ pub struct Subscription {
     pub consumer_config: Option<ConsumerConfig>,
     /// Intercepts the subscription's messages.
     ///
-    /// A subscription with a handler receives its own copy of each message. A client may have
-    /// several of them for one pattern, if their numbers differ. By contrast, a client receives a
-    /// message only once for all of its subscriptions without a handler.
+    /// A client receives a separate copy of a message for each matching subscription that has a
+    /// handler, but only one copy in total for those without. Subscriptions with handlers may share
+    /// a pattern if their numbers differ.
     pub handler: Option<Arc<dyn Handler>>,
-    /// The shares of the client's quota held for the subscription's memory, channel and group, in
-    /// that order. Set when the subscription is added.
+    /// The charges against the client's quota for the subscription's memory, channel and group, in
+    /// that order. Set when the subscription is added, and released on drop.
     pub leases: [Lease; 3],
 }
 
@@ -295,8 +300,9 @@ impl Subscription {
         }
     }
 
-    /// Returns `true` if the subscription may need per-message work, because it has a group or a
-    /// handler, or because its number may select a filter.
+    /// Returns `true` if the subscription may need work for every message instead of once per
+    /// batch. This applies if it has a group, a handler, or a number (which some formats use to
+    /// select a filter).
     pub(crate) fn limits_batch_size(&self) -> bool {
         self.group.is_some() || self.handler.is_some() || self.number != 0
     }
@@ -398,7 +404,7 @@ impl Client {
         }
     }
 
-    /// Sets whether future subscriptions include message IDs.
+    /// Sets whether the messages of future subscriptions include their IDs.
     pub fn set_wants_ids(&self, wants_ids: bool) {
         self.wants_ids.store(wants_ids, Ordering::Relaxed);
     }
@@ -548,8 +554,8 @@ impl Client {
         })
     }
 
-    /// Charges a channel or filter to the client's quota, counting each distinct `item` only once.
-    /// Fails with `too-many` if that exceeds the quota.
+    /// Charges a channel or filter to the client's quota. An `item` that is already charged does
+    /// not count again. Fails with `too-many` if the quota would be exceeded.
     pub fn lease_shared(
         &self,
         resource: Resource,
@@ -561,8 +567,8 @@ impl Client {
         })
     }
 
-    /// Charges a subscription of size `bytes` to the client's quota. If it replaces another
-    /// subscription, the leases of that one are reused.
+    /// Charges a subscription of size `bytes` to the client's quota. If it replaces an existing
+    /// subscription, it takes over that subscription's charges for memory and the channel.
     pub(crate) fn lease_subscription(
         &self,
         new: &Subscription,
@@ -663,8 +669,8 @@ impl Client {
         Ok(())
     }
 
-    /// Removes the handler from the subscription to `pattern`. `update` is called first, under the
-    /// same lock.
+    /// Removes the handler from the subscription to `pattern`. Calls `update` first, under the
+    /// client's lock.
     pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
         let mut state = self.state.lock();
         let has_handler = |existing: &&mut Subscription| {

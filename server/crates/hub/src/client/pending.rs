@@ -6,8 +6,8 @@ use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-/// The combined outcome of the database commits for one message batch. A batch may need several:
-/// for the history, for consumer group jobs, and for MQTT sessions.
+/// The combined outcome of the database commits for one message batch. A batch may need separate
+/// commits for the history, for consumer group jobs, and for MQTT sessions.
 ///
 /// Used by protocols that send their own acknowledgments, and for pipelined commands whose order
 /// must be preserved. Clones share the outcome.
@@ -73,7 +73,7 @@ impl PendingCommand {
         PendingCommand::with_receipt(client, None)
     }
 
-    /// Like [`PendingCommand::new`], for a commit that reports its failure to `receipt`.
+    /// Like [`PendingCommand::new`], but [`PendingCommand::fail`] records failures in `receipt`.
     pub fn with_receipt(client: &Arc<Client>, receipt: Option<&CommitReceipt>) -> PendingCommand {
         client.pending.fetch_add(1, Ordering::AcqRel);
         PendingCommand {

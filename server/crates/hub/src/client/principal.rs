@@ -1,5 +1,5 @@
-//! The identity that a connection acts under. Deferred work, such as a scheduled message, acts
-//! under the identity that requested it.
+//! The authenticated identity of a connection. Deferred work, such as a scheduled message, runs
+//! with the identity of the client that requested it.
 //!
 //! Names cannot serve as identities, because clients choose their own and account names can be
 //! reused. Validating a principal is the job of the server's authorization code.

@@ -8,8 +8,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The keys of a cache, in one FIFO queue per scope, such as an account.
 ///
-/// Each key has a weight that counts toward the capacity. A full cache evicts from the heaviest
-/// queue, so that one scope cannot displace the entries of others.
+/// Each key has a weight that counts toward the capacity. A full cache evicts from the queue with
+/// the highest total weight, so that one scope cannot displace the entries of others.
 #[derive(Debug)]
 pub(crate) struct ExpiryQueue<K> {
     queues: HashMap<Box<str>, ScopeQueue<K>>,

@@ -1,8 +1,8 @@
 //! Deduplication of retried publishes by idempotency key.
 //!
-//! The cache stores the outcome for each key and channel for two minutes. The server consults it
-//! before it publishes a message with a key, and before it delivers such a message from another
-//! server.
+//! For two minutes, the cache stores the outcome of each publish under its channel and key. The
+//! server checks the cache before it publishes a message that has a key, and before it delivers
+//! such a message from another server.
 //!
 //! Publishers typically number their keys (`a1`, `a2`, …). Keys are therefore split into a prefix
 //! and a number. A consecutive range then needs only one entry, both in the cache and when it is
@@ -24,8 +24,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long after its creation an entry can be extended with consecutive keys. Entries expire this
-/// much later, so that their newest key is still cached for the full [`DEDUP_WINDOW`].
+/// How long after its creation an entry can be extended with consecutive keys. This time is added
+/// to each entry's lifetime, so that even its newest key is cached for the full [`DEDUP_WINDOW`].
 const MERGE_WINDOW: Duration = Duration::from_secs(10);
 /// Maximum digits in a key's number, so that it fits in a `u64`.
 const MAX_DIGITS: usize = 18;
@@ -36,7 +36,7 @@ const RESPONSE_OVERHEAD: usize = 160;
 /// batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKeys<'a> {
-    /// The index of the first message in the batch.
+    /// The index within the batch of the message that has the first key.
     pub index: usize,
     /// The number of keys.
     pub count: usize,
@@ -52,6 +52,7 @@ impl<'a> IdempotencyKeys<'a> {
         if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len())
             || !key.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         {
+            // `once` is the wire name of the idempotency key.
             let message =
                 format!("once must be 1 to {MAX_IDEMPOTENCY_KEY_BYTES} printable ASCII characters");
             return Err(ProtocolError::bad_argument(message));
@@ -129,8 +130,7 @@ impl<'a> IdempotencyKeys<'a> {
 /// The outcome of the original publish of an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishReceipt {
-    /// The ID of the server run that accepted the messages, or `None` if it is the current run of
-    /// this server.
+    /// The ID of the server process that accepted the messages, or `None` if this process did.
     pub origin: Option<Arc<str>>,
     pub published: PublishOutcome,
 }
@@ -158,7 +158,7 @@ struct Entry {
 /// the most entries loses its oldest ones.
 #[derive(Debug, Default)]
 pub struct DedupCache {
-    /// Indexed by two values: the hash of channel and prefix, and the first number of the range.
+    /// Indexed by a pair: a hash of the channel and key prefix, and the first number of the range.
     /// The 64-bit hash has a secret seed, so collisions are negligible even with hostile input.
     entries: BTreeMap<(u64, u64), Entry>,
     expiry: ExpiryQueue<(u64, u64)>,
@@ -183,7 +183,7 @@ impl ResponseCache {
     }
 }
 
-/// Returns the scope that a key is evicted from.
+/// Returns a key's scope, which selects its eviction queue.
 ///
 /// The server prefixes each key with the publisher's identity and a tab, which clients cannot use
 /// in keys. Anonymous publishers are identified by `@` and their address. They all share one scope,
@@ -342,8 +342,8 @@ impl DedupCache {
         }
     }
 
-    /// Returns up to `limit` entries that cover `number` or later keys, newest first, as (first
-    /// number, count, receipt).
+    /// Returns up to `limit` entries that contain keys numbered `number` or higher, newest first.
+    /// Each entry consists of its first key number, its number of keys, and its receipt.
     pub fn entries_from(
         &self,
         channel: &str,

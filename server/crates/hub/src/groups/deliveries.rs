@@ -16,7 +16,8 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Estimated cost of delivering one job (about 5 µs), in the work units of a turn's budget.
+/// Estimated cost of delivering one job (about 5 µs). Costs are in work units, and count against
+/// the budget of the current turn (scheduling slice).
 const DELIVERY_COST: usize = 1_280;
 /// Estimated cost of completing a delivery, in work units (about 1 µs).
 const COMPLETION_COST: usize = 256;
@@ -46,8 +47,9 @@ pub enum Disposition {
     DeadLetter(String),
 }
 
-/// A callback that replies to a member once its completion is committed. The argument is `Ok(true)`
-/// if the job's lease was still valid, `Ok(false)` if it was not, or the commit error.
+/// A callback that replies to a group member after the [`Completion`] of its job is committed. The
+/// argument is `Ok(true)` if the job's lease was still valid, `Ok(false)` if it was not, or the
+/// commit error.
 pub type OnCommit = Box<dyn FnOnce(Result<bool, ProtocolError>, &mut TurnContext) + Send + Sync>;
 
 /// A finished delivery that is waiting to be committed.
@@ -61,9 +63,9 @@ pub struct Completion {
 /// The free capacity of a group's local members.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Capacity {
-    /// Number of jobs that they can accept now.
+    /// Total number of jobs that the members can accept now.
     pub jobs: usize,
-    /// Whether a member could accept more once its outbox drains.
+    /// Whether a member could accept more jobs once its queued output has been sent.
     pub is_backpressured: bool,
 }
 
@@ -95,7 +97,7 @@ struct State {
     by_id: HashMap<u32, Delivery>,
     by_client: BTreeSet<(u64, u32)>,
     by_deadline: BTreeSet<(Instant, u32)>,
-    /// The number of deliveries per group and client.
+    /// The number of deliveries for each pair of group and client key.
     in_flight: HashMap<(GroupId, u64), usize>,
     completions: VecDeque<Completion>,
 }
@@ -221,7 +223,7 @@ impl Deliveries {
         self.state.lock().ids_for_client(client).next().is_some()
     }
 
-    /// Releases the client's jobs in all groups for which `is_denied` returns `true`.
+    /// Releases the client's jobs for redelivery if `is_denied` returns `true` for their group.
     pub fn requeue(
         &self,
         client: &Client,
@@ -335,8 +337,8 @@ impl State {
 
     /// Returns a member's free capacity.
     ///
-    /// A member whose outbox is backlogged normally has none. The exception is a member without any
-    /// jobs, which could otherwise be starved by the traffic of its other subscriptions.
+    /// A member with a backlog of output normally has no capacity. A member that holds no jobs is
+    /// exempt, because the traffic of its other subscriptions could otherwise starve it.
     fn capacity(&self, group: GroupId, client: &Client, config: &ConsumerConfig) -> Capacity {
         let jobs = config.max_in_flight.saturating_sub(
             self.in_flight

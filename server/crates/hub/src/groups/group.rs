@@ -1,4 +1,4 @@
-//! A consumer group and its local members.
+//! A consumer group (a durable work queue) and the members that are connected to this server.
 
 use crate::client::principal::Principal;
 use crate::client::{Client, ConsumerConfig};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-/// The id of a group, which is also the id of its durable queue. It is never reused.
+/// The ID of a group, which is also the ID of its job queue in the database. It is never reused.
 pub type GroupId = i64;
 
 /// A group's pattern and name, which together identify it.
@@ -37,6 +37,8 @@ pub struct ConsumerGroup {
     pub added_at: Instant,
     pub(super) owner: Mutex<Option<Principal>>,
     members: Mutex<Members>,
+    /// Whether a member has joined since the last call to
+    /// [`ConsumerGroup::check_and_reset_activity`].
     has_recent_join: AtomicBool,
     activity: Arc<Activity>,
 }

@@ -1,8 +1,9 @@
 //! The in-memory state of consumer groups: a cache of their definitions, their local members, and
 //! the jobs in flight.
 //!
-//! A cached group is attached to its channel or pattern like a subscriber, so publishes find it at
-//! no extra cost. The server's dispatcher moves jobs between the database and [`Deliveries`].
+//! A cached group is attached to its channel or pattern like a subscriber, so a publish finds it
+//! without a separate lookup. The server's dispatcher task moves jobs between the database and
+//! [`Deliveries`].
 
 mod deliveries;
 pub(crate) mod group;
@@ -35,7 +36,7 @@ pub struct Groups {
 
 #[derive(Default)]
 struct Cache {
-    /// The version of the groups in the database that the cache matches, or `None` if the cache may
+    /// The database version of the group definitions in this cache, or `None` if the cache may
     /// differ from the database.
     version: Option<i64>,
     by_key: BTreeMap<GroupKey, Arc<ConsumerGroup>>,
@@ -77,13 +78,14 @@ impl Groups {
         counts.filter(|(_, members)| *members > 0).collect()
     }
 
-    /// Returns the version of the groups in the database that the cache matches, or `None` if the
-    /// cache may differ from the database.
+    /// Returns the database version of the cached group definitions, or `None` if the cache may
+    /// differ from the database.
     pub fn version(&self) -> Option<i64> {
         self.cache.read().version
     }
 
-    /// Returns the groups that match a channel, and the [`Groups::version`] of that result.
+    /// Returns the groups that match a channel, and the [`Groups::version`] at the time of the
+    /// lookup.
     pub fn matching(&self, channel: &str) -> (Vec<GroupId>, Option<i64>) {
         let cache = self.cache.read();
         let groups = cache

@@ -25,8 +25,8 @@ impl EvictionQueue {
         }
     }
 
-    /// Adds the channel to the back of the queue or removes it, according to `is_member`. A channel
-    /// that is already queued keeps its place.
+    /// Adds the channel to the back of the queue if `is_member` is `true`, and removes it
+    /// otherwise. A channel that is already queued does not move.
     pub(crate) fn set(&mut self, channel: &Arc<Channel>, is_member: bool) {
         let ticket = (self.ticket_of)(channel);
         let old = ticket.load(Ordering::Relaxed);

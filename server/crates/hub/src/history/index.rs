@@ -1,7 +1,7 @@
 //! Locates one channel's cached messages.
 //!
-//! New messages are in the log that all channels share. Older ones may have been *spilled*, that
-//! is, copied from the log to a buffer of the channel's own.
+//! New messages are in the log that all channels share. Older ones may have been *spilled*: copied
+//! from the log to a per-channel buffer.
 
 use super::log::{Log, LogOffset};
 use super::record::{RawRecord, RecordParts};
@@ -17,9 +17,9 @@ pub(crate) struct HistoryIndex {
     newest: LogOffset,
     /// The last three checkpoints, oldest first.
     ///
-    /// A checkpoint is added whenever the channel has appended half of its message limit, or all of
-    /// its byte limit, since the previous one. Records before the oldest checkpoint are therefore
-    /// beyond the limits and no longer needed.
+    /// A checkpoint is a log offset. One is added each time the channel has appended half as many
+    /// messages as its limit allows, or as many bytes as its limit allows. Records before the
+    /// oldest checkpoint therefore exceed the limits and are no longer needed.
     checkpoints: [LogOffset; 3],
     checkpoint_seq: u64,
     bytes_since_checkpoint: usize,
@@ -29,7 +29,7 @@ pub(crate) struct HistoryIndex {
     spilled_seq: u64,
     /// Messages up to this sequence number are saved, or were dropped before they could be.
     saved_seq: u64,
-    /// Whether the channel is registered with the log, because it has unspilled records.
+    /// Whether the log lists this channel as having records that are not spilled yet.
     pub is_registered: bool,
 }
 
@@ -96,7 +96,7 @@ impl HistoryIndex {
         first
     }
 
-    /// Returns the offset from which the channel may still need its records.
+    /// Returns the log offset before which the channel needs no records.
     pub(crate) fn needed_from(&self) -> LogOffset {
         self.checkpoints[0]
     }
@@ -196,8 +196,8 @@ impl HistoryIndex {
         self.lost_before(self.spilled.as_ref()?)
     }
 
-    /// If messages are missing between the saved ones and `buffer`, returns the HLC value just
-    /// before the first record of `buffer`.
+    /// If there is a gap between the last saved message and the first record of `buffer`, returns
+    /// the HLC value just before that record.
     fn lost_before(&self, buffer: &RecordBuffer) -> Option<u64> {
         let first = buffer.raw_records().next()?;
         (buffer.first_seq() > self.saved_seq + 1).then_some(first.hlc() - 1)

@@ -1,13 +1,13 @@
 //! An append-only log of the recent messages of all channels, in arrival order.
 //!
 //! A single log keeps appends cache-friendly regardless of the number of channels. Each record
-//! links to the previous record of its channel, so a channel only needs the offset of its newest
-//! one.
+//! points to the previous record of its channel, so a channel only needs the offset of its newest
+//! record.
 //!
 //! The log consists of segments, and drops the oldest when it is full. Each segment lists the
 //! channels that may still need its records. Before the segment is dropped, [`super::History`]
-//! *checks out* each of these channels and *spills* its records, that is, copies them to a buffer
-//! of the channel's own.
+//! *checks out* each of these channels (takes it off the list) and *spills* its records (copies
+//! them to a per-channel buffer).
 
 use super::record::{self, RawRecord, RecordParts};
 use crate::channel::Channel;
@@ -21,8 +21,8 @@ const MAX_SEGMENT_BYTES: usize = 1 << 20;
 const MIN_SEGMENT_BYTES: usize = 1 << 10;
 /// The initial segment limit. Measurements show that a short log stays in the CPU cache.
 const MIN_SEGMENTS: usize = 8;
-/// The log grows if more than 1/n of a segment has to be spilled, because spilling a record costs
-/// as much as several appends.
+/// The log grows if the spilled bytes exceed the segment size divided by this number. Spilling a
+/// record costs as much as several appends.
 const SPILL_DIVISOR: usize = 8;
 
 /// Size of the back pointer that precedes each record and holds the offset of the channel's
@@ -151,7 +151,7 @@ impl Log {
         });
     }
 
-    /// Returns a channel's remaining records, newest first.
+    /// Returns a channel's records that are still in the log, from `newest` backward.
     pub fn records(&self, newest: LogOffset) -> impl Iterator<Item = RawRecord<'_>> {
         let mut next = newest;
         std::iter::from_fn(move || {
@@ -247,7 +247,7 @@ impl Log {
         self.spare = Vec::new();
     }
 
-    /// Starts with one minimal segment, so that tests exercise spilling.
+    /// Resets the size limit to one segment of the minimum size, so that tests exercise spilling.
     #[cfg(test)]
     pub fn use_minimal_size(&mut self) {
         (self.segment_bytes, self.segment_limit, self.max_segments) =

@@ -7,7 +7,8 @@
 //! With a database, the history writer calls [`History::next_changed`] in the background to save
 //! changed channels. Spilled records are dropped once they are saved.
 //!
-//! Locks are acquired in this order: a channel's state, the log, and the queues of channels.
+//! Locks are acquired in this order: a channel's state, then the log, then the queues in
+//! [`History`].
 
 pub(crate) mod clock_monitor;
 mod eviction_queue;
@@ -36,17 +37,18 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Number of channels spilled per publish while the log is full. A publish adds at most one channel
-/// to the log, so this must exceed 1 for the backlog to shrink.
+/// Number of channels spilled per publish while the log is full. Each publish can register one more
+/// channel with the log, so this must exceed 1 for the backlog to shrink.
 const RECLAIM_STEPS: usize = 8;
-/// A channel with at most this many unspilled messages counts as quiet. Quiet channels are spilled
-/// even when the log is under pressure, whereas busy ones then lose their oldest messages.
+/// A channel with at most this many unspilled messages counts as quiet. When spill space is scarce,
+/// only quiet channels are spilled, and busy channels lose their oldest messages.
 pub(crate) const QUIET_CHANNEL_MESSAGES: u64 = 4;
-/// Number of channels examined before spilled records are evicted unconditionally. Bounds the
-/// latency of a publish.
+/// Number of channels that an eviction may examine before it stops sparing small buffers and
+/// permanent channels. Bounds the latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
 
-/// Maximum number of channels that [`History::newest_unsaved_loss`] examines (about 0.1 ms of work).
+/// Maximum number of channels that [`History::newest_unsaved_loss`] examines (about 0.1 ms of
+/// work).
 const MAX_EXAMINED: usize = 1_000;
 
 /// The starting point of a history read.
@@ -106,8 +108,8 @@ pub struct History {
     /// Channels that need saving. Channels registered with the log need saving too, but are not
     /// listed here.
     changed: Mutex<VecDeque<Arc<Channel>>>,
-    /// Channels that were evicted with unsaved messages, with the sequence number and HLC value of
-    /// the last message.
+    /// Channels that were evicted with unsaved messages. Maps each name to the sequence number and
+    /// HLC value of the channel's last message.
     evicted: Mutex<BTreeMap<Arc<str>, (u64, u64)>>,
 }
 
@@ -141,8 +143,8 @@ impl History {
         let _ = self.rules.set(rules);
     }
 
-    /// Restores the server's number and the HLC from the previous run, and enables change tracking
-    /// for the history writer.
+    /// Restores the server's number and the HLC after a restart, and enables change tracking for
+    /// the history writer.
     pub fn resume(&self, server: u16, last_hlc: u64) {
         self.server_number
             .store(u32::from(server), Ordering::Relaxed);
@@ -150,8 +152,8 @@ impl History {
         self.is_persistent.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the retention from the first rule that matches the channel, or else the default. It
-    /// applies unless the database stores a retention for the channel.
+    /// Returns the retention from the first rule that matches the channel, or else the default
+    /// retention. A retention stored in the database overrides the result.
     pub fn configured_retention(&self, channel: &str) -> Option<Retention> {
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         let rule = rules
@@ -161,8 +163,8 @@ impl History {
         rule.or_else(|| self.default_retention(channel))
     }
 
-    /// Returns the retention of a channel that no rule covers. Only dead-letter channels have one,
-    /// and only with a database.
+    /// Returns the retention of a channel that matches no rule. This is `None`, except for
+    /// dead-letter channels on a server with a database.
     pub fn default_retention(&self, channel: &str) -> Option<Retention> {
         let retention = Retention {
             seconds: Some(CONSUMER_GROUP_TTL.as_secs()),
@@ -191,8 +193,8 @@ impl History {
         }
     }
 
-    /// Advances the HLC to a value used by another server or the database. Returns the previous
-    /// value.
+    /// Advances the HLC to at least `hlc`, a value that another server or the database has used.
+    /// Returns the previous value.
     #[inline]
     pub fn observe(&self, hlc: u64) -> u64 {
         self.last_hlc.fetch_max(hlc, Ordering::Relaxed)
@@ -231,8 +233,8 @@ impl History {
         }
     }
 
-    /// Spills the records of a channel that was checked out from the log, unless they can stay
-    /// there for now. `is_saving` is set if the channel is about to be saved.
+    /// Spills the records of a channel returned by [`Log::reclaim`] or [`Log::check_out`], unless
+    /// they can stay in the log for now. `is_saving` is set if the channel is about to be saved.
     fn spill(&self, channel: &Arc<Channel>, is_saving: bool) {
         let delta = channel.spill_from_log(self, is_saving);
         if let Some(delta) = delta {
@@ -317,8 +319,8 @@ impl History {
         }
     }
 
-    /// Returns the HLC value of the newest message that a channel matching `pattern` lost when it
-    /// was evicted. Considers only losses that the database has not recorded yet.
+    /// Returns the HLC value of the newest message that was lost to eviction, among the channels
+    /// that match `pattern`. Considers only losses that the database has not recorded yet.
     ///
     /// `prefix` is the pattern up to its first wildcard. If too many evicted channels have that
     /// prefix, the result is only an upper bound.

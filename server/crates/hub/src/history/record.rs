@@ -1,4 +1,5 @@
-//! The in-memory record format: a fixed-size header followed by variable-length fields.
+//! The in-memory format of messages in the history cache: a fixed-size header followed by
+//! variable-length fields.
 //!
 //! The log and [`RecordBuffer`](super::RecordBuffer) share this format, so moving a record between
 //! them is a single copy.
@@ -7,7 +8,8 @@ use crate::message::Item;
 use crate::outbox::buffers::SharedSlice;
 use hubbub_shared::encoding::Payload;
 
-/// A decoded history record. Its channel and sequence number are implied by its location.
+/// A decoded history record. The channel and sequence number are not stored, because they follow
+/// from the record's location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record<'a> {
     /// The hybrid logical clock value of the message's ID (see [`hubbub_shared::message::id`]).

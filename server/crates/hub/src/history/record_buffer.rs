@@ -17,8 +17,8 @@ pub struct RecordBuffer {
     /// Total content length of the records, in bytes.
     content_len: usize,
     /// Set if some of the requested messages are missing, because they exceeded the channel's
-    /// limits or were dropped before being saved. Holds the hybrid logical clock value up to which
-    /// they are missing.
+    /// limits or were dropped before being saved. Holds an upper bound on their IDs, as a hybrid
+    /// logical clock (HLC) value.
     pub evicted_hlc: Option<u64>,
 }
 
@@ -125,8 +125,8 @@ impl RecordBuffer {
         })
     }
 
-    /// Returns the messages with their sequence numbers, oldest first. Placeholders for oversized
-    /// messages are skipped.
+    /// Returns the messages with their sequence numbers, oldest first. Skips the placeholders of
+    /// messages that were too large to cache.
     pub fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
         let numbered = (self.first_seq()..).zip(self.raw_records());
         numbered

@@ -165,8 +165,9 @@ fn saved_messages_are_not_saved_again() {
 }
 
 proptest! {
-    /// As long as the memory budget suffices, a channel's history consists of its last `messages`
-    /// messages. This holds whether the records are in the shared log or were spilled from it.
+    /// If there is enough memory, a channel's history consists of its newest messages, up to the
+    /// limit. This holds whether the records are in the shared log or were spilled (copied out of
+    /// it).
     #[test]
     fn agrees_with_vec_model(
         batches in prop::collection::vec((0usize..8, 1usize..30, 0usize..700), 1..400),

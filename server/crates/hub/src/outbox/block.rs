@@ -31,14 +31,15 @@ impl Block {
         &mut self.bytes
     }
 
-    /// Splices `bytes` in at `offset` without copying. Offsets must be ascending across calls.
+    /// Splices `bytes` in at `offset` without copying. Each call must use an offset at least as
+    /// high as the previous one.
     pub fn insert(&mut self, offset: usize, bytes: Bytes) {
         self.inserted_len += bytes.len();
         self.inserts.push((offset, bytes));
     }
 
-    /// Wraps the block in an `Arc`. Excess capacity is released first, because outboxes account
-    /// only for the length.
+    /// Wraps the block in an `Arc`. Excess capacity is released first, because it would not count
+    /// toward the size limit of an outbox.
     pub fn into_shared(mut self) -> Arc<Block> {
         if self.bytes.capacity() > 2 * self.bytes.len() {
             self.bytes.shrink_to_fit();

@@ -1,4 +1,4 @@
-//! Zero-copy slices of receive buffers, and a thread-local buffer pool for outboxes.
+//! Zero-copy slices of receive buffers, and a thread-local pool of buffers for output queues.
 
 use bytes::Bytes;
 use std::cell::RefCell;

@@ -19,9 +19,9 @@ pub struct Format {
     pub encode_output: fn(&Outgoing<'_>, &mut Vec<u8>),
     /// Encodes large payloads without copying them, if the protocol allows it.
     pub zero_copy: Option<ZeroCopyEncoder>,
-    /// Set for formats in which a subscription's number selects a filter and does not affect the
-    /// encoding. The function returns `true` if a message passes the filter with that number.
-    /// Filter 0 passes everything.
+    /// Set for formats that use the subscription number as the ID of a message filter, instead of
+    /// encoding it. The function returns `true` if a message passes the given filter. Filter 0
+    /// passes everything.
     pub filter: Option<fn(u64, &MessageRef<'_>) -> bool>,
     /// Whether clients can receive messages from other clients.
     pub receives_messages: bool,
@@ -34,7 +34,7 @@ pub struct Format {
 /// Encodes a batch, given its first message and all of its items.
 pub type EncodeBatch = fn(&MessageRef<'_>, &[Item<'_>], &mut Vec<u8>);
 
-/// Encodes a message around a payload that is passed through unchanged.
+/// Encodes the bytes before and after a payload, so that the payload itself need not be copied.
 #[derive(Clone, Copy)]
 pub struct ZeroCopyEncoder {
     /// Returns the payload's bytes if they can be sent as they are, or `None` if they need

@@ -1,4 +1,5 @@
-//! The bounded output queue of a client or peer, independent of the transport that drains it.
+//! The *outbox*: the bounded output queue of a client or peer (another server). It is independent
+//! of the transport that drains it.
 //!
 //! The queue is a list of blocks, which may be shared with other outboxes, followed by a *tail*: a
 //! private buffer that small messages are copied into.
@@ -32,7 +33,8 @@ const SEAL_THRESHOLD: usize = 16 << 10;
 /// fill a socket buffer.
 const MAX_SLICES: usize = 64;
 
-/// A vectored write is limited to about this many bytes, which take about half a millisecond.
+/// A vectored write is limited to about this many bytes. Writing them takes about half a
+/// millisecond.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// Queue growth between checks of the memory limit, in bytes. Must be a power of two.
@@ -156,7 +158,7 @@ struct Queue {
     discarded: bool,
     /// Whether the final message has been queued.
     ended: bool,
-    /// Whether the queue is also bounded by its fair share of free memory.
+    /// Whether the queue is also limited to [`memory::fair_share`], a fraction of the free memory.
     respects_memory_limit: bool,
     messages: u64,
     /// The size limit in bytes.
@@ -170,7 +172,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Creates a client's outbox, limited to `max` bytes or less under memory pressure.
+    /// Creates a client's outbox. It is limited to `max` bytes, and to less when memory is low.
     pub fn new(max: usize) -> Self {
         Outbox::with_options(max, true)
     }
@@ -227,7 +229,7 @@ impl Outbox {
         push
     }
 
-    /// Queues the bytes that `write` appends, counting them as `messages` messages. Sets
+    /// Queues the bytes that `write` appends, and adds `messages` to the message count. Sets
     /// `congested` if the queue is more than half full.
     #[inline]
     pub fn push_with(
@@ -262,7 +264,8 @@ impl Outbox {
         push
     }
 
-    /// Forces an overflow. Used when too much data is buffered for the client elsewhere.
+    /// Closes the outbox as if it had overflowed. Used when too much data is buffered for the
+    /// client elsewhere.
     pub fn overflow(&self) -> PushResult {
         let mut queue = self.queue.lock();
         let excess = queue.max + 1;

@@ -106,8 +106,8 @@ impl Pipe {
         }
     }
 
-    /// Records that the reader has flushed the socket. Returns `true` if this completed all unsent
-    /// output.
+    /// Records that the reader has flushed the socket. Returns `true` if there was unsent output
+    /// and all of it has now been sent.
     pub fn record_flush(&self) -> bool {
         let mut state = self.state.lock();
         state.bytes.is_empty() && std::mem::take(&mut state.has_unsent)

@@ -13,8 +13,8 @@ use hubbub_shared::protocol::limits::Limits;
 const MAX_EXPANSION: usize = 6;
 /// Worst-case expansion factor for printable ASCII: JSON's `\b` may be re-encoded as `\u0008`.
 const MAX_PLAIN_EXPANSION: usize = 3;
-/// Encoded size up to which free memory is not checked. Matches the interval at which an outbox
-/// checks it.
+/// Free memory is not checked for messages whose encoded size is at most this. An outbox likewise
+/// checks free memory only each time it grows by this much.
 const MAX_UNCHECKED_BYTES: usize = 16 << 10;
 
 /// Checks that a payload and its headers fit into a receiver's outbox in every format.

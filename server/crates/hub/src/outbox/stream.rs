@@ -1,5 +1,4 @@
-//! The transport abstraction, implemented by TCP sockets, encrypted sessions and streaming
-//! responses.
+//! The transport abstraction, implemented for TCP sockets, TLS sessions and in-memory pipes.
 //!
 //! The hub only stores each connection's stream. All I/O happens outside this crate.
 

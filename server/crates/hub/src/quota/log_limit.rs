@@ -8,7 +8,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// A fixed-window rate limiter for one kind of log line.
 #[derive(Debug)]
 pub struct LogLimit {
-    /// Multiplier for both the window length and the number of lines per window.
+    /// The window length in seconds. The number of lines allowed per window scales with it.
     window_seconds: u32,
     window_start: Option<Instant>,
     logged: u32,

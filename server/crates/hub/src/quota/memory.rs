@@ -18,19 +18,21 @@ static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// Measured footprint of an idle process: code and thread stacks.
 const BASELINE_BYTES: usize = 16 << 20;
 /// How many eighths of the memory above the baseline may be allocated. The rest is a margin for
-/// fragmentation, which was measured to add up to two thirds to the allocated size.
+/// fragmentation, which in measurements increased memory use by as much as two thirds.
 const USABLE_EIGHTHS: usize = 5;
-/// One consumer may hold this fraction (1/n) of the free memory.
+/// One consumer may hold at most the free memory divided by this number.
 const FAIR_SHARE_DIVISOR: usize = 8;
-/// Caches shrink when less than this fraction (1/n) of the limit is free, which leaves enough for a
-/// maximum-size frame.
+/// Caches shrink when the free memory falls below the limit divided by this number. That leaves
+/// room for a maximum-size frame.
 const LOW_MEMORY_DIVISOR: usize = 4;
 /// Consumers that hold at most this many bytes may use the reserve (see [`RESERVE_DIVISOR`]). One
 /// idle connection needs roughly this much.
 const SMALL_USAGE_BYTES: usize = 4 << 10;
-/// This fraction (1/n) of the limit is reserved for consumers within [`SMALL_USAGE_BYTES`].
+/// The size of the reserve is the limit divided by this number. Only consumers that hold at most
+/// [`SMALL_USAGE_BYTES`] may use it.
 const RESERVE_DIVISOR: usize = 16;
-/// This fraction (1/n) of the limit is reserved for connections that hold no memory.
+/// The limit divided by this number is withheld from all consumers, so that connections without
+/// buffered data can still be served.
 const EMERGENCY_RESERVE_DIVISOR: usize = 32;
 /// New clients are rejected when fewer bytes than this are free.
 const MIN_FREE_BYTES: usize = 256 << 10;

@@ -1,8 +1,8 @@
 //! Per-tenant quotas. A tenant is an account, or the network of an anonymous client.
 //!
-//! A connection's [`Quota`] issues a [`Lease`] for each shared resource that the connection uses.
-//! Dropping the lease releases the resource. Stored data outlives the process, so it records its
-//! [`Tenant`] instead of holding a lease.
+//! A connection's [`Quota`] issues a [`Lease`], an RAII guard, for each shared resource that the
+//! connection uses. Dropping the lease releases the resource. Data in the database outlives the
+//! process, so it is stored with its [`Tenant`] instead of holding a lease.
 //!
 //! The server decides which tenant a connection belongs to; this module only counts. No other lock
 //! is acquired while one of its locks is held.
@@ -27,7 +27,8 @@ use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// This fraction (1/n) of `--max-clients` is reserved for admins and logins in progress.
+/// The number of sockets reserved for admins and for logins in progress is `--max-clients` divided
+/// by this number.
 const RESERVED_SOCKETS_DIVISOR: usize = 32;
 
 /// A resource that the clients of one server share.
@@ -35,11 +36,12 @@ const RESERVED_SOCKETS_DIVISOR: usize = 32;
 pub enum Resource {
     /// Open connections, limited by `--user-connections`.
     Connections,
-    /// Slots of `--max-clients`. A closed connection occupies one until its socket is dropped.
+    /// Open sockets, limited by `--max-clients`. A closed connection counts until its socket is
+    /// dropped.
     Sockets,
     /// Distinct channels that are subscribed to or created, and therefore cannot be evicted.
     Channels,
-    /// Distinct groups on one channel or pattern, identified by its hash.
+    /// Distinct groups on one channel or pattern. The value is the hash of that channel or pattern.
     Groups(u64),
     /// Distinct filters of HTTP streams.
     Filters,
@@ -94,7 +96,7 @@ impl Quotas {
         }
     }
 
-    /// Records a shared item that was granted earlier, possibly by another server. Unlike
+    /// Charges a shared item that was already granted, possibly by another server. Unlike
     /// [`Quota::acquire_shared`], this succeeds even if it exceeds the quota.
     pub fn record_shared(
         self: &Arc<Self>,
@@ -116,8 +118,8 @@ impl Quotas {
         .apply(&mut self.usage.lock())
     }
 
-    /// Checks that the tenant's usage of a resource may grow to `requested`, while all tenants
-    /// together use `used`.
+    /// Checks that the tenant's usage of a resource may grow to `requested`. `used` is the current
+    /// usage of all tenants together.
     fn check(
         &self,
         tenant: Tenant,
@@ -185,8 +187,8 @@ impl Quota {
         self.charge(resource, amount, None)
     }
 
-    /// Leases an item that counts only once, however many leases it has. Fails with `too-many` if
-    /// that exceeds the quota.
+    /// Leases a shared item, such as a channel. The item counts once toward the quota, no matter
+    /// how many leases it has. Fails with `too-many` if the quota would be exceeded.
     pub fn acquire_shared(
         &self,
         resource: Resource,

@@ -1,6 +1,7 @@
-//! Tracks provisional connections: those not yet charged to any quota for a slot of
-//! `--max-clients`, usually because they have not logged in. The listener evicts them when the
-//! server is full.
+//! Tracks provisional connections, which the listener evicts when the server is full.
+//!
+//! A connection is provisional while its socket is not charged to any quota, usually because the
+//! client has not logged in yet.
 
 use event_listener::Event;
 use parking_lot::Mutex;

@@ -41,8 +41,8 @@ impl RateLimiter {
         }
     }
 
-    /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire), a
-    /// tenth of a second's worth.
+    /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire), which
+    /// is a tenth of the per-second limit.
     ///
     /// A batch is accepted or rejected as a whole, so longer batches would overshoot the limit.
     pub fn max_batch_len(&self) -> usize {

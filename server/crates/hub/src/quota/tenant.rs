@@ -1,4 +1,5 @@
-//! Tenants, to which quotas are charged, and the fair-share rule that limits them.
+//! Tenants (the accounts and networks that quotas are charged to), and the fair-share rule that
+//! limits their usage.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -43,9 +44,9 @@ impl Tenant {
     /// Returns `true` if the tenant's usage of a resource may grow to `requested`. `used` is the
     /// part of `capacity` that all tenants together are using.
     ///
-    /// This is the fair-share rule: a tenant may hold at most half of the capacity, and no more
-    /// than is still free. It always leaves capacity for new tenants, however many there are (the
-    /// dynamic threshold of Choudhury and Hahne, 1998).
+    /// This is the fair-share rule: a tenant may hold at most half of the capacity, and at most as
+    /// much as is still free. Some capacity therefore remains for new tenants, no matter how many
+    /// tenants exist. It is the dynamic threshold scheme of Choudhury and Hahne (1998).
     pub fn may_hold(self, requested: usize, used: usize, capacity: usize) -> bool {
         let capacity = self.usable_capacity(capacity);
         !self.is_limited() || requested <= capacity.div_ceil(2).min(capacity.saturating_sub(used))

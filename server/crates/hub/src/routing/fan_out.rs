@@ -1,8 +1,8 @@
 //! Delivers a message batch to this server's subscribers.
 //!
 //! Subscribers that receive identical bytes form an *encoding group*. The batch is encoded once per
-//! encoding group and queued once per subscriber. A plain *group* is different: each message goes
-//! to only one of its members.
+//! encoding group and queued once per subscriber. The word *group* on its own means a
+//! load-balancing group, in which each message goes to only one member.
 //!
 //! See [`crate::routing::remote`] for delivery to other servers.
 
@@ -24,18 +24,19 @@ use std::sync::Arc;
 
 type ClientKeys = HashSet<u64, foldhash::fast::RandomState>;
 
-/// Cost of skipping a receiver, in the work units of a turn's budget.
+/// Cost of skipping a receiver. Costs are in work units, and count against the budget of the
+/// current turn (scheduling slice).
 const SKIP_COST: usize = 64;
-/// Number of skipped group members that cost as much as one delivery.
+/// Skipping this many group members costs as much as one delivery.
 const SKIPS_PER_DELIVERY: usize = 8;
-/// Number of times that a batch may be encoded before this counts toward
-/// [`FanOut::per_message_load`]. Enough for the commonly used formats.
+/// Number of encodings of a batch that do not count toward [`FanOut::per_message_load`]. Enough for
+/// the commonly used formats.
 const FREE_ENCODINGS: usize = 8;
-/// Messages of at least this size are encoded once for all HTTP streams with filters, instead of
-/// once per filter. Encoding such a message takes about 20 µs.
+/// Messages of at least this size are encoded once for all filtered HTTP streams, instead of once
+/// per filter. Encoding such a message takes about 20 µs.
 const MIN_BYTES_FOR_SHARED_FILTERING: usize = 4 << 10;
-/// Messages of at least this size are encoded once as a template, which subscriptions with handlers
-/// share. See [`Handler::on_large_messages`].
+/// Messages of at least this size are encoded once for all subscriptions with handlers. Each
+/// handler then replaces only a prefix. See [`Handler::on_large_messages`].
 const MIN_BYTES_FOR_SHARED_BODY: usize = 32 << 10;
 
 /// The fields that all messages of a batch have in common, and the subscription number to encode.
@@ -111,16 +112,15 @@ pub(crate) struct FanOut<'a, 'b> {
     cached: Option<(EncodingKey<'a>, EncodedBlock)>,
     /// Number of clients that each message was queued to.
     pub receivers: u64,
-    /// An estimate of the work per message, which limits the length of later batches. The unit is
-    /// the cost of delivering to one group. Handlers, skipped members and extra encodings count
-    /// too.
+    /// An estimate of the work per message, which limits the length of later batches. One unit is
+    /// the cost of delivering a message to one group. Handlers, skipped members and extra encodings
+    /// also add to it.
     pub per_message_load: usize,
     /// Number of times that the first message was encoded.
     encodings: usize,
-    /// Whether any message reaches [`MIN_BYTES_FOR_SHARED_BODY`]. Computed lazily.
+    /// Whether any message has at least [`MIN_BYTES_FOR_SHARED_BODY`] bytes. Computed lazily.
     has_large_message: Option<bool>,
-    /// Templates for [`Handler::on_large_messages`], by format, subscription number and message
-    /// index.
+    /// The encoded messages that handlers share, by format, subscription number and message index.
     large_encodings: HashMap<(*const Format, u64, usize), Bytes, foldhash::fast::FixedState>,
 }
 
@@ -320,9 +320,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
         self.per_message_load += streams.len();
     }
 
-    /// Delivers very large messages as a per-handler header followed by a shared body.
+    /// Delivers very large messages. Each is sent as a prefix written by the handler, followed by a
+    /// body that all handlers share.
     ///
-    /// Returns whether any message was queued, or `None` if templates do not apply.
+    /// Returns whether any message was queued, or `None` if the messages must be delivered in the
+    /// ordinary way.
     fn deliver_large_messages(
         &mut self,
         client: &Arc<Client>,

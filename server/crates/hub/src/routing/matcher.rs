@@ -106,7 +106,8 @@ impl Matcher {
         }
     }
 
-    /// Removes a subscription's handler. Delivery to its pattern is blocked while `flush` runs.
+    /// Calls `flush` with delivery to the pattern blocked, and then removes a subscription's
+    /// handler.
     pub fn remove_handler(
         &self,
         client: &Arc<Client>,

@@ -45,14 +45,14 @@ impl Interest {
     }
 }
 
-/// A peer's interest in a channel or pattern.
+/// A peer and its subscriber counts for a channel or pattern.
 #[derive(Clone)]
 pub struct RemoteInterest {
     pub peer: Arc<dyn Remote>,
     pub interest: Interest,
 }
 
-/// The interest of all peers in a channel or pattern.
+/// The subscriber counts of all peers for a channel or pattern.
 pub(crate) type RemoteInterests = Vec<RemoteInterest>;
 
 /// Replaces the entry for `peer`, or removes it if `interest` is `None` or empty.
@@ -110,9 +110,9 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// Forwards a batch to every peer with ungrouped subscribers, and to one peer for each group.
-/// Groups for which `is_served` returns `true` are skipped, because a local member has received the
-/// batch.
+/// Forwards a batch to every peer that has ungrouped subscribers. For each group, it also selects
+/// one peer that has members. Groups for which `is_served` returns `true` are skipped, because a
+/// local member has received the batch.
 ///
 /// Returns the expected number of remote receivers.
 pub(crate) fn forward<'a>(
@@ -187,8 +187,8 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
 
     let mut shared_block: Option<EncodedBlock> = None;
     for target in targets {
-        // Encode directly into the outbox if the bytes cannot be shared: there is only one peer, or
-        // the batch names groups for this peer.
+        // Encode directly into the outbox if the bytes cannot be shared. This is the case if there
+        // is only one peer, or if the encoding lists groups that are specific to this peer.
         if targets.len() == 1 || !target.groups.is_empty() {
             turn.write_to_peer(target.peer, |out| encode(target, out));
             continue;
@@ -205,8 +205,8 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
     }
 }
 
-/// Selects a peer for `group` by round-robin, weighted by member count. `rotation` is a counter
-/// that determines whose turn it is.
+/// Selects a peer for `group` by round-robin, weighted by member count. `rotation` is the
+/// round-robin counter.
 fn select_peer<'a>(
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
     group: &str,

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Clients by key, with constant-time updates and lookups, and array-like iteration.
 pub(crate) type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
 
-/// A subscription that is delivered individually, because it is in a group or has a handler.
+/// A subscription that is served individually, because it is in a group or has a handler.
 pub struct Member {
     pub client: Arc<Client>,
     /// The client-assigned subscription number.
@@ -47,7 +47,8 @@ pub struct Subscribers {
 /// A set of subscribers among which messages are distributed, each message going to one member.
 pub struct Group {
     pub name: Arc<str>,
-    /// Set if members acknowledge messages. Such a group persists without members.
+    /// Set if this is a consumer group, whose members acknowledge messages. Such a group continues
+    /// to exist when it has no members.
     pub consumer_group: Option<Arc<ConsumerGroup>>,
     members: Members,
     next: AtomicUsize,
