@@ -100,8 +100,8 @@ pub fn is_prime(n: u64) -> bool {
 /// Returns a nontrivial divisor of a composite number that has no factor below
 /// [`TRIAL_DIVISION_LIMIT`].
 fn find_divisor(n: u64) -> u64 {
-    // An attempt fails if all factors appear in the same step. This is rare, and more likely for
-    // small numbers.
+    // An attempt fails if it finds all factors in the same step, and is then repeated with another
+    // constant. Failures are rare, and occur mostly for small numbers.
     (1..n)
         .find_map(|constant| pollard_rho(n, constant))
         .expect("the number is composite")

@@ -26,8 +26,8 @@ pub struct Builtin {
     pub cost: fn(&Task<'_>) -> Cost,
     /// Handles a request and returns the response as JSON.
     pub handler: fn(&Task<'_>) -> Result<String, ProtocolError>,
-    /// Whether clients may also provide the service. While one does, requests go to that client
-    /// instead of the built-in handler.
+    /// Whether a client may provide its own implementation. While such a client is connected,
+    /// requests go to it instead of the built-in handler.
     pub replaceable: bool,
 }
 

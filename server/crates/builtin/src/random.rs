@@ -14,8 +14,8 @@ struct PointsResponse {
     b: [f64; 2],
 }
 
-/// Returns 16 random bytes and the two points that they encode. The legacy points listener sends
-/// only the bytes.
+/// Returns 16 random bytes, and the two 2D points obtained by decoding them as coordinates. Clients
+/// of the legacy points protocol receive only the bytes.
 pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     if !matches!(
         task.payload,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// bits.
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// Publishes to its channels round-robin.
+/// A benchmark fixture that publishes to the channels in `names`, round-robin.
 struct Publisher {
     database: Sqlite,
     names: Vec<String>,

@@ -11,10 +11,12 @@ use crate::{
     WriteIntent,
 };
 
-/// Maximum number of messages, and their total size in bytes, copied per transaction.
+/// The maximum number of messages, and their maximum total size in bytes, that one transaction
+/// copies.
 const PAGE_MESSAGES: usize = 5_000;
 const PAGE_BYTES: usize = 8 << 20;
-/// Rows of other tables copied per transaction. Small, because a row can be as large as a megabyte.
+/// The maximum number of rows that one transaction copies from a table other than `message`. Small,
+/// because a row can be as large as a megabyte.
 const PAGE_ROWS: usize = 200;
 
 /// The amount of data transferred by [`copy`].
@@ -22,7 +24,7 @@ const PAGE_ROWS: usize = 200;
 pub struct CopyStats {
     pub channels: u64,
     pub messages: u64,
-    /// The name and row count of every other non-empty table.
+    /// The name and row count of every other table that had rows.
     pub tables: Vec<(&'static str, u64)>,
 }
 
@@ -117,7 +119,8 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
     for table in tables().rev() {
         sql.execute(leak_statement(format!("DELETE FROM {table}")), &[])?;
     }
-    // Durable channels continue their sequence numbers under the same origin.
+    // Adopt the source's origin, so that the sequence numbers of durable channels stay valid and
+    // continue in the target.
     sql.execute(
         "UPDATE origin SET name = $1 WHERE name = (SELECT origin FROM hub)",
         &[&origin],
@@ -257,8 +260,8 @@ fn transact(
     transaction.commit()
 }
 
-/// Leaks `sql`, because prepared statements are cached by `&'static str`. Only a few leak per
-/// table, in a short-lived process.
+/// Leaks `sql`, because prepared statements are cached by `&'static str`. This is harmless, because
+/// each table needs only a few statements and the process is short-lived.
 fn leak_statement(sql: String) -> &'static str {
     sql.leak()
 }

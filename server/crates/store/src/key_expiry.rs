@@ -1,14 +1,14 @@
-//! Expiry of stored idempotency keys.
+//! Decides when stored idempotency keys expire.
 //!
-//! A client retries a publish for as long as the database is unavailable, and its first attempt may
+//! A client keeps retrying a publish while the database is unavailable, and its first attempt may
 //! have been committed. Keys therefore expire only after the database has been continuously
 //! available for a full key lifetime.
 
 /// The lifetime of a key: the two minutes that the protocol guarantees, plus a margin for clock
 /// skew.
 const LIFETIME_MS: i64 = 150_000;
-/// A longer gap between two cleanups counts as a database outage. A shorter outage needs no special
-/// handling, because clients retry before their keys expire.
+/// The longest gap between two cleanups that does not count as a database outage. A shorter outage
+/// needs no special handling, because clients retry before their keys expire.
 const MAX_CLEANUP_GAP_MS: i64 = 100_000;
 
 /// Tracks how long the database has been continuously available. Must be reset if a cleanup fails.

@@ -62,7 +62,8 @@ pub struct Record<'a> {
     pub hlc: u64,
     /// The sequence number within the channel.
     pub seq: u64,
-    /// Identifies the source of `seq`: one run of a server or, for a durable message, the database.
+    /// The name of the counter that assigned `seq`. Each start of a server has its own origin, and
+    /// all durable messages have the origin of the database.
     pub origin: &'a str,
     /// The number of the server that accepted the message. When writing, `None` means this server.
     pub server: Option<u16>,
@@ -116,7 +117,7 @@ impl<'a> Record<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ChannelRow<'a> {
     pub name: &'a str,
-    /// The time of first use, in milliseconds since the Unix epoch.
+    /// The time at which the channel was first used, in milliseconds since the Unix epoch.
     pub created_ms: i64,
     /// The last sequence number. Sequence numbers are never reused, even after the channel is
     /// deleted.
@@ -136,7 +137,8 @@ pub struct ChannelRow<'a> {
 pub struct ChannelState {
     /// Whether the channel has stored retention limits.
     pub is_durable: bool,
-    /// The version of the channel metadata feed at which the channel was last deleted, or 0.
+    /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
+    /// was.
     pub deleted_version: i64,
     /// The number of stored messages.
     pub messages: u64,
@@ -153,7 +155,8 @@ pub struct RetentionLimits {
     pub max_bytes: Option<u64>,
 }
 
-/// A range of messages published with consecutively numbered idempotency keys that share a prefix.
+/// A batch of published messages whose idempotency keys share a prefix and have consecutive numeric
+/// suffixes. Used to detect duplicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DedupRecord {
     /// The numeric suffix of the first key.

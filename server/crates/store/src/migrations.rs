@@ -40,8 +40,8 @@ pub(crate) const SHARED: &[&str] = &[
 
 const UNICODE_NAMES: &str = include_str!("../migrations/023_unicode_names.sql");
 
-/// Returns `true` if stored channel names must be converted to Unicode after `migration`, in the
-/// same transaction.
+/// Returns `true` for the migration that must be followed, in the same transaction, by converting
+/// the stored channel names to Unicode.
 pub(crate) fn needs_name_conversion(migration: &str) -> bool {
     migration.lines().next() == UNICODE_NAMES.lines().next()
 }

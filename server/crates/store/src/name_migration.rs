@@ -10,14 +10,14 @@ use hubbub_shared::protocol::access::SubjectKind;
 use serde_json::value::{RawValue, to_raw_value};
 use std::collections::{BTreeMap, HashSet};
 
-/// Rows updated per round trip.
+/// The maximum number of rows updated in one round trip.
 const BATCH_SIZE: usize = 1_000;
 
 /// A column that contains channel names.
 struct Column {
-    /// Selects the scope and value of each row that may need conversion. The scope is another
-    /// column that identifies the row together with the value, or the constant 0 if the value alone
-    /// is unique.
+    /// Selects the scope and value of each row that may need conversion. The *scope* is a second
+    /// column, within which the values are unique. It is the constant 0 if they are unique across
+    /// the table.
     select: &'static str,
     /// Updates one row, given the new value, the scope and the old value.
     update: &'static str,
@@ -63,6 +63,7 @@ const COLUMNS: &[Column] = &[
     column!("job", "key", "queue", convert_schedule_key),
     column!("job", "metadata", "id", convert_json),
     column!("attachment", "channel", "id", convert_name),
+    // `who` is the grantee of a rule, and `can` holds the restrictions of a token.
     column!("acl_rule", "subject", "who", convert_subject),
     column!("token", "can", "id", convert_token_rules),
     column!("mqtt_retained", "reply", "channel", convert_name),
@@ -128,7 +129,8 @@ fn convert_name(old: &str) -> Option<String> {
     Some(migrate_stored_name(old).into_owned())
 }
 
-/// Converts the subject of an ACL rule.
+/// Converts the subject of an ACL rule: a name or pattern with an optional prefix such as
+/// `service:`.
 fn convert_subject(old: &str) -> Option<String> {
     let prefix = [SubjectKind::Service, SubjectKind::Person]
         .map(SubjectKind::prefix)
@@ -175,6 +177,7 @@ fn convert_key(old: &str) -> Option<String> {
     }
 }
 
+/// Converts the channel name in the key of a scheduled message's job.
 fn convert_schedule_key(old: &str) -> Option<String> {
     let [scope, channel, key] = old.splitn(3, '\t').collect::<Vec<_>>()[..] else {
         return None;

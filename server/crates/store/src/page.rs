@@ -1,4 +1,7 @@
 //! Pages of stored messages, and the mapping between messages and columns.
+//!
+//! The column `place` holds a message's hybrid logical clock (HLC) value. `kept` is true for a
+//! durable channel, and `keep_ms` is its maximum message age.
 
 use crate::{Error, Payload, Record, Row};
 use hubbub_shared::message::id::MessageId;
@@ -31,8 +34,7 @@ pub(crate) use select_messages;
 #[derive(Debug, Default, Clone)]
 pub struct Page {
     rows: Vec<(MessageId, Row)>,
-    /// The hybrid logical clock (HLC) value at which the page ends, if it was truncated by its
-    /// limits.
+    /// The HLC value at which the page ends, if the query's message or byte limit truncated it.
     pub(crate) end: Option<u64>,
     /// The channel and id of each message that was omitted because it has expired.
     pub expired: Vec<(String, MessageId)>,
@@ -54,7 +56,7 @@ impl Page {
         self.rows.is_empty()
     }
 
-    /// Returns `true` if the page may have been truncated by its limits.
+    /// Returns `true` if more messages may match the query than fit in this page.
     pub fn has_more(&self) -> bool {
         self.end.is_some()
     }
@@ -82,7 +84,7 @@ impl Page {
         Ok(())
     }
 
-    /// Sorts the messages and keeps the last `limit` of them.
+    /// Sorts the messages by id and keeps the last `limit` of them.
     pub(crate) fn sort_and_keep_last(&mut self, limit: usize) {
         self.rows.sort_by_key(|(id, _)| *id);
         self.rows.drain(..self.rows.len().saturating_sub(limit));

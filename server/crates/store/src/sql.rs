@@ -6,7 +6,7 @@
 //! | construct | meaning |
 //! |---|---|
 //! | `= ANY($1)` | membership in a list parameter |
-//! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks; SQLite has one writer at a time and needs none |
+//! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks, which SQLite's single writer omits |
 //! | `COLLATE "C"` | bytewise text comparison |
 //! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
 //! | `message.bytes` | [`crate::Record::bytes`], which only PostgreSQL stores |

@@ -43,14 +43,14 @@ pub struct WriteIntent {
 
 /// The write side of a database. Each server has exactly one.
 pub trait Database: Send {
-    /// Returns this server's number in message ids. The number was chosen at random when the server
-    /// first opened the database.
+    /// Returns the number that identifies this server in message ids. It was chosen at random when
+    /// the server first opened the database.
     fn server(&self) -> u16;
     /// Returns the greatest HLC value ever written. New values must be greater, even if the system
     /// clock went backward.
     fn last_hlc(&self) -> u64;
-    /// Returns the [`Record::origin`] of all durable messages. It names the database as the source
-    /// of their sequence numbers, which all servers share.
+    /// Returns the name that identifies this database as the source of sequence numbers. It is the
+    /// [`Record::origin`] of every durable message, whichever server wrote it.
     fn origin(&self) -> &str;
     /// Opens a reader, which can run on any thread concurrently with this writer.
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
@@ -64,21 +64,22 @@ pub trait Database: Send {
     ) -> Result<Box<dyn Transaction + 'a>, Error>;
     /// Flushes all [`Durability::Relaxed`] commits to disk.
     fn sync(&mut self) -> Result<(), Error>;
-    /// Deletes expired messages and the messages of deleted channels: about `limit` in one
-    /// transaction, or fewer if they are large. Returns `true` if work remains, in which case it
-    /// should be called again.
+    /// Deletes expired messages and the messages of deleted channels. Each call deletes about
+    /// `limit` messages in one transaction, or fewer if they are large. Returns `true` if work
+    /// remains, in which case it should be called again.
     ///
-    /// A `budget` also starts a sweep over all channels. This call and the following ones then
-    /// delete the oldest messages of durable channels that exceed their byte limit, and of the
-    /// largest non-durable channels until their total fits the budget.
+    /// Passing a `budget` also starts a *sweep*, which enforces the size limits during this call
+    /// and the following ones. It shrinks every durable channel to its byte limit, and shrinks the
+    /// largest non-durable channels until all of them together fit the budget. The oldest messages
+    /// are deleted first.
     fn clean(
         &mut self,
         expiry: Expiry,
         budget: Option<Budget>,
         limit: usize,
     ) -> Result<bool, Error>;
-    /// Returns `true` if the disk was almost out of space for messages at the last transaction.
-    /// Returns `false` if the backend cannot detect that.
+    /// Returns `true` if, as of the last transaction, the disk had almost no space left for
+    /// messages. Returns `false` if the backend cannot detect that.
     fn is_nearly_full(&self) -> bool {
         false
     }
@@ -99,24 +100,28 @@ pub trait Transaction: Sql {
     /// sequence number and `floor`, the last sequence number in the hub's memory. If the message is
     /// already stored because this is a retry, its original sequence number is returned.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
-    /// Acquires the commit lock for durable messages, and returns the position of the last one in
-    /// the order across all channels. Adding a message with the server number `MessageId::DURABLE`
-    /// advances the position.
+    /// Returns the position of the last durable message, and blocks other writers of durable
+    /// messages until this transaction ends.
+    ///
+    /// A *position* is the HLC value of a durable message, which orders it across all channels.
+    /// Adding a message with the server number `MessageId::DURABLE` advances the position.
     fn last_position(&mut self) -> Result<u64, Error>;
     /// Returns the HLC value of a channel's last message, or 0. New messages must have a greater
     /// one.
     fn channel_last_hlc(&mut self, channel: &str) -> Result<u64, Error>;
-    /// Starts a channel's durable sequence numbers after `seq`, unless any have already been
+    /// Makes a durable channel's sequence numbers start after `seq`, unless any have already been
     /// assigned.
     fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error>;
     /// Stores a message of a non-durable channel under its existing sequence number. Does nothing
     /// if it is already stored.
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error>;
-    /// Writes a few messages to the backend's staging table, if it has one.
+    /// Writes a few messages to the backend's staging table, which buffers them for a later bulk
+    /// insert. Returns `false`, and stores nothing, if the backend has no such table or declines to
+    /// use it.
     ///
-    /// This is a cheaper equivalent of [`Transaction::save`] for each record, followed by
-    /// [`Transaction::update_counters`] and [`crate::repository::retention::trim`] with `limits`.
-    /// Returns `false` if the messages were not stored.
+    /// This is a cheaper equivalent of calling [`Transaction::save`] for each record, then
+    /// [`Transaction::update_counters`] with `published`, and then
+    /// [`crate::repository::retention::trim`] with `limits`.
     fn stage(
         &mut self,
         _channel: &str,
@@ -126,8 +131,8 @@ pub trait Transaction: Sql {
     ) -> Result<bool, Error> {
         Ok(false)
     }
-    /// Records a non-durable channel's last sequence number and total message count, which include
-    /// messages that are never saved.
+    /// Records a non-durable channel's last sequence number and how many messages were ever
+    /// published to it. Both include messages that are never saved.
     fn update_counters(
         &mut self,
         channel: &str,
@@ -146,8 +151,8 @@ pub trait Transaction: Sql {
     /// Removes a channel that was evicted from memory, unless it is permanent, durable, marked as
     /// deleted or used by other servers.
     ///
-    /// Returns the HLC value of the channel's last message, or 0 if the channel is known to remain.
-    /// A backend may not know that until the commit.
+    /// Returns the HLC value of the channel's last message, or 0 if the channel is not removed. A
+    /// backend that only decides at the commit returns the HLC value in both cases.
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error>;
     /// Returns the records of earlier publishes to a channel whose idempotency keys have this
     /// prefix and a suffix in `numbers`.
@@ -167,11 +172,13 @@ pub trait Transaction: Sql {
     ) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
-    /// Returns the version of [`crate::repository::mqtt::sessions::changes`], as of the start of
-    /// the transaction or later. It is read together with [`Transaction::groups_version`].
+    /// Returns the version of the MQTT sessions (see
+    /// [`crate::repository::mqtt::sessions::changes`]), as of the start of the transaction or
+    /// later. It is read together with [`Transaction::groups_version`].
     fn sessions_version(&mut self) -> Result<i64, Error>;
-    /// Adds jobs to each consumer group, skipping keys that the group already has. This is on the
-    /// publish path, so a backend may buffer the write and report errors later.
+    /// Adds `jobs` to each consumer group, skipping any job whose key is already in that group's
+    /// queue. This is on the publish path, so a backend may buffer the write and report errors
+    /// later.
     fn enqueue_for_groups(&mut self, groups: &[GroupId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
         crate::repository::groups::enqueue(self, groups, jobs)
     }
@@ -241,8 +248,8 @@ pub enum Replication {
 pub trait Watch: Send {
     /// Blocks until an application may have published a message, or `timeout` elapses.
     fn wait(&mut self, timeout: Duration) -> Result<(), Error>;
-    /// Returns the channels of the oldest `limit` messages published through SQL, if this server
-    /// should process them.
+    /// Returns the channels of the oldest `limit` messages published through SQL. Returns nothing
+    /// if another server is responsible for processing them.
     fn incoming_channels(&mut self, limit: usize) -> Result<Vec<String>, Error>;
     /// Returns the current replication state.
     fn replication(&mut self) -> Result<Replication, Error>;

@@ -1,4 +1,5 @@
-//! SQLite's behavior after a killed process, with a failing or full disk, and with a corrupt file.
+//! Tests how the SQLite backend handles a killed process, a failing or full disk, and a corrupt
+//! file.
 
 #![allow(clippy::unwrap_used)]
 
@@ -232,7 +233,8 @@ fn create_database(dir: &Path, messages: usize, bytes: usize) -> PathBuf {
     dir.join("hubbub.db")
 }
 
-/// Asserts that opening fails repeatedly and leaves the file's length unchanged.
+/// Asserts that each of two attempts to open the database fails, and that the file's length is
+/// unchanged.
 fn assert_rejected_as_corrupt(dir: &Path, length: u64) {
     for _ in 0..2 {
         assert_eq!(Sqlite::open(dir).unwrap_err().kind, ErrorKind::Corrupt);

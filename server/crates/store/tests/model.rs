@@ -24,6 +24,7 @@ enum Step {
     Append {
         channel: usize,
         count: usize,
+        /// The assigned sequence numbers must be greater than this one.
         floor: u64,
     },
     RetryAppend {
@@ -420,7 +421,8 @@ fn clean(database: &mut Sqlite, now_ms: i64, limit: usize) {
 }
 
 fn run(steps: Vec<Step>) {
-    // Prefer a RAM disk: a real disk takes a minute, and durability is tested elsewhere.
+    // Prefer a RAM disk. The test takes a minute on a real disk, and durability is tested
+    // elsewhere.
     let dir = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .unwrap();

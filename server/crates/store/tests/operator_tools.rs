@@ -1,4 +1,5 @@
-//! Operator access to a database that is in use: `sqlite3` queries, integrity checks and backups.
+//! Tests the tools that an operator runs on a database that is in use: `sqlite3` queries, integrity
+//! checks and backups.
 
 #![allow(clippy::unwrap_used)]
 

@@ -170,8 +170,8 @@ fn staged_messages_are_trimmed() {
     }
 }
 
-/// Writes ten messages per second across 200 channels that are at their limit, committing every two
-/// seconds, for one full merge cycle.
+/// Simulates ten messages per second in total, spread across 200 channels whose history is already
+/// full. Commits every two seconds, until the staging table has filled up and been merged once.
 #[test]
 #[cfg(target_os = "linux")]
 fn slow_publishing_writes_under_two_kilobytes_per_message() {

@@ -2,8 +2,8 @@
 //!
 //! The rules, described in `docs/reference/normalize-service.md`, are heuristics for common
 //! European names and legal forms (company suffixes such as `Inc.` and `GmbH`). They do not handle
-//! exceptions: `MACARTHUR` becomes `Macarthur`. Other names are only trimmed and capitalized. A
-//! client can replace the service with a better implementation.
+//! irregular spellings: `MACARTHUR` becomes `Macarthur`. Non-European names are only trimmed and
+//! capitalized. A client can replace the service with a better implementation.
 
 use crate::task::{Task, to_json};
 use hubbub_shared::encoding::{Payload, json};
@@ -221,7 +221,8 @@ fn is_acronym(word: &str) -> bool {
 
 fn is_title(words: &[&str]) -> bool {
     let (key, text) = (lookup_key(words), words.concat());
-    // Initials are not titles: M. R. James is not Mr. James, and H. C. Andersen is not a Dr. h.c.
+    // Initials are not titles: "M. R. James" is not "Mr. James", and "H. C. Andersen" does not hold
+    // an honorary degree ("h.c.").
     let is_initials =
         words.len() > 1 && text.chars().filter(|ch| ch.is_alphabetic()).count() == words.len();
     TITLES.contains(&key.as_str()) && !is_initials
@@ -229,8 +230,8 @@ fn is_title(words: &[&str]) -> bool {
         || text.contains('.') && DOTTED_TITLES.contains(&key.as_str())
 }
 
-/// Returns `true` if the name has a legal form, an ampersand or a typical organization word, or is
-/// an acronym.
+/// Returns `true` if the name is an acronym, or contains a legal form, an ampersand or one of the
+/// [`ORGANIZATION_WORDS`].
 fn is_organization(name: &str) -> bool {
     let words: Vec<&str> = name.split(' ').collect();
     // Two-letter forms are ambiguous: "Smith, A.G." has initials, and "Nguyen Co" is a person.
@@ -428,7 +429,7 @@ const GENERATIONS: &[(&str, &[&str])] = &[
     ("IV", &["iv", "4th"]),
 ];
 
-/// Particles that are lower case within a person's name.
+/// Name particles, which are written in lower case within a person's name.
 #[rustfmt::skip] // avoid one entry per line
 const PARTICLES: &[&str] = &[
     "de", "del", "della", "di", "da", "dos", "du", "la", "las", "los", "van", "von", "zu", "der", "den",

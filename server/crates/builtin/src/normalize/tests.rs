@@ -1,4 +1,4 @@
-//! Example-based and idempotence tests of name normalization.
+//! Tests of name normalization: examples, invalid requests, and idempotence.
 
 use super::*;
 use hubbub_shared::protocol::limits::Limits;

@@ -1,9 +1,12 @@
-//! Columnar row buffers. Each column is sent as one array parameter, so that thousands of rows need
-//! a single statement.
+//! Columnar row buffers. Each column is sent as one array parameter, so that a single statement
+//! handles thousands of rows.
 //!
 //! The statements wrap an array in `(SELECT $1)` to hide its length from the planner. If the
 //! planner saw a short array, it would prefer a custom plan to the cached generic one. It would
 //! then replan the statement for each commit, which takes longer than running it.
+//!
+//! In the schema, `place` is a hybrid logical clock (HLC) value. The table `once` stores
+//! idempotency keys, with their prefix in `stem`, and the table `counted` stores channel counters.
 
 use super::connection::Values;
 
@@ -33,8 +36,10 @@ macro_rules! columns {
     };
 }
 
-/// Expands to a statement that inserts messages and updates the counters of their channels. Durable
-/// messages have `origin = 1` and `server = 0`.
+/// Expands to a statement that inserts messages and updates the counters of their channels.
+///
+/// Durable messages have `origin = 1` and `server = 0`. All others are *write-behind* messages,
+/// which are stored after their delivery.
 macro_rules! add_messages {
     ($on_conflict:literal) => {
         concat!(

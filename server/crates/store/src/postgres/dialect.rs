@@ -32,8 +32,8 @@ impl ToSql for Param<'_> {
     to_sql_checked!();
 }
 
-/// Replaces U+0000 with U+FFFD. PostgreSQL rejects U+0000, which would fail every other write in
-/// the same group commit.
+/// Replaces U+0000 with U+FFFD. PostgreSQL rejects U+0000, and the error would also fail every
+/// other write that shares the transaction.
 fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') {
         text.replace('\0', "\u{fffd}").into()

@@ -31,8 +31,8 @@ use std::collections::HashMap;
 use transaction::PostgresTransaction;
 use watch::PostgresWatch;
 
-/// Scales the cleanup batch size relative to SQLite. Deletes are cheaper in PostgreSQL, which only
-/// marks rows as dead.
+/// How many times more rows a cleanup batch deletes here than in SQLite. Deletes are cheaper in
+/// PostgreSQL, which only marks rows as dead.
 const CLEAN_BATCH_FACTOR: usize = 10;
 
 /// A server's write connection to a PostgreSQL database.
@@ -40,12 +40,14 @@ pub struct Postgres {
     url: PostgresUrl,
     /// `None` after a connection failure. The next transaction reconnects.
     session: Option<Session>,
-    /// This server's number in message ids.
+    /// The number that identifies this server in message ids.
     server: i32,
-    /// The PostgreSQL backend process of the latest session.
+    /// The pid of the PostgreSQL backend process that served the latest session.
     backend_pid: i32,
+    /// The greatest hybrid logical clock (HLC) value that was stored when the database was opened.
+    /// The schema calls such a value a `place`.
     last_hlc: u64,
-    /// See [`Database::origin`].
+    /// The name that identifies this database as the source of sequence numbers.
     origin: String,
     cleaner: Cleaner,
 }
@@ -78,8 +80,8 @@ impl Postgres {
         connection.execute(insert, &[&name])?;
         wait_for_previous_session(&mut connection, name)?;
 
-        // Remove stopped servers from the registry. A server that is only reconnecting registers
-        // again.
+        // Remove stopped servers from the `peer` table. If this also removes a server that is
+        // merely reconnecting, that server registers again.
         let delete_stopped =
             "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
             ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
@@ -173,8 +175,8 @@ fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<
     ))
 }
 
-/// Acquires the advisory lock that marks a server as running for the lifetime of the connection.
-/// Returns the backend pid, or `None` if another session holds the lock.
+/// Acquires the advisory lock that marks a server as running. The lock is held until the connection
+/// closes. Returns the backend pid, or `None` if another session holds the lock.
 fn try_lock_server(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
     let rows = connection.fetch_all(
         "SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)",

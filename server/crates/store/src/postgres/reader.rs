@@ -16,7 +16,7 @@ pub(super) struct PostgresReader {
     generation: u64,
     connect_failed_at: Option<Instant>,
     expiry: Expiry,
-    /// This server's number in message ids.
+    /// The number that identifies this server in message ids.
     server: i32,
 }
 
@@ -85,6 +85,8 @@ impl Reader for PostgresReader {
     }
 
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
+        // `stays` means permanent and `kept` means durable. The table `counted` holds each server's
+        // counters for each channel.
         let select =
             "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, kept, keep_ms,
             keep_bytes, messages > 0

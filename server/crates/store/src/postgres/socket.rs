@@ -1,4 +1,4 @@
-//! A socket for futures that run on a dedicated thread, which blocks in `poll(2)`.
+//! A socket whose futures run on a dedicated thread that blocks in `poll(2)`.
 //!
 //! The async runtime's reactor is not used, because it belongs to the thread that serves clients.
 //! That thread would be woken for every database response and every new timeout.

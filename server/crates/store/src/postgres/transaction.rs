@@ -3,6 +3,9 @@
 //! Beginning a transaction locks its channels and prefetches their state. Writes are then buffered
 //! in memory and pipelined with the commit, so a transaction takes two round trips regardless of
 //! its size.
+//!
+//! In the schema, `place` is a hybrid logical clock (HLC) value, `kept` means durable, and `stays`
+//! means permanent. The table `counted` holds each server's counters for each channel.
 
 use super::Session;
 use super::columns::{CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, MessageRows};
@@ -23,9 +26,10 @@ use tokio_postgres::types::ToSql;
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub(super) struct PostgresTransaction<'a> {
     connection: &'a mut Connection,
-    /// This server's number in message ids.
+    /// The number that identifies this server in message ids.
     server: i32,
-    /// A cache of the `origin` table, which assigns an id to each [`Record::origin`].
+    /// A cache of the `origin` table, which assigns an id to each [`Record::origin`] (the name of a
+    /// source of sequence numbers).
     origins: &'a mut HashMap<Box<str>, i32>,
     channels: HashMap<Box<str>, LockedChannel>,
     /// The known idempotency keys, by channel and key prefix.
@@ -67,8 +71,8 @@ struct BufferedRows {
 
 /// Locks channel rows in id order.
 ///
-/// Row locks are written to the WAL. A commit that contains only duplicates therefore still writes
-/// something, and waits until the replica has all earlier commits.
+/// Row locks are written to the WAL. A transaction whose messages are all duplicates therefore
+/// still writes something, so its commit waits until the replica has the originals.
 ///
 /// The subquery lets PostgreSQL reuse its cached plan, as explained in [`super::columns`]. `+ 0`
 /// stops the planner from scanning the primary key index to obtain the order.
@@ -303,7 +307,8 @@ impl<'a> PostgresTransaction<'a> {
             .collect()
     }
 
-    /// Sends the buffered statements, so that the next one sees their effect.
+    /// Sends the buffered statements and returns the connection, on which later statements see
+    /// their effect.
     fn flush(&mut self) -> Result<&mut dyn Sql, Error> {
         let buffered = self.take_buffered();
         if !buffered.is_empty() {

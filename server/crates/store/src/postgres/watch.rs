@@ -1,4 +1,4 @@
-//! Monitors PostgreSQL for replication state and for messages published through SQL.
+//! Monitors PostgreSQL's replication state, and the messages that applications publish through SQL.
 //!
 //! Uses a dedicated connection that never writes, so it stays responsive while commits are blocked.
 

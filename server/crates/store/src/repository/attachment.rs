@@ -53,15 +53,15 @@ pub struct EvictionCandidate {
     pub charged: usize,
 }
 
-/// Locks the usage counters until the transaction ends, and returns the bytes that all attachments
-/// count toward quotas.
+/// Locks the usage counters until the transaction ends, and returns the total quota usage of all
+/// owners, in bytes.
 pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, 0)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes RETURNING bytes";
     sql.query_one(upsert, &[&ALL_OWNERS])?.get(0)
 }
 
-/// Returns the bytes that an owner's attachments count toward quotas.
+/// Returns an owner's quota usage, in bytes.
 pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
     sql.query_opt(
         "SELECT bytes FROM attachment_usage WHERE owner = $1",
@@ -183,8 +183,8 @@ pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Ve
         .transpose()
 }
 
-/// Returns the next page of `owner`'s charged attachments after a [`EvictionCandidate::cursor`], oldest
-/// first.
+/// Returns the next page of `owner`'s attachments that count toward its quota, oldest first.
+/// `after` is the [`EvictionCandidate::cursor`] at which the previous page ended.
 pub fn oldest_by_owner(
     sql: &mut dyn Sql,
     owner: &str,
@@ -199,7 +199,7 @@ pub fn oldest_by_owner(
         .collect()
 }
 
-/// Like [`oldest_by_owner`], for the complete attachments of all other owners.
+/// Like [`oldest_by_owner`], but returns the complete attachments of all other owners.
 pub fn oldest_by_other_owners(
     sql: &mut dyn Sql,
     owner: &str,
@@ -277,7 +277,8 @@ pub fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
         .is_some())
 }
 
-/// Removes at most 4 MiB of deleted attachments. Returns whether there may be more.
+/// Removes the chunks of deleted attachments, at most 4 MiB per call. Returns whether there may be
+/// more.
 pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     let select = "SELECT id FROM attachment WHERE state = 2 ORDER BY created_ms, id LIMIT 16 FOR UPDATE \
          SKIP LOCKED";
@@ -296,16 +297,16 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Returns `true` if this file from an earlier version has been imported, even if its attachment
-/// has since been deleted.
+/// Returns `true` if the attachment file `name`, written by an earlier version of Hubbub, has been
+/// imported. Remains `true` after the attachment is deleted.
 pub fn is_imported(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     Ok(sql
         .query_opt("SELECT name FROM imported_file WHERE name = $1", &[&name])?
         .is_some())
 }
 
-/// Like [`complete`], for a file from an earlier version. Backdates the attachment and records the
-/// import.
+/// Like [`complete`], but for an imported file. Sets the creation time to `created_ms`, and records
+/// the import for [`is_imported`].
 pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bool, Error> {
     let record_import =
         "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0

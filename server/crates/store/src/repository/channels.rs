@@ -4,13 +4,17 @@
 //! update their caches. A deleted channel leaves an empty row as a tombstone, so the feed needs no
 //! deletion log. A transaction must lock each channel that it changes by declaring a
 //! [`crate::WriteIntent`].
+//!
+//! In the schema, `stays` means permanent and `kept` means durable. `keep_ms` and `keep_bytes` are
+//! the retention limits.
 
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, attachment, feed, queue};
 use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";
-/// Rows per page in [`for_each`] and [`with_messages`]. A topic is at most a kilobyte.
+/// The maximum number of rows per page in [`for_each`] and [`with_messages`]. Rows are small,
+/// because a topic is at most a kilobyte.
 const PAGE_ROWS: usize = 1_000;
 /// The largest retention limit. Small enough that an age in milliseconds fits in a hybrid logical
 /// clock (HLC) value.
@@ -47,7 +51,7 @@ pub struct StoredChannel {
     pub name: String,
     pub metadata: Metadata,
     pub has_messages: bool,
-    /// The feed version of the last deletion, or 0.
+    /// The feed version at which the channel was last deleted, or 0 if it never was.
     pub deleted_version: i64,
 }
 
@@ -82,7 +86,7 @@ macro_rules! select {
     };
 }
 
-/// Returns the cursor after the latest change.
+/// Returns a cursor at the current end of the change feed.
 pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
     feed::cursor(sql, FEED).map(|(cursor, _)| cursor)
 }
@@ -101,7 +105,8 @@ pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
 /// Returns a page of the non-empty channels whose names start with `prefix` and sort after `after`,
 /// in byte order. An empty page marks the end.
 pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec<Summary>, Error> {
-    // After a deletion, `created_ms` is the time of that deletion.
+    // For a channel that was deleted and then reused, the column `created_ms` holds the time of the
+    // deletion, so the time of its oldest message is returned instead.
     let select = r#"SELECT name, coalesce(topic, ''), kept, keep_ms, keep_bytes, messages,
             CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
         FROM channel WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
@@ -176,8 +181,8 @@ pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// Returns whether a channel has jobs, such as schedules and queued messages, or a retained
-/// message.
+/// Returns whether a channel has a retained MQTT message, or any jobs, such as scheduled or queued
+/// messages.
 pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1)
         OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";

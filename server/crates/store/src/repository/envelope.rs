@@ -1,7 +1,8 @@
-//! The encoding of messages in the durable queue.
+//! Encodes messages as jobs of the durable queue.
 //!
 //! The message's payload is the job's payload, and its other fields are JSON in the job's metadata.
-//! An *envelope* adds queue-specific fields, such as the sender.
+//! That JSON also contains the *envelope*: additional fields that each queue defines for itself,
+//! such as the sender.
 
 use super::queue::Job;
 use crate::{Error, ErrorKind};

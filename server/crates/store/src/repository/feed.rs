@@ -6,19 +6,21 @@
 //!
 //! The log is pruned up to a version called the *horizon*. A reader whose cursor is older than the
 //! horizon receives a snapshot of the whole table.
+//!
+//! Despite their names, the tables `mqtt_feed` and `mqtt_deletion` serve all feeds.
 
 use super::lock_hub;
 use crate::{Error, Param, Reader, Sql};
 
-/// The number of versions for which deletions stay in the log: an estimated few minutes on a busy
-/// hub.
+/// The number of recent versions whose deletions stay in the log. On a busy hub, that is estimated
+/// to cover a few minutes.
 const DELETION_LOG_VERSIONS: i64 = 10_000;
 
 /// A cache's position in a feed. The default value stands for an empty table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FeedCursor {
-    /// The [`Reader::generation`] in which the version was read. After a failover, the same version
-    /// may refer to different rows.
+    /// The [`Reader::generation`] (a count of reconnects) at which the version was read. After a
+    /// failover, the same version may refer to different rows.
     generation: u64,
     /// The version of the table.
     pub version: i64,
@@ -77,7 +79,8 @@ pub(super) struct Version {
 
 /// Allocates the next version of a feed. Other writers block until the transaction ends.
 pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, Error> {
-    // All feeds share one lock, because a group commit could acquire per-feed locks in any order.
+    // All feeds share one lock. Separate locks could deadlock, because a transaction combines many
+    // writes and would acquire the locks in any order.
     lock_hub(sql)?;
     let upsert =
         "INSERT INTO mqtt_feed (name, version, horizon) VALUES ($1, 1, 0)

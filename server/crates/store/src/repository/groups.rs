@@ -1,7 +1,12 @@
-//! Consumer groups. Each group has one [`queue`], whose id is also the group's id.
+//! Consumer groups, whose members share the messages of a channel or pattern as jobs.
+//!
+//! Each group has one [`queue`]. A member that claims a job holds a *lease* on it, which hides the
+//! job from other members for a limited time.
 //!
 //! Servers cache the groups. Every change updates [`version`] under [`super::lock_hub`], so a
-//! single read validates the cache.
+//! single read shows whether the cache is current.
+//!
+//! Columns whose names end in `place` hold hybrid logical clock (HLC) values.
 
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
@@ -35,13 +40,13 @@ pub struct Backfill {
     pub pattern: String,
     /// If set, only messages accepted by this server are copied.
     pub server: Option<u16>,
-    /// The hybrid logical clock (HLC) value after which copying resumes.
+    /// The HLC value after which copying resumes.
     pub after: u64,
     /// The last HLC value to copy.
     pub until: u64,
 }
 
-/// The state of the groups that every server checks periodically.
+/// A summary of all groups, which every server polls.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Status {
     /// See [`version`].
@@ -50,7 +55,7 @@ pub struct Status {
     pub needs_maintenance: bool,
 }
 
-/// Returns the version of the set of groups and their owners.
+/// Returns a number that changes whenever a group is created or deleted, or gets a new owner.
 pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
     sql.query_one("SELECT groups_version FROM hub", &[])?.get(0)
 }
@@ -134,7 +139,7 @@ pub fn set_owner(sql: &mut dyn Sql, group: GroupId, owner: Option<&str>) -> Resu
     .map(drop)
 }
 
-/// Deletes a group, and frees its name. Its jobs are left to [`purge`].
+/// Deletes a group and frees its name. [`purge`] deletes its jobs later.
 pub fn delete(sql: &mut dyn Sql, group: GroupId) -> Result<(), Error> {
     bump_version(sql)?;
     sql.execute(
@@ -149,8 +154,8 @@ pub fn delete(sql: &mut dyn Sql, group: GroupId) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Deletes up to `limit` jobs of a deleted group, and its queue once empty. Returns `false` if
-/// there was no group to purge.
+/// Picks a deleted group and deletes up to `limit` of its jobs. Also deletes its queue once that is
+/// empty. Returns `false` if there was no group to purge.
 pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
     let select =
         "SELECT queue FROM consumer_group WHERE name IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED";
@@ -197,8 +202,8 @@ pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error
     Ok(expired)
 }
 
-/// Returns the number of waiting and of leased jobs in a group. The cost is linear in the number of
-/// jobs.
+/// Returns the number of waiting jobs and the number of leased jobs in a group. The cost is linear
+/// in the number of jobs.
 pub fn count_jobs(sql: &mut dyn Sql, group: GroupId) -> Result<(u64, u64), Error> {
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
@@ -210,8 +215,8 @@ pub fn count_jobs(sql: &mut dyn Sql, group: GroupId) -> Result<(u64, u64), Error
 /// A job's sort key within its queue: the due time and the id.
 pub type JobOrder = (i64, i64);
 
-/// Returns the last `limit` jobs of a group before `before`, in descending order, with their sizes
-/// in bytes.
+/// Returns up to `limit` of a group's jobs that sort before `before`, in descending order. Each is
+/// given as its sort key and its size in bytes.
 pub fn job_sizes(
     sql: &mut dyn Sql,
     group: GroupId,
@@ -226,8 +231,8 @@ pub fn job_sizes(
         .collect()
 }
 
-/// Locks a group's first `limit` unleased jobs up to `until`. Returns their leases and attempt
-/// counts.
+/// Locks a group's first `limit` jobs that are not leased and sort no later than `until`. Returns a
+/// [`Lease`] that identifies each job, and its attempt count.
 pub fn lock_waiting(
     sql: &mut dyn Sql,
     group: GroupId,
@@ -263,7 +268,7 @@ pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<Vec<GroupI
         .collect()
 }
 
-/// Adds jobs to each group, skipping keys that the group already has. See
+/// Adds `jobs` to each group, skipping any job whose key is already in that group's queue. See
 /// [`crate::Transaction::enqueue_for_groups`].
 pub(crate) fn enqueue(
     sql: &mut (impl Sql + ?Sized),
@@ -314,8 +319,8 @@ pub fn dead_letter(sql: &mut dyn Sql, job: i64, metadata: &str) -> Result<(), Er
     sql.execute(update, &[&job, &queue, &metadata]).map(drop)
 }
 
-/// Adds `bytes` to the dead letter usage of `scope`. Returns `false`, and adds nothing, if the
-/// usage would exceed `limit`.
+/// Charges `bytes` to the dead letter quota named `scope`. Returns `false`, and charges nothing, if
+/// its usage would exceed `limit`.
 pub fn charge_dead_letter(
     sql: &mut dyn Sql,
     scope: &str,
@@ -412,8 +417,8 @@ pub fn advance_backfill(
 }
 
 fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
-    // Add the time instead of incrementing, so that versions lost in a failover are not reused for
-    // different groups.
+    // Add the current time instead of 1, so that a version that was lost in a failover is not
+    // reused for a different set of groups.
     sql.execute(
         "UPDATE hub SET groups_version = (groups_version + now_ms()) % 2000000000 + 1",
         &[],

@@ -1,9 +1,10 @@
-//! History queries.
+//! Queries on the stored messages of channels.
 //!
 //! Messages are ordered by their hybrid logical clock (HLC) value, which is the column `place`.
-//! Durable messages have the server number 0, and their HLC value is their *position* in commit
-//! order. All other messages are *write-behind*: they are stored after they have been delivered.
-//! Forward reads merge both kinds, and backward reads return the newest messages of one channel.
+//! Durable messages, whose channel has the column `kept` set, have the server number 0. Their HLC
+//! value is their *position* in commit order. All other messages are *write-behind*: they are
+//! stored after they have been delivered. Forward reads merge both kinds, and backward reads return
+//! the newest messages of one channel.
 //!
 //! A read first finds the HLC values and sizes of matching messages, and then fetches the messages
 //! that fit in the page. Each statement has only one usable index, so that a plan cached for an
@@ -14,14 +15,14 @@ use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transac
 use hubbub_shared::message::id::MessageId;
 use std::collections::HashSet;
 
-/// A scan across all channels reads at most this many times the page size.
+/// A scan across all channels reads at most this many pages of rows in order to fill one page.
 const SCAN_FACTOR: usize = 4;
 /// Queries for up to this many channels use the per-channel index for durable messages, instead of
 /// scanning all channels.
 const MAX_INDEXED_CHANNELS: usize = 8;
-/// Maximum channels per statement, to bound memory use.
+/// The maximum number of channels in one statement. Bounds memory use.
 const MAX_CHANNELS: usize = 10_000;
-/// Maximum messages per page of [`newest`], to bound memory use.
+/// The maximum number of messages that [`newest`] returns. Bounds memory use.
 const MAX_NEWEST: usize = 50_000;
 
 /// The parameters of a forward [`read`].
@@ -156,8 +157,8 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
     sql.execute(upsert, &[&hlc]).map(drop)
 }
 
-/// Returns the channels and patterns that may have lost messages newer than `after` because a
-/// channel's row was evicted. Each comes with the greatest id that could have been lost.
+/// Returns the `patterns` that may have lost messages newer than `after` because a channel's row
+/// was evicted. Each is paired with the greatest id that could have been lost.
 ///
 /// The watermark does not record which channels were evicted. The result therefore includes every
 /// pattern with wildcards, and every channel whose row may have been created since `after`.
@@ -179,10 +180,11 @@ pub fn possible_evictions<'a>(
     };
 
     let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
+    // Select the channels that already existed at `after`. `stays` means permanent.
     let select =
         "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
         OR (SELECT min(place) FROM message WHERE message.channel = channel.id) <= $2)";
-    // Add one, because a read may start just before its cursor.
+    // Add one, because `after` may lie just before the message at which the client resumes.
     let rows = sql.query(
         select,
         &[
@@ -227,7 +229,7 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
             )?
         }
         None => {
-            // The constant condition selects the partial index.
+            // The redundant `evicted_place > 0` lets the planner use the partial index.
             let select =
                 "SELECT name, evicted_place, kept FROM channel WHERE evicted_place > 0 AND evicted_place > $1
                 AND evicted_place > CASE WHEN kept THEN $2 ELSE CAST($3 AS BIGINT) END AND name IS NOT NULL";
@@ -323,14 +325,14 @@ pub fn newest(
     Ok(page)
 }
 
-/// Returns the first page of a query, ordered by id. Continue from [`Page::resume_after`], even if
-/// the page is empty.
+/// Returns the first page of a query, ordered by id. The caller must continue from
+/// [`Page::resume_after`], even if the page is empty.
 ///
-/// Reading a page scans the channel names at most once. That scan is avoided if the query matches
-/// at least a few percent of all messages.
+/// Each call scans the names of all channels at most once, and only if the query matches less than
+/// a few percent of all messages.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
-    // A query without `after` reads durable messages for live delivery, which must include expired
-    // ones.
+    // A query without `after` reads durable messages for delivery to live subscribers, which must
+    // receive them even if they have expired.
     let expiry = if query.after.is_some() {
         reader.expiry()
     } else {
@@ -390,7 +392,8 @@ enum Source {
     Staged,
 }
 
-/// Selects the keys of the first `$3` messages with HLC values in `($1, $2]`.
+/// Selects the HLC value, size and channel name of the first `$3` messages with HLC values in
+/// `($1, $2]`.
 macro_rules! select_keys {
     ($from_where:literal) => {
         concat!(
@@ -408,7 +411,7 @@ struct Search<'a> {
     query: &'a Query<'a>,
     /// The HLC value, size and source of each message found so far.
     found: Vec<(u64, usize, Source)>,
-    /// The last HLC value covered by all scans so far, if any of them stopped early.
+    /// The HLC value up to which every scan so far is complete, or `None` if no scan stopped early.
     end: Option<u64>,
 }
 
@@ -512,12 +515,12 @@ impl Search<'_> {
 
     /// Finds write-behind messages using the per-channel index.
     fn scan_channels(&mut self, after: u64, ids: &[i64]) -> Result<(), Error> {
-        // Narrow the range of HLC values first, so that only about one page has to be sorted.
+        // Narrow the range of HLC values first, so that only about one page has to be sorted:
         //
         // Find the nth message of each channel, and choose k such that k * n messages fill a page.
-        // Take the k channels whose nth message comes earliest. The page ends no later than the
-        // last of these k messages. No other channel has more than n messages before that point, so
-        // repeat the step for these k channels with a greater n.
+        // The k channels whose nth message comes earliest fill the page on their own, so it ends no
+        // later than the last of these k messages. No other channel has more than n messages before
+        // that point, so repeat the step for only these k channels, with a greater n.
         let select_nth =
             "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
                 AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)

@@ -1,4 +1,5 @@
-//! Offline direct messages: one durable queue per account, whose jobs are charged to their senders.
+//! Stores direct messages for accounts that are offline. Each account has one durable queue, and
+//! each message counts toward its sender's quota.
 //!
 //! Accounts are identified by their case-folded names.
 
@@ -17,7 +18,7 @@ pub struct Envelope {
     pub at_ms: i64,
 }
 
-/// Inbox usage, in total and for one sender and one recipient.
+/// The storage that inboxes use: in total, and broken down for one sender and one recipient.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
     /// The number of messages in all inboxes.
@@ -66,7 +67,8 @@ pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
     Ok(Some(id))
 }
 
-/// Stores a message from the tenant `sender`, replacing any message with the same key.
+/// Stores a message, replacing any message with the same key. `sender` is the id of the sending
+/// tenant.
 pub fn push(
     sql: &mut dyn Sql,
     inbox: QueueId,
@@ -121,8 +123,8 @@ pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Returns the job owner string for a sender's messages. Deleting an account deletes the jobs that
-/// it owns. Its sent messages must survive, so they use a different owner string.
+/// Returns the job owner for a sender's messages. It differs from the owner of the account's other
+/// jobs, because these are deleted with the account, whereas its sent messages must survive.
 fn owner(sender: u64) -> String {
     format!("$sender/{sender}")
 }

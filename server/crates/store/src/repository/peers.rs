@@ -7,10 +7,10 @@
 use crate::{Error, Sql};
 use std::time::Duration;
 
-/// How long a row lasts without renewal.
+/// How long a server's row remains if the server does not renew it.
 const EXPIRY_MS: i64 = 300_000;
-/// How long a new secret is accepted before servers start using it. All servers must have read it
-/// by then.
+/// How long servers accept a new secret before they start authenticating with it themselves. All
+/// servers must have read it by then.
 pub const ROTATION_DELAY: Duration = Duration::from_secs(5);
 /// How long the previous secret remains valid after [`ROTATION_DELAY`].
 pub const ROTATION_OVERLAP: Duration = Duration::from_secs(30);
@@ -21,7 +21,7 @@ pub struct Peer {
     /// The run ID, a UUID.
     pub id: String,
     pub name: String,
-    /// The address for cluster links, as `IP:PORT`.
+    /// The address on which the server accepts connections from its peers, as `IP:PORT`.
     pub address: String,
     /// The time of the last renewal, in milliseconds since the Unix epoch. Ignored by [`register`].
     pub renewed_ms: i64,

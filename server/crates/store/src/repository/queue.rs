@@ -1,4 +1,5 @@
-//! The durable job queue, from which any server can claim jobs under a lease.
+//! The durable job queue. Any server can claim a job, which gives it a *lease*: the exclusive right
+//! to process the job for a limited time.
 //!
 //! Claiming a job moves its due time to the end of the lease, so the job of a failed consumer
 //! automatically becomes due again. Each claim increments the job's fencing token, which
@@ -9,8 +10,8 @@ use crate::{Error, Param, Row, Sql, ToParam};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The bytes charged per job in addition to its metadata and payload, as an estimate of its row and
-/// index entries.
+/// The quota bytes charged for each job in addition to its metadata and payload. Estimates the size
+/// of its row and index entries.
 pub const JOB_OVERHEAD: usize = 256;
 
 /// The id of a queue. It is never reused.
@@ -84,7 +85,7 @@ pub struct Lease {
     pub fence: i64,
 }
 
-/// The limits of one claim.
+/// The limits of one call to [`claim`].
 #[derive(Debug, Clone, Copy)]
 pub struct ClaimLimits {
     /// The maximum number of jobs.
@@ -147,7 +148,7 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
         .map(drop)
 }
 
-/// Leases the due jobs with the earliest due times, and returns them in that order.
+/// Leases jobs that are due, and returns them in the order of their due times, earliest first.
 pub fn claim(sql: &mut dyn Sql, queue: QueueId, limits: ClaimLimits) -> Result<Vec<Job>, Error> {
     let select = "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
         ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED";
@@ -304,7 +305,7 @@ pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Er
     })
 }
 
-/// Counts the jobs of all queues whose names match a `LIKE` pattern, up to `limit`.
+/// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
 pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64, Error> {
     let select =
         "SELECT count(*) FROM

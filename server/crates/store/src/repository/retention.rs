@@ -5,6 +5,9 @@
 //! logical clock (HLC) value is the column `place`, and `place >> 13` is its time in milliseconds.
 //! That time is normally within `MAX_SKEW_MS` of the message's timestamp, so a channel's expired
 //! messages come first in HLC order. The partial index `message_skewed` covers the exceptions.
+//!
+//! In the schema, `kept` means durable and `stays` means permanent. `keep_ms` and `keep_bytes` are
+//! the retention limits, and the table `once` stores idempotency keys.
 
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
@@ -21,17 +24,19 @@ const EXPIRY_STEPS: i64 = 720;
 /// How long a deleted channel's tombstone is retained, in milliseconds. Allows for a server that is
 /// offline for a month.
 const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
-/// Maximum messages deleted per call to [`trim`].
+/// The maximum number of messages that one call to [`trim`] deletes.
 const MAX_TRIMMED: usize = 25_000;
-/// Maximum channels cleaned per transaction. Their publishers block until it commits.
+/// The maximum number of channels that one transaction cleans. Their publishers block until it
+/// commits.
 const MAX_CHANNELS: usize = 100;
-/// Maximum channels selected per sweep, which is a scan of the sizes of all channels.
+/// The maximum number of channels that one *sweep* selects. A sweep scans the sizes of all channels
+/// to find the oversized ones.
 const MAX_SWEEP_CHANNELS: usize = 10_000;
 /// The size of a database page. Deleting this many bytes costs as much as deleting one short
 /// message.
 const PAGE_BYTES: i64 = 4_096;
 
-/// A size metric, given as the weight per byte and the weight per message.
+/// A way to measure a channel's size: the weight of each byte, and the weight of each message.
 #[derive(Clone, Copy)]
 struct SizeMetric(i64, i64);
 
@@ -76,7 +81,7 @@ impl Expiry {
     };
 }
 
-/// The combined limits for all non-durable channels.
+/// The limits on all non-durable channels together.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
     /// The maximum disk usage of messages, in bytes.
@@ -105,7 +110,7 @@ pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Erro
 /// bytes).
 ///
 /// Does nothing until a limit is exceeded by 25%, because deleting in batches modifies half as many
-/// pages.
+/// pages as deleting one message at a time.
 pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result<(), Error> {
     if needs_trim(sql.channel_state(name)?, limits) {
         sql.flush_channel(name)?;
@@ -183,7 +188,8 @@ impl Cleaner {
             let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
             self.select_oversized(sql, budget)?;
             if evicted_hlc > 0 {
-                // The remaining work locks channels, so it needs a separate transaction.
+                // Raising the watermark and then locking channels could deadlock, so leave the
+                // remaining work to the next transaction.
                 return raise_watermark(sql, evicted_hlc).map(|()| true);
             }
         }
@@ -256,8 +262,8 @@ impl Cleaner {
             return Ok(());
         }
 
-        // Compute `target_size` by water-filling. Add channels in descending order of size, until
-        // shrinking all of them to one common size frees `excess_bytes`.
+        // Compute `target_size`. Select channels in descending order of size, until shrinking all
+        // selected channels to one common size frees `excess_bytes`.
         let select_largest =
             "SELECT id, bytes + $1 * messages AS size FROM channel
             WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
@@ -405,8 +411,8 @@ impl LockedChannel {
 /// finished.
 struct Deleter<'a> {
     sql: &'a mut dyn Sql,
-    /// The remaining budget. A short message costs 1, and each [`PAGE_BYTES`] of its size costs 1
-    /// more.
+    /// The remaining work budget. Each message costs 1, plus 1 for every [`PAGE_BYTES`] of its
+    /// size.
     remaining: usize,
 }
 
@@ -485,7 +491,8 @@ impl Deleter<'_> {
             return Ok(());
         }
 
-        // Messages from different servers can have the same HLC value.
+        // Check the timestamp again, because messages from different servers can have the same HLC
+        // value.
         let delete = "DELETE FROM message WHERE channel = $1 AND place = ANY($2) AND at_ms < $3 RETURNING \
              message.bytes";
         for row in self.sql.query(delete, &[&channel.id, &hlcs, &cutoff_ms])? {

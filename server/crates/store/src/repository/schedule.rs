@@ -17,7 +17,7 @@ pub struct Summary {
     pub bytes: usize,
 }
 
-/// Stores a schedule, replacing any whose job has the same key.
+/// Stores a schedule, replacing any existing schedule whose job has the same key.
 pub fn put(
     sql: &mut dyn Sql,
     queue: QueueId,
@@ -66,7 +66,7 @@ pub fn summaries(
         .collect()
 }
 
-/// Returns the size of all schedules in bytes. The cost is linear in their number.
+/// Returns the total size of all schedules in bytes. The cost is linear in their number.
 pub fn total_bytes(sql: &mut dyn Sql) -> Result<usize, Error> {
     sql.query_one(
         "SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM schedule",

@@ -1,12 +1,14 @@
 //! A write-back cache of channel rows, so that inserting a message requires no reads. Modified rows
 //! are written once, at commit.
+//!
+//! In the schema, `place` is a hybrid logical clock (HLC) value, and `kept` means durable.
 
 use crate::ChannelState;
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 use std::collections::HashMap;
 
-/// The cache is cleared when it exceeds this many channels. That is up to 3 MB, which cannot be
-/// reclaimed under memory pressure.
+/// The cache is cleared when it exceeds this many channels. They occupy up to 3 MB, which the
+/// server cannot reclaim under memory pressure.
 const MAX_CHANNELS: usize = 12_000;
 
 /// The cached columns of a channel's row.
@@ -18,7 +20,8 @@ pub(crate) struct CachedChannel {
     pub durable_seq: u64,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
-    /// The version of the channel metadata feed at which the channel was last deleted, or 0.
+    /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
+    /// was.
     pub deleted_version: i64,
     /// The total number of messages ever published.
     pub published: u64,
@@ -26,7 +29,8 @@ pub(crate) struct CachedChannel {
     pub messages: u64,
     pub bytes: u64,
     pub last_hlc: u64,
-    /// The hybrid logical clock (HLC) value of the last non-durable (write-behind) message.
+    /// The HLC value of the last non-durable message. Such messages are stored after their delivery
+    /// (write-behind).
     pub write_behind_hlc: u64,
     /// A lower bound on the message timestamps, or `None` if there are no messages. Unlike the
     /// counters, it is written to the database as soon as it changes.

@@ -1,5 +1,8 @@
 //! The integrity check behind `hubbubd check --database`. Safe to run while a server is using the
 //! database.
+//!
+//! In the schema, `place` is a hybrid logical clock (HLC) value, and `stays` marks a permanent
+//! channel.
 
 use super::SqliteReader;
 use super::database::check_consistency;
@@ -27,7 +30,8 @@ pub struct CheckReport {
     pub inconsistencies: Vec<String>,
 }
 
-/// Queries that return one description per inconsistency.
+/// Queries that return one description per inconsistency. They compare each channel's counters with
+/// the temporary table `found`, which summarizes the messages that actually exist.
 const CONSISTENCY_CHECKS: &[&str] = &[
     "SELECT format('%s has %d messages of %d bytes, but counts %d of %d', name,
         ifnull(found, 0), ifnull(size, 0), messages, bytes)

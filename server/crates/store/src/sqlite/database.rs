@@ -43,9 +43,10 @@ pub struct Sqlite {
     pub(super) connection: Connection,
     pub(super) writer: WriterState,
     cleaner: Cleaner,
-    /// See [`Database::origin`].
+    /// The name that identifies this database as the source of sequence numbers.
     origin: String,
     durability: Durability,
+    /// The cross-process write lock, and this process's index among those that have the file open.
     /// `None` for an in-memory database.
     locks: Option<(WriteLock, Slot)>,
 }
@@ -135,14 +136,15 @@ impl Sqlite {
         let guard = lock.acquire(BUSY_TIMEOUT)?;
         let slot = Slot::acquire(&files, &guard)?;
         if slot.is_alone(&files, &guard) {
-            // Remove crashed servers from the registry. Stale rows only delay startup, so ignore
-            // errors such as a full disk.
+            // No other process is running, so every row of `peer` belongs to a crashed server.
+            // Stale rows only delay startup, so ignore errors such as a full disk.
             let _ = connection.execute("DELETE FROM peer WHERE true", []);
         }
         let mut database = Sqlite::from_connection(connection, files, Some((lock, slot)))?;
         drop(guard);
-        // Merge the staging table first. The server restores its channel counters from the
-        // `channel` table, which does not count staged messages.
+        // Merge the staging table, which buffers recent messages, before anything is read. The
+        // server restores its channel counters from the `channel` table, which does not count
+        // staged messages.
         database.merge_staged(None);
         Ok(database)
     }
@@ -153,6 +155,7 @@ impl Sqlite {
         locks: Option<(WriteLock, Slot)>,
     ) -> Result<Sqlite, Error> {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
+        // The schema calls a hybrid logical clock (HLC) value a `place`.
         let select =
             "SELECT number, origin,
             max((SELECT max(last_place) FROM server), (SELECT ifnull(max(last_place), 0) FROM channel),
@@ -375,8 +378,8 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     // A corrupt file must be left unchanged for recovery.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let version = check_compatibility(&connection, files)?;
-    // Hold the write lock only for migrations, so that other servers do not wait for the integrity
-    // check.
+    // Release the write lock unless migrations are pending, so that other servers do not wait for
+    // the integrity check.
     let _guard = (version < LATEST_VERSION).then_some(guard);
     let is_new = version == 0;
     if is_new && !may_create {
@@ -397,7 +400,7 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     // each of them twice.
     connection.pragma_update(None, "temp_store", "MEMORY")?;
 
-    // Corruption in these tables must never grant access.
+    // Always check the access control tables, because corruption in them could grant access.
     for table in [
         "access",
         "account_name",
@@ -465,8 +468,8 @@ fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the schema version. Rejects, without modifying it, a file from another application or a
-/// newer version of Hubbub.
+/// Returns the schema version. Fails, without modifying the file, if it belongs to another
+/// application or a newer version of Hubbub.
 pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Result<usize, Error> {
     let path = files.database.display();
     let version = schema::version(connection)?;

@@ -1,4 +1,5 @@
-//! Runs the shared statements of [`crate::sql`] on SQLite.
+//! Translates the statements that both backends share (see [`crate::sql`]) to SQLite syntax, and
+//! runs them.
 
 use crate::{Param, Row, ToParam, Value};
 use rusqlite::types::{Null, ValueRef};
@@ -121,7 +122,7 @@ fn translate(sql: &str) -> String {
     translated
 }
 
-/// Translates a shared migration. `AUTOINCREMENT` keeps ids from being reused, as a sequence does.
+/// Translates a shared migration. Like a PostgreSQL sequence, `AUTOINCREMENT` never reuses an id.
 pub(super) fn translate_migration(sql: &str) -> String {
     // The history tables are `STRICT`, which does not allow `BIGINT`.
     let translate_column = |line: &str| {

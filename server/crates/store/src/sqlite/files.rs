@@ -1,4 +1,4 @@
-//! Paths and permissions of the database file and its companion files.
+//! Paths and permissions of the database file and its companion files, such as `hubbub.db-wal`.
 //!
 //! This module must never open an existing database file, because closing the descriptor would
 //! release SQLite's POSIX locks on it.

@@ -30,7 +30,8 @@ struct Shared {
     acquired: Condvar,
 }
 
-/// The state of the helper thread that blocks in `flock`, which does not support timeouts.
+/// The state of the helper thread that blocks in `flock`. The thread is needed because `flock` has
+/// no timeout.
 #[derive(Debug)]
 enum Waiter {
     Idle,
@@ -239,6 +240,7 @@ mod tests {
         let [first, second] = [(); 2].map(|()| Slot::acquire(&files, &guard).unwrap());
         assert!(!second.is_alone(&files, &guard));
 
+        // A duplicate descriptor, like that of a forked child, must not keep the slot locked.
         let _inherited = first.file.try_clone().unwrap();
         drop(first);
         assert!(second.is_alone(&files, &guard));

@@ -12,16 +12,17 @@ use std::path::Path;
 const ALWAYS_USED: &[&str] = &["queue", "mqtt_feed"];
 
 impl Sqlite {
-    /// Merges the history of the database in `source` into this one, and copies its other data into
-    /// the tables from which the server imports it at startup. Ids are preserved, and the source is
-    /// not modified. If the two databases conflict, a deletion takes precedence.
+    /// Merges the history of the database in `source` into this one. Its other data is copied to
+    /// intermediate tables, which the server imports at startup. Ids are preserved, and the source
+    /// is not modified. If one database has deleted something that the other contains, the deletion
+    /// wins.
     ///
     /// Runs as a single transaction. Returns `false` if the source was already merged.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Other`] if the source was already upgraded and contains more than history, or
-    /// is a copy of a merged database.
+    /// is a copy of a database that was merged earlier.
     pub fn merge(&mut self, source: &Path) -> Result<bool, Error> {
         // The source's schema must be migrated first. Do that on a copy, so that the source is not
         // modified.

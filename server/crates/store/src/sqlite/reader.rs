@@ -14,7 +14,8 @@ use std::path::Path;
 pub struct SqliteReader {
     connection: Connection,
     files: Files,
-    /// This server's number, or `None` if the reader does not belong to a server.
+    /// The number that identifies this server in message ids, or `None` if the reader does not
+    /// belong to a server.
     server: Option<u16>,
     expiry: Expiry,
 }
@@ -133,8 +134,9 @@ impl Reader for SqliteReader {
     }
 
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        // Only the server in slot 0 restores the `published` counts, because channel lists add up
-        // the counts of all running servers.
+        // Only the first server on the file (slot 0) restores the `published` counts, because
+        // channel lists add up the counts of all running servers. `stays` means permanent, and
+        // `kept` means durable.
         let select =
             "SELECT name, created_ms, last_seq,
                 CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0) THEN 0 ELSE published END,

@@ -13,8 +13,8 @@ const PAGE_BYTES: u64 = 4_096;
 /// a small disk, a quarter of the disk is reserved instead.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
 const MAX_LOG_PAGES: u64 = 4_000;
-/// No limit applies while at least this much disk space is free. The amount is too large to be used
-/// up within [`RECHECK_INTERVAL`].
+/// No limit applies while at least this much disk space is free. Writes cannot use up that much
+/// within [`RECHECK_INTERVAL`].
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// SQLite's largest `max_page_count`.
@@ -32,10 +32,11 @@ pub(super) enum Purpose {
     Deletion = 2,
 }
 
-/// The size limit of one connection.
+/// The limit on the database size, as applied to one connection.
 #[derive(Debug, Default)]
 pub(super) struct SpaceLimit {
-    /// The page limit for [`Purpose::Messages`] and the reserve in pages, or `None` if unlimited.
+    /// The maximum number of pages for [`Purpose::Messages`] and the number of reserved pages, or
+    /// `None` if there is no limit.
     pages: Option<(u64, u64)>,
     /// The `max_page_count` that is currently set on the connection.
     applied: Option<u64>,

@@ -6,6 +6,8 @@
 //! channel share those pages. `staged_message` has no index, so a commit appends to a single page.
 //! Its rows are merged into `message` thousands at a time. Until then, readers scan them, and the
 //! channel's counters exclude them.
+//!
+//! The column `place` holds a message's hybrid logical clock (HLC) value.
 
 use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
@@ -35,7 +37,7 @@ pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Re
     else {
         return Ok(false);
     };
-    // The timestamp may be from a clock that was ahead.
+    // Use the absolute difference, because the timestamp may be from a clock that was ahead.
     let is_old = |expiry: Expiry| (expiry.now_ms - at_ms).abs() > expiry.max_age_ms.min(MAX_AGE_MS);
     Ok(expiry.is_none_or(|expiry| expiry != Expiry::NEVER && is_old(expiry)))
 }
@@ -65,8 +67,8 @@ impl SqliteTransaction<'_> {
         };
 
         // The channel's row does not count staged messages, but must keep showing that the channel
-        // has messages. So stage only if the row counts a recent message, which will outlive the
-        // next merge. `>> 13` converts a hybrid logical clock (HLC) difference to milliseconds.
+        // has messages. So stage only if the row counts a message that is recent enough to outlive
+        // the next merge. `>> 13` converts an HLC difference to milliseconds.
         let has_recent_message = cached.messages > 0
             && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
         if cached.is_durable || !has_recent_message || needs_trim(cached.state(), limits) {
@@ -171,7 +173,7 @@ impl SqliteTransaction<'_> {
             return Ok(names);
         }
 
-        // Sorted, so that the rows of a channel share their pages.
+        // Insert in sorted order, so that the rows of each channel end up on the same pages.
         let columns = "channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, \
              payload, payload_bytes";
         let insert = format!(

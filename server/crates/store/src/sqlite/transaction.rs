@@ -1,4 +1,7 @@
 //! SQLite write transactions, and the state that the writer caches between them.
+//!
+//! In the schema, `place` is a hybrid logical clock (HLC) value, `kept` means durable, and `stays`
+//! means permanent. The table `once` stores idempotency keys, with their prefix in `stem`.
 
 use super::channel_cache::{CachedChannel, ChannelCache};
 use super::dialect;
@@ -19,7 +22,7 @@ pub(crate) struct WriterState {
     pub files: Files,
     pub channels: ChannelCache,
     pub(super) space: SpaceLimit,
-    /// The number of this process in message ids.
+    /// The number that identifies this server in message ids.
     pub server: u16,
     /// Whether this process stores the number of messages published to each channel. Channel lists
     /// add up the counts of all running servers, so only one server may store and restore them.
@@ -30,7 +33,7 @@ pub(crate) struct WriterState {
     /// values.
     pub(super) versions: Option<Versions>,
     /// The most recently used row of the `origin` table, which assigns an id to each
-    /// [`Record::origin`].
+    /// [`Record::origin`] (the name of a source of sequence numbers).
     last_origin: Option<(Box<str>, i64)>,
     pub last_hlc: u64,
     /// Whether an I/O error requires the write-ahead log to be restarted before the next
@@ -38,7 +41,7 @@ pub(crate) struct WriterState {
     pub needs_wal_reset: bool,
 }
 
-/// The values that every durable commit needs.
+/// The hub-wide counters that every commit of durable messages reads.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
     /// The position of the last durable message in the global order.
@@ -234,8 +237,9 @@ impl<'a> SqliteTransaction<'a> {
         })
     }
 
-    /// Unlinks a channel from its name, which hides its messages until `clean` deletes them.
-    /// Returns the last sequence number and the last durable sequence number.
+    /// Removes the name from a channel's row, which hides its messages until `clean` deletes them.
+    /// Deletes the row if it has no messages. Returns the last sequence number and the last durable
+    /// sequence number.
     fn unlink_channel(&mut self, name: &str) -> SqliteResult<(u64, u64)> {
         let Some(cached) = self.writer.channels.find(self.connection, name)? else {
             return Ok((0, 0));
@@ -312,6 +316,7 @@ impl Sql for SqliteTransaction<'_> {
 }
 
 impl Transaction for SqliteTransaction<'_> {
+    /// The new sequence number is greater than `floor`, the last one in the server's memory.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
         let stores_publish_counts = self.writer.stores_publish_counts;
         self.insert_message(channel, record, |cached| {
@@ -537,8 +542,8 @@ impl Drop for SqliteTransaction<'_> {
     }
 }
 
-/// Returns the sequence number of the stored message with this id, if any. Skips the query for a
-/// new message.
+/// Returns the sequence number of the stored message with this HLC value and server number, if any.
+/// Skips the query if `hlc` is newer than the channel's last message.
 fn find_seq(
     connection: &Connection,
     cached: &CachedChannel,

@@ -4,7 +4,8 @@ use super::SqliteReader;
 use crate::{Error, Replication, Watch};
 use std::time::Duration;
 
-/// Applications cannot publish through an SQLite file, and it has no replicas.
+/// There is nothing to monitor, because SQLite has no replicas and does not support publishing
+/// through SQL.
 impl Watch for SqliteReader {
     fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
         std::thread::sleep(timeout);

@@ -64,7 +64,8 @@ pub fn add(
     Ok(accepted.len())
 }
 
-/// Deletes completed jobs whose leases are still valid, and releases their quota.
+/// Deletes completed jobs and releases their quota. Skips any job whose lease (the consumer's
+/// exclusive claim) is no longer valid.
 pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
     lock_hub(sql)?;
     let mut by_fence = HashMap::<i64, Vec<i64>>::new();

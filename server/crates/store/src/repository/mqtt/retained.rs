@@ -47,7 +47,8 @@ pub struct SaveOutcome {
     pub now_ms: i64,
     /// The publish time of each update on the database clock, in input order.
     pub published_ms: Vec<i64>,
-    /// The channels that already had a later update, with their current message.
+    /// The channels whose update was skipped because a later one was already stored, each with its
+    /// current message.
     pub superseded: Vec<(String, Option<Retained>)>,
 }
 
@@ -63,7 +64,7 @@ pub struct Summary {
     pub expires_ms: Option<i64>,
 }
 
-/// Applies updates to distinct channels, skipping any that are superseded by a later stored update.
+/// Applies updates, each to a different channel. Skips an update if a later one is already stored.
 pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
     lock_hub(sql)?;
     let now = Instant::now();
@@ -117,7 +118,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
     })
 }
 
-/// Applies the state that a channel had at `at_ms`, unless a later one is stored.
+/// Sets or deletes a channel's retained message as of `at_ms`, unless a later update is stored.
 pub fn import(
     sql: &mut dyn Sql,
     channel: &str,

@@ -1,9 +1,9 @@
 //! The undelivered messages of MQTT sessions, stored as keyed jobs in one durable queue per
 //! session.
 //!
-//! Only the connection with the session's current fencing token consumes the queue, so jobs are not
-//! leased. The consumer reads with a cursor instead. Each job's due time field holds its position
-//! in the queue, and positions are assigned in commit order.
+//! Only the connection with the session's current fencing token consumes the queue. It therefore
+//! does not need to claim jobs, and reads them with a cursor instead. Each job's `due_ms` field
+//! holds its position in the queue, and positions are assigned in commit order.
 //!
 //! A database crash or failover can roll back commits that a cursor has already passed. Positions
 //! are therefore derived from the database clock, so that the positions of lost jobs are never
@@ -16,16 +16,16 @@ use crate::repository::queue::{self, Job, NewJob, Usage};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// Positions per millisecond of the database clock. No queue receives jobs this fast, so positions
-/// never run ahead of the clock.
+/// The number of positions per millisecond of the database clock. No queue receives jobs this fast,
+/// so positions never run ahead of the clock.
 const POSITIONS_PER_MS: i64 = 1_000;
 
 /// The changes to one session's queue, applied in field order.
 #[derive(Debug, Default)]
 pub struct Writes<'a> {
-    /// New jobs, with keys.
+    /// The jobs to add. Each has a key.
     pub add: Vec<NewJob<'a>>,
-    /// The keys of jobs, and their new metadata.
+    /// The jobs to update, each as its key and its new metadata.
     pub update: Vec<(&'a str, &'a str)>,
     /// The keys of delivered jobs.
     pub remove: Vec<String>,
@@ -72,6 +72,7 @@ pub fn write(
         return Ok(missing);
     }
     lock_hub(sql)?;
+    // The column `holder` names the server that the session's client is connected to.
     let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued,
                     queued_bytes, last_position, coalesce(bytes, 0),
                     (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
@@ -168,13 +169,13 @@ pub struct Backlog {
     pub key: String,
     /// The position of the last job.
     pub last_position: i64,
-    /// The fencing token of the last connection that missed a message, or 0. See
-    /// [`record_overflow`].
+    /// The fencing token of the last connection that missed a message because the queue was full,
+    /// or 0. See [`record_overflow`].
     pub overflow_token: i64,
 }
 
-/// Returns the sessions connected to one server that have queued jobs or have missed a message.
-/// `server_origin` identifies the current run of that server.
+/// Returns the sessions that are connected to one server, and that have queued jobs or have missed
+/// a message. `server_origin` is the unique name that the server received when it started.
 pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
@@ -216,7 +217,7 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
 }
 
 /// Recomputes a session's queue usage and charges it to `owner`. This corrects the double counting
-/// of writes that were retried after an in-doubt commit.
+/// of writes that were retried after an unconfirmed commit.
 pub(crate) fn recount(sql: &mut dyn Sql, session: SessionId, owner: &str) -> Result<(), Error> {
     let old = sql.query_one(
         "SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1",

@@ -2,6 +2,9 @@
 //! [`super::session_queue`].
 //!
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
+//!
+//! In the schema, `holder` is the server that the client is connected to, and `left_ms` is the time
+//! of the last disconnect.
 
 use super::{redeliveries, session_queue};
 use crate::repository::feed::{self, Changes, FeedCursor, Version};
@@ -16,10 +19,10 @@ pub(crate) const FEED: &str = "sessions";
 const ALL_VERSIONS: i64 = -1;
 /// The queue of session expiry timers. Pass its jobs to [`expire`].
 pub const EXPIRIES: &str = "mqtt/timers";
-/// The queue of delayed will timers. Each job's metadata is the will.
+/// The queue of timers for delayed will messages. Each job's metadata is the will message.
 pub const WILLS: &str = "mqtt/wills";
-/// The bytes charged per QoS 2 packet id that a client has not yet released, as an estimate of its
-/// row and index entry.
+/// The quota bytes charged for each QoS 2 packet id that a client has not yet released. Estimates
+/// the size of its row and index entry.
 pub const PACKET_BYTES: usize = 32;
 
 /// The id of a session and of its queue. It is never reused.
@@ -46,7 +49,8 @@ pub struct Identity {
     pub principal: String,
     /// The tenant that the session is charged to.
     pub owner: String,
-    /// The bytes that the will and the QoS 2 packet ids count toward the tenant's quota.
+    /// The size of the will message and the QoS 2 packet ids, which counts toward the tenant's
+    /// quota.
     pub extra_bytes: usize,
     /// The server that the client is connected to, if any. It is identified by its origin, a name
     /// that is unique to each start of a server.
@@ -93,7 +97,7 @@ pub struct Subscription {
     pub options: u16,
     /// The subscription identifier, or 0.
     pub identifier: u32,
-    /// Whether some retained messages have yet to be sent.
+    /// Whether some of the retained messages that match the filter have yet to be sent.
     pub lacks_retained: bool,
 }
 
@@ -110,11 +114,11 @@ pub enum Change {
     Receive(u16),
     /// Releases a QoS 2 packet id.
     Release(u16),
-    /// Records a disconnect and starts the expiry and will timers.
+    /// Records a disconnect, and starts the timers for the session's expiry and its will message.
     Detach {
         /// The seconds until the session expires. 0 deletes it immediately.
         expiry_s: u32,
-        /// The will delay in seconds, and the serialized will for [`WILLS`].
+        /// The delay in seconds and the serialized will message, to be queued in [`WILLS`].
         will: Option<(u32, String)>,
     },
     /// Reverts a [`Change::Detach`] made by a peer that wrongly considered this server dead.
@@ -149,7 +153,7 @@ pub struct AttachRequest {
     pub expected: Option<Fence>,
     /// Whether to discard the stored session.
     pub is_clean: bool,
-    /// Whether to also discard the stored session if it is past its expiry.
+    /// Whether to also discard the stored session if its expiry interval has elapsed.
     pub discard_if_expired: bool,
 }
 
@@ -164,7 +168,7 @@ pub struct AttachOutcome {
     pub subscriptions: Vec<Subscription>,
     /// The session's unreleased QoS 2 packet ids.
     pub received: Vec<u16>,
-    /// The delayed will of a discarded session, which the caller must publish.
+    /// The delayed will message of a discarded session, which the caller must publish.
     pub will: Option<String>,
 }
 
@@ -531,8 +535,8 @@ fn detach(
     })
 }
 
-/// Deletes a session and its queue. Its delayed will becomes due (MQTT 5.0 §3.1.3.2.2), and its
-/// shared-subscription messages are queued for redelivery to other members (§4.8.2).
+/// Deletes a session and its queue. Its delayed will message becomes due (MQTT 5.0 §3.1.3.2.2), and
+/// its shared-subscription messages are queued for redelivery to other subscribers (§4.8.2).
 fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
     let delete =
         "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
