@@ -19,11 +19,13 @@ pub const VERSION: u8 = 1;
 pub const SEAL_OVERHEAD: usize = 1 + 24 + 16;
 /// The encoded size of a [`PacketHeader`].
 pub const PACKET_HEADER_LEN: usize = 16 + 4 + 8;
-/// The associated data that separates gossip packets from other messages under the same key.
+/// The AEAD associated data that distinguishes gossip packets from other messages encrypted with
+/// the same key.
 const PACKET_AAD: &[u8] = b"hubbub gossip packet";
 /// The maximum clock skew accepted in the first packet from a sender, in milliseconds.
 pub const MAX_CLOCK_SKEW_MS: i64 = 60_000;
-/// The maximum number of replay windows. Four times the cluster size that gossip is tuned for.
+/// The maximum number of senders whose replay windows are tracked. This is four times the cluster
+/// size that gossip is tuned for.
 pub const MAX_SENDERS: usize = 4096;
 /// The size of a replay window, in packets. Covers about a minute of peak gossip.
 const WINDOW_SIZE: u64 = 1024;
@@ -103,7 +105,8 @@ impl fmt::Debug for KeyRing {
 }
 
 impl KeyRing {
-    /// Derives one key from each non-empty secret. If there is none, uses a publicly known key.
+    /// Derives one key from each non-empty secret. If there are no such secrets, uses a publicly
+    /// known key.
     pub fn new(cluster: &str, secrets: &[String]) -> KeyRing {
         let has_secret = secrets.iter().any(|s| !s.is_empty());
         let mut effective: Vec<&str> = secrets
@@ -128,7 +131,7 @@ impl KeyRing {
         }
     }
 
-    /// Replaces the set of admitted run IDs and, unless `secrets` is empty, the keys.
+    /// Replaces the set of admitted run IDs. Also replaces the keys, unless `secrets` is empty.
     pub fn update(&self, secrets: &[String], admitted: HashSet<Uuid>) {
         if !secrets.is_empty() {
             *self.keys.write() = secrets
@@ -147,7 +150,8 @@ impl KeyRing {
             .is_none_or(|admitted| admitted.contains(&run_id))
     }
 
-    /// Returns `true` if the keys are derived from a secret rather than publicly known.
+    /// Returns `true` if the keys are derived from a secret, and `false` if the publicly known key
+    /// is used.
     pub fn has_secret(&self) -> bool {
         self.has_secret
     }

@@ -18,13 +18,13 @@ use uuid::Uuid;
 /// If this server discovers within this time of starting that its name is taken, it shuts down.
 /// This applies only if the cluster has a secret.
 ///
-/// Joining takes a small fraction of this time. Later, clients depend on the server, so it keeps
-/// running without a link to the conflicting peer.
+/// Joining takes a small fraction of this time. After it has passed, clients depend on the server,
+/// so the server keeps running, without a link to the conflicting peer.
 const FATAL_CONFLICT_WINDOW: Duration = Duration::from_secs(30);
 /// How long a peer with a working link has to refute a report of its death.
 ///
-/// Servers that return from a partition spread such reports about healthy members. A refutation
-/// takes a second or two.
+/// After a partition heals, the servers that were cut off spread such reports about healthy
+/// members. A refutation takes a second or two.
 const REFUTATION_GRACE: Duration = Duration::from_secs(3);
 
 /// An action for the driver to perform. Effects must be applied in order.
@@ -316,7 +316,8 @@ impl Node {
         self.effects.push_back(effect);
     }
 
-    /// Removes the member `id` if it is in `awaiting_refutation`, and otherwise does nothing.
+    /// If the member `id` was reported dead and has not refuted the report, removes it. Otherwise
+    /// does nothing.
     fn remove_if_reported_dead(&mut self, now: Now, id: Uuid) {
         if let Some((member, _)) = self.awaiting_refutation.remove(&id) {
             self.remove_member(now, member, /* left */ false);

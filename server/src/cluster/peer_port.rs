@@ -70,8 +70,8 @@ fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
     Ok(socket)
 }
 
-/// Binds the configured address, falling back to the next free port if it is a default. Also
-/// returns the ports that were skipped.
+/// Binds the configured address. If its port is a default and is in use, falls back to the next
+/// free port. Also returns the ports that were skipped.
 pub(crate) fn bind_with_fallback<T>(
     configured: &MaybeDefault<SocketAddr>,
     bind: impl Fn(SocketAddr) -> io::Result<T>,
@@ -96,8 +96,8 @@ pub(crate) fn bind_with_fallback<T>(
     }
 }
 
-/// A stand-in for an arbitrary remote host in route lookups. Reserved for documentation (RFC 5737),
-/// and never sent to.
+/// A stand-in for an arbitrary remote host in route lookups. The address is reserved for
+/// documentation (RFC 5737), and no packets are sent to it.
 pub(crate) const ROUTE_PROBE_ADDR: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
@@ -133,10 +133,11 @@ pub(crate) fn on_loopback(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-/// Returns the source address of the route to `destination`. Connecting a UDP socket selects it
-/// without sending a packet.
+/// Returns the local IP address that the OS would use to reach `destination`. Connecting a UDP
+/// socket selects that address without sending a packet.
 fn source_ip_for(unspecified: IpAddr, destination: SocketAddr) -> io::Result<IpAddr> {
-    // A socket on all IPv6 addresses also accepts IPv4.
+    // A socket bound to `[::]` also accepts IPv4, so an IPv4 destination is always probed over
+    // IPv4.
     let unspecified = match destination {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => unspecified,

@@ -1,12 +1,12 @@
 //! Load balancing between the servers of a cluster.
 //!
-//! The balancer redirects new clients and the clients of a draining server. Other clients are never
-//! moved, so load evens out only as clients connect and disconnect. The balancer performs no I/O:
-//! its inputs are the gossiped load reports and its own recent decisions.
+//! The balancer redirects new clients, and the existing clients of a draining server. Other clients
+//! are never moved, so load evens out only as clients connect and disconnect. The balancer performs
+//! no I/O: its inputs are the gossiped load reports and its own recent decisions.
 //!
-//! A server's own load is exact, but its peers' reports are stale. When clients arrive faster than
-//! reports, every server overestimates its share and redirects some clients needlessly. No client
-//! is redirected more than once.
+//! A server knows its own load exactly, but its peers' reports are stale. When clients arrive
+//! faster than reports do, every server overestimates its share and redirects some clients
+//! needlessly. No client is redirected more than once.
 
 use super::membership::member::Load;
 use std::cmp::Ordering;
@@ -17,7 +17,8 @@ use uuid::Uuid;
 /// The maximum number of addresses in a redirect: the best server and two fallbacks.
 pub(crate) const MAX_TARGETS: usize = 3;
 
-/// How far a server must exceed its fair share before it redirects clients, in thousandths.
+/// How far a server must exceed its fair share before it redirects clients, in thousandths of the
+/// mean client count.
 ///
 /// A smaller margin would react to differences that stale reports cannot resolve; a larger one
 /// would tolerate a noticeable imbalance.
@@ -26,8 +27,8 @@ const MARGIN_PER_MILLE: f64 = 200.0;
 const MIN_MARGIN: f64 = 8.0;
 /// The score penalty for one saturated core, as a fraction of the mean client count.
 ///
-/// With this weight, CPU usage alone causes redirects only if it differs by at least 40% of a core.
-/// Servers under equal load differ by less than that.
+/// With this weight, CPU usage alone causes redirects only if two servers differ by at least 40% of
+/// a core. Servers under equal load differ by less than that.
 const CPU_WEIGHT: f64 = 0.5;
 /// The score penalty for full client outboxes, as a fraction of the mean client count.
 ///
@@ -94,10 +95,10 @@ impl Balancer {
         }
     }
 
-    /// Places one new client that supports redirects, and records the decision.
+    /// Chooses the server for one new client that supports redirects, and records the decision.
     ///
-    /// `own` is this server's current load, with or without the new client. `peers` are the live
-    /// servers.
+    /// `own` is this server's current load, which may or may not include the new client. `peers`
+    /// are the other live servers.
     pub(crate) fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Placement {
         self.prune_redirects(peers);
         let scores = self.score_servers(own, peers);
@@ -131,8 +132,9 @@ impl Balancer {
 
     /// Returns the redirect targets for one client of a draining server, least loaded first.
     ///
-    /// Servers that have not reported their load come last. Each call counts one client toward the
-    /// first target, so repeated calls fill the emptiest server and then rotate among equal ones.
+    /// Servers that have not reported their load come last. Each call adds one to the estimated
+    /// client count of the first target, so repeated calls fill the emptiest server and then rotate
+    /// among equally loaded ones.
     pub(crate) fn drain_targets(&mut self, peers: &[PeerLoad]) -> Vec<String> {
         self.prune_redirects(peers);
         let draining = Load {
@@ -150,7 +152,7 @@ impl Balancer {
         targets
     }
 
-    /// Returns the addresses of the best candidates, and counts one client toward the first.
+    /// Returns the addresses of the best candidates, and records a redirect to the first.
     fn choose(&mut self, mut candidates: Vec<Candidate>) -> Vec<String> {
         // Break ties differently on each server, so that they do not all choose the same target.
         let own = self.own_id.as_u128();
@@ -261,7 +263,7 @@ struct Scores {
 /// Returns the score penalty for CPU usage and queued bytes, as a fraction of the mean client count
 /// (0 to 0.75).
 fn utilization_penalty(load: &Load) -> f64 {
-    // Capped at one core: one saturated thread is already too much.
+    // CPU usage is capped at one core, because one saturated thread already overloads the server.
     let cpu = f64::from(load.cpu.min(1000)) / 1000.0;
     let queues = (load.queued as f64 / FULL_QUEUE_BYTES).min(1.0);
     CPU_WEIGHT * cpu + QUEUE_WEIGHT * queues
@@ -276,7 +278,7 @@ fn is_unreported(load: &Load) -> bool {
     load.seq == 0 && load.max_clients == 0 && !load.draining
 }
 
-/// Returns `true` if clients may be redirected to `candidate`. A server without a report counts as
+/// Returns `true` if clients may be redirected to `peer`. A server without a report counts as
 /// full.
 fn is_target(peer: &PeerLoad, clients: u32) -> bool {
     is_reachable(peer) && !peer.load.draining && !is_full(&peer.load, clients)

@@ -55,7 +55,8 @@ fn place(balancer: &mut Balancer, own: &Load, peers: &[PeerLoad]) -> Vec<usize> 
     }
 }
 
-/// Places one client with a new balancer. An empty result means that the client stays.
+/// Places one client with a new balancer and returns the numbers of the target servers. An empty
+/// result means that the client is not redirected.
 fn place_once(own: Load, peers: &[PeerLoad]) -> Vec<usize> {
     place(&mut Balancer::new(OWN_ID), &own, peers)
 }
@@ -243,7 +244,7 @@ fn burst_is_spread_over_several_servers() {
     for _ in 0..300 {
         counts[place(&mut balancer, &load(1000), &peers)[0]] += 1;
     }
-    // 36 existing and 300 new clients make 112 for each server.
+    // The 36 existing and 300 new clients end up evenly spread, at 112 per server.
     assert_eq!(counts, [0, 102, 100, 98]);
 }
 
@@ -456,7 +457,7 @@ proptest! {
     // Each case makes thousands of decisions.
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// A thousand clients all connect to the same one of three servers.
+    /// A cluster has three servers, and 1,000 clients all connect to the first one.
     #[test]
     fn clients_of_single_entry_point_are_spread(report_interval in 1usize..200) {
         let mut cluster = Cluster::new(3);
@@ -466,7 +467,8 @@ proptest! {
             }
             cluster.connect(0);
         }
-        // The fair share is 333 and the margin a fifth of that, plus slack for stale reports.
+        // The limit is the margin, which is a fifth of the fair share of 333, plus slack for stale
+        // reports.
         prop_assert!(cluster.spread() <= 110, "{:?}", cluster.loads.iter().map(|l| l.clients).collect::<Vec<_>>());
     }
 

@@ -85,7 +85,8 @@ async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
     }
 }
 
-/// Adds the servers in the runtime directory as seeds, until the process exits.
+/// Periodically adds the servers listed in the runtime directory as seeds. Runs until the process
+/// exits.
 pub(crate) async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
     loop {
         let peers = local_peers(&driver, &runtime_dir).await;
@@ -99,7 +100,7 @@ pub(crate) async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeD
     }
 }
 
-/// Returns the other servers in the runtime directory that belong to this cluster and have no
+/// Returns the other servers in the runtime directory that belong to this cluster and run without a
 /// shared database.
 pub(crate) async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
     let (dir, cluster) = (runtime_dir.clone(), driver.cluster.clone());

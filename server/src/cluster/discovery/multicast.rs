@@ -45,8 +45,8 @@ pub(crate) fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// Returns the multicast interface address for `peer_addr`: its IP address for IPv4, and
-/// unspecified for IPv6.
+/// Returns the address of the interface to multicast on. This is the IP address of `peer_addr` if
+/// it is IPv4, and the unspecified address otherwise.
 pub(crate) fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
     match peer_addr {
         SocketAddr::V4(addr) => *addr.ip(),
@@ -221,8 +221,8 @@ mod tests {
     #[test]
     fn sockets_on_same_host_all_receive_beacons() {
         let interface = interface_of("127.0.0.1:7412".parse().unwrap());
-        // Probed with a plain socket, so that a defect in `open` fails the test instead of skipping
-        // it.
+        // Check for multicast support with a plain socket, so that a bug in `open` fails the test
+        // instead of skipping it.
         let probe =
             std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.send_to(&[], GROUP));
         let remedy = "run ip link set lo multicast on";

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// Interval between registry reads. A packet from an unregistered server triggers an earlier read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between reads, which rate-limits those triggered by packets.
+/// Minimum interval between reads, so that packets cannot trigger them too often.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which a server renews its row. A server without peers skips renewal, so an idle hub
 /// performs no writes.
@@ -46,8 +46,8 @@ impl PeerRegistry {
     ///
     /// # Errors
     ///
-    /// Fails with `storage` if the database cannot be read. A failed registration is retried by
-    /// [`PeerRegistry::run`].
+    /// Returns a `storage` error if the database cannot be read. A failed registration is not an
+    /// error: [`PeerRegistry::run`] retries it.
     pub(crate) async fn join(
         store: Arc<Store>,
         cluster: &str,
@@ -162,8 +162,8 @@ impl PeerRegistry {
         Ok(())
     }
 
-    /// Logs a warning for each server that is alive, judging by its renewed registration, but has
-    /// no TCP link to this server.
+    /// Logs a warning for each server that has renewed its registration, and is therefore alive,
+    /// but has no TCP link to this server.
     fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
         for peer in &self.peers {
             let has_renewed = previous

@@ -1,4 +1,4 @@
-//! Zero-configuration discovery of one user's servers on the same host.
+//! Zero-configuration discovery of servers that run on the same host under the same user.
 //!
 //! Each server writes a [`RunFile`] with its addresses to the runtime directory and holds an
 //! `flock` on it. The kernel releases the lock when the process exits, so an unlocked file is
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The file that is locked while a server chooses its name, ports and data directory. Never
+/// The file that is locked while a server chooses its name, ports and data directory. It is never
 /// removed.
 const LOCK_FILE: &str = "lock";
 /// How long to wait for the lock on [`LOCK_FILE`]. A starting server holds it for only
@@ -213,7 +213,7 @@ impl Drop for Registration {
 struct Entry {
     file_name: String,
     id: String,
-    /// Whether the file has not been renamed to its final name.
+    /// Whether the file is still under its temporary name.
     is_temporary: bool,
 }
 

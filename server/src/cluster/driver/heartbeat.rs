@@ -60,11 +60,11 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
     }
 }
 
-/// Returns the CPU time used by this process: `utime` plus `stime` of proc(5), which count 10 ms
-/// ticks.
+/// Returns the CPU time used by this process. This is the sum of the `utime` and `stime` fields in
+/// proc(5), which are in units of 10 ms.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The process name, in parentheses, may contain anything.
+    // Skip the process name, which is in parentheses and may itself contain spaces and parentheses.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let ticks: u64 = fields
         .split_whitespace()

@@ -65,7 +65,8 @@ pub struct Driver {
     /// The cluster name.
     pub cluster: String,
     /// Notified when a peer has the cluster secret but is missing from the cached list of
-    /// registered servers. This triggers a reload, because the peer may have just registered.
+    /// registered servers. This triggers a reload of the list, because the peer may have just
+    /// registered.
     pub(crate) unregistered_peer: Event,
     /// Notified after the list of registered servers has been reloaded from the database.
     pub(crate) registry_refreshed: Event,
@@ -75,9 +76,10 @@ pub struct Driver {
     last_link_id: AtomicU64,
     leaving: AtomicBool,
     last_warning: Mutex<Option<Instant>>,
-    /// Notified when the node's deadline moves earlier.
+    /// Notified when the node's next timeout becomes earlier.
     deadline_changed: Event,
     link_closed: Event,
+    /// Describes a name conflict that forces this server to exit, once one is detected.
     fatal_conflict: Mutex<Option<String>>,
     /// Notified when `fatal_conflict` is set.
     conflict_detected: Event,
@@ -137,8 +139,8 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Spawns a task that contacts `host_and_port` indefinitely with exponential backoff, resolving
-    /// it on each attempt.
+    /// Spawns a task that keeps contacting `host_and_port` for the lifetime of the server, with
+    /// exponential backoff. The host name is resolved again for each attempt.
     pub fn join(self: &Arc<Self>, host_and_port: String) {
         let driver = self.clone();
         rt::spawn(async move {
@@ -208,8 +210,8 @@ impl Driver {
         admitted
     }
 
-    /// Waits until the server with this run ID (unique to each start of a server) is registered in
-    /// the database.
+    /// Waits until the server with `run_id` is registered in the database. A run ID is unique to
+    /// each start of a server.
     ///
     /// Never completes for a server that uses a different database, such as a restored copy of this
     /// one.
@@ -279,7 +281,8 @@ impl Driver {
         self.with_node(|node, now| node.set_load(now, load));
     }
 
-    /// Flushes and closes all links, waiting until `deadline` at most, and then leaves the cluster.
+    /// Flushes and closes all links, and then leaves the cluster. Waits for the links no later than
+    /// `deadline`.
     pub async fn leave(self: &Arc<Self>, deadline: Instant) {
         self.leaving.store(true, Ordering::Release);
         let mut turn = TurnContext::new(Now::read());
@@ -342,8 +345,8 @@ impl Driver {
         self.writer.submit(turn)
     }
 
-    /// Logs a rejected packet. Most are noise, so only signs of a misconfigured server are logged
-    /// as warnings.
+    /// Logs a rejected packet. Most rejections are harmless, so a warning is logged only if the
+    /// error suggests a misconfigured server.
     fn log_rejected_packet(&self, from: SocketAddr, error: &PacketError, now: Now) {
         let warning = match error {
             PacketError::ClockSkew => {

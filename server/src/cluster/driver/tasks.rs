@@ -14,11 +14,11 @@ use std::time::Duration;
 
 /// The number of packets processed before yielding to other tasks.
 const PACKETS_PER_YIELD: usize = 64;
-/// The maximum number of concurrent inbound handshakes. It is lower than the number of file
-/// descriptors that the server reserves for purposes other than clients.
+/// The maximum number of concurrent inbound handshakes. Their sockets fit within the file
+/// descriptors that the server keeps free of clients.
 ///
-/// At the limit, the oldest handshake is aborted. A real peer finishes in two round trips, so idle
-/// connections cannot lock it out.
+/// At the limit, the oldest handshake is aborted. A real peer finishes its handshake in two round
+/// trips, so idle connections cannot lock it out.
 const MAX_HANDSHAKES: usize = 48;
 
 pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {

@@ -71,7 +71,7 @@ pub enum Frame<'a> {
 pub struct RemoteBatch<'a> {
     /// Whether to deliver to the subscribers that are not in a queue group.
     pub ungrouped: bool,
-    /// The queue groups to deliver to. One member of each receives a given message.
+    /// The queue groups to deliver to. Each message goes to one member of each group.
     pub groups: Vec<&'a str>,
     pub channel: &'a str,
     /// The publisher's name.
@@ -85,13 +85,14 @@ pub struct RemoteBatch<'a> {
     pub items: Items<'a>,
     /// The idempotency keys of the messages that have one.
     pub keys: Vec<IdempotencyKeys<'a>>,
-    /// For a durable batch, the position of the preceding message in the global order of durable
-    /// messages. The receiver uses it to detect gaps. 0 for other batches.
+    /// For a batch on a durable channel, the position of the message that precedes it in the global
+    /// order of all durable messages. The receiver uses it to detect gaps. It is 0 for other
+    /// batches.
     pub previous_position: u64,
 }
 
-/// The messages of a batch. Stored inline because most batches are short when there are many
-/// publishers.
+/// The messages of a batch. Up to two are stored inline, because most batches are short when there
+/// are many publishers.
 pub type Items<'a> = SmallVec<[Item<'a>; 2]>;
 
 /// An update to one of the tables that each server replicates to its peers.
@@ -112,8 +113,8 @@ pub enum Row {
 pub enum Control {
     /// Table updates, to be applied in order.
     Rows(Vec<Row>),
-    /// Starts a snapshot. Existing rows that it does not repeat are removed at
-    /// [`Control::SnapshotEnd`].
+    /// Starts a snapshot of the sender's tables. At [`Control::SnapshotEnd`], the receiver removes
+    /// any rows that the snapshot did not include.
     SnapshotBegin,
     /// Ends a snapshot.
     SnapshotEnd,
@@ -143,8 +144,8 @@ pub enum Control {
     Changed(Vec<Hint>),
     /// The address of the sender's NATS listener.
     NatsAddr(SocketAddr),
-    /// A message from a client protocol's adapter, such as MQTT's, to the same adapter on the
-    /// receiver. The fields are the name of the message handler and a JSON body.
+    /// A message between the protocol adapters of two servers, such as their MQTT adapters. The
+    /// fields are the name of the message handler and a JSON body.
     Protocol(String, String),
     /// The sender is shutting down and will close the link once its queued frames are delivered.
     Leaving,

@@ -1,8 +1,9 @@
 //! The binary encoding of gossip headers and members, as a [`foca::Codec`].
 //!
 //! A member has two encodings. The full one is used for the sender and for membership updates. The
-//! short *key* is used for the recipient and for the third server in an indirect probe. It holds
-//! only the run ID (unique to each start of a server), the generation and the address.
+//! short one, called the *key*, is used for the recipient and for the third server in an indirect
+//! probe. It holds only the run ID (unique to each start of a server), the generation (the number
+//! of times that the server has rejoined) and the address.
 //!
 //! Names, addresses and lengths are validated during decoding.
 
@@ -167,9 +168,9 @@ fn get_text(buf: &mut impl Buf, max_length: usize) -> Result<String, CodecError>
 }
 
 impl Codec {
-    /// The maximum encoded size of a full member, excluding the contents of its strings.
+    /// The maximum size of a member's full encoding, excluding the contents of its strings.
     const MAX_FULL_LEN: usize = 1 + 16 + 2 + 4 + 2 * 18 + 2;
-    /// The maximum encoded size of a short key.
+    /// The maximum size of a member's short encoding.
     const MAX_KEY_LEN: usize = 1 + 16 + 2 + 18;
 
     fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {

@@ -1,5 +1,5 @@
-//! The latest load report of each member, disseminated as a custom broadcast of the gossip library
-//! foca.
+//! The latest load report of each member. Reports are spread as custom broadcasts of foca, the
+//! gossip library.
 //!
 //! Members are identified by their run ID, which is unique to each start of a server.
 
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Limits the reports that are buffered for servers that are not yet members. The limit is this
-/// value plus the number of members.
+/// The number of reports buffered from servers that are not yet members is limited to this value
+/// plus the number of members.
 const MAX_PENDING: usize = 64;
 const ENCODED_LEN: usize = 16 + 4 * 4 + 8 + 2 + 4 + 1;
 /// The maximum accepted size of a report. Later versions may append fields, which are ignored.

@@ -27,11 +27,11 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns the `origin` field of this member's messages, which identifies the process that
-    /// accepted them. It consists of the server name and the last six hex digits of the run ID.
+    /// Returns this member's origin: the server name followed by the last six hex digits of the run
+    /// ID. Each message carries the origin of the process that accepted it.
     ///
-    /// The leading digits would not work: in a UUIDv7 they are a timestamp, which servers that
-    /// start together share.
+    /// The trailing digits are used because the leading digits of a UUIDv7 are a timestamp, which
+    /// is the same for servers that start together.
     pub fn origin(&self) -> String {
         origin(&self.name, self.id)
     }

@@ -62,10 +62,11 @@ const SEED_PERIOD: Duration = Duration::from_secs(2);
 /// Once a server has found other members, it contacts a missing seed only once in this many rounds.
 const SEED_RETRY_ROUNDS: u32 = 5;
 const SUSPECT_PING_PERIOD: Duration = Duration::from_millis(500);
-/// When a member list reveals new members, another list is requested after this delay.
+/// If a member list received from a peer contains new members, the list is requested again after
+/// this delay.
 const MEMBER_REQUEST_DELAY: Duration = Duration::from_millis(100);
-/// The minimum interval between load reports is this value times the number of members. That keeps
-/// each server's load traffic constant as the cluster grows.
+/// Multiplied by the number of members to get the minimum interval between load reports. This keeps
+/// each server's load report traffic constant as the cluster grows.
 const LOAD_PERIOD_PER_MEMBER: Duration = Duration::from_millis(100);
 const MIN_LOAD_PERIOD: Duration = Duration::from_secs(1);
 /// The number of members that are notified directly of a graceful leave. Gossip reaches the rest.
@@ -131,8 +132,8 @@ fn foca_config(max_data: usize) -> Config {
     }
 }
 
-/// Scales retransmissions and the suspicion timeout to the cluster. Dissemination time grows with
-/// the logarithm of its size.
+/// Scales the number of retransmissions and the suspicion timeout with the logarithm of the cluster
+/// size, as that is how the time to spread an update grows.
 fn tune(config: &mut Config, members: usize) {
     let log_size = ((members + 1) as f64).log10();
     let transmissions = 2 + 4 * log_size.ceil() as u8; // 6 for 5 members, 14 for 100, 18 for 4,096
@@ -157,7 +158,7 @@ impl Membership {
         let mut config = foca_config(max_packet - SEAL_OVERHEAD - PACKET_HEADER_LEN);
         tune(&mut config, 1);
 
-        // Without a fixed seed, derive one from this server's ID, a UUID that is partly random.
+        // Without a fixed RNG seed, derive one from this server's ID, a UUID that is partly random.
         let entropy = seed.unwrap_or_else(|| (me.id.as_u128() ^ (me.id.as_u128() >> 64)) as u64);
         let mut rng = StdRng::seed_from_u64(entropy);
         let loads = Arc::new(Mutex::new(LoadTable::default()));
@@ -327,8 +328,8 @@ impl Membership {
     }
 
     fn handle_foca_timer(&mut self, now: Now, timer: Timer<Identity>) {
-        // Drop the timer if the suspicion was refuted. Otherwise foca would notify the member that
-        // it is down.
+        // Drop the timer if the suspicion was refuted. Otherwise foca would send the member a
+        // notice that it has been declared down.
         if let Timer::ChangeSuspectToDown {
             member_id,
             incarnation,
@@ -410,7 +411,7 @@ impl Membership {
 
     /// Marks a member as suspect after the TCP link to it broke.
     ///
-    /// Has no effect while this server is draining, because it then closes the links itself.
+    /// Has no effect while this server is draining, because a draining server closes its own links.
     /// Suspecting a healthy member would stop other servers from redirecting clients to that
     /// member.
     pub fn suspect(&mut self, now: Now, id: Uuid) {
@@ -459,9 +460,9 @@ impl Membership {
         self.leaving.store(true, Ordering::Relaxed);
         self.load.draining = true;
         self.broadcast_load(now);
-        // foca sends the leave to `num_indirect_probes` members in one call. Raise
-        // `max_transmissions` to match, or foca would discard the update before it has sent all of
-        // those packets.
+        // foca sends the leave announcement to `num_indirect_probes` members in one call. Raise
+        // `max_transmissions` to match, or foca would discard the announcement before it has sent
+        // all of those packets.
         self.config.num_indirect_probes =
             NonZeroUsize::from(NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX));
         self.config.max_transmissions = NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX);

@@ -1,8 +1,8 @@
 //! The current and former members, as exposed outside the membership module.
 //!
-//! The gossip library foca treats a process that rejoins the cluster as a new identity, or
-//! *generation*. The roster tracks processes instead, by their unique run ID, and emits one event
-//! for each process that joins or departs.
+//! The gossip library, foca, gives a process a new identity, or *generation*, each time it rejoins
+//! the cluster. The roster instead tracks each process by its unique run ID, so a change of
+//! generation does not emit a join or departure event.
 
 use super::codec::Identity;
 use super::{Event, State};
@@ -32,8 +32,8 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// Records a live member. Returns `None` if the process is already listed, even with a
-    /// different generation.
+    /// Records a live member and returns the event to emit. Returns `None` if the process is
+    /// already listed as live, even under a different generation.
     pub(super) fn mark_up(&mut self, id: &Identity, now: Instant) -> Option<Event> {
         if let Some(entry) = self.live.get_mut(&id.addr)
             && entry.member.id == id.member.id

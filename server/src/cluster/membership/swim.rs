@@ -1,5 +1,5 @@
-//! The integration with foca, a library for the SWIM gossip protocol. Applies foca's output and
-//! implements the extensions that the parent module lists.
+//! The integration with foca, a library for the SWIM gossip protocol. Applies foca's output, and
+//! adds direct pings to suspected members and periodic attempts to reach missing servers.
 
 use super::*;
 
@@ -109,7 +109,7 @@ impl Membership {
         }
         self.tuned_member_count = members;
         tune(&mut self.config, members);
-        // This fails only if a period changes, and `tune` changes none.
+        // `set_config` fails only if one of foca's periods changes, and `tune` leaves them alone.
         let _ = self.foca.set_config(self.config.clone());
     }
 
@@ -205,8 +205,8 @@ impl Membership {
         );
     }
 
-    /// Announces this server to seeds (addresses from discovery) at which no member is known, and
-    /// prunes expired state.
+    /// Announces this server to each selected seed, and prunes expired state. A seed is an address
+    /// from discovery, and is selected only if no live member has that address.
     ///
     /// An isolated server contacts seeds and former members on every call. Otherwise one seed is
     /// contacted every [`SEED_RETRY_ROUNDS`] calls.

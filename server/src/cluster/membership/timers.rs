@@ -42,8 +42,8 @@ struct TimerEntry {
 }
 
 impl Ord for TimerEntry {
-    /// Orders by deadline. Ties put foca's timers first, in the order that foca requires, and the
-    /// rest in FIFO order.
+    /// Orders by deadline. For equal deadlines, foca's timers come first, in the order that foca
+    /// requires, and the rest follow in FIFO order.
     fn cmp(&self, other: &Self) -> Ordering {
         let by_kind = match (&self.kind, &other.kind) {
             (TimerKind::Foca(a), TimerKind::Foca(b)) => a.cmp(b),
@@ -116,8 +116,9 @@ impl Timers {
     /// Worsens the health score if timers are overdue, and postpones all timers if the process was
     /// suspended.
     ///
-    /// Call this before handling any input. Postponing lets the packets that were queued during the
-    /// suspension refute suspicions before they time out.
+    /// Call this before handling any input. A member's refutation of a suspicion may have arrived
+    /// while the process was suspended. Postponing the timers lets it be read before the suspicion
+    /// times out.
     pub(super) fn compensate_for_lag(&mut self, now: Instant) {
         let lag = self
             .next_deadline()
@@ -155,7 +156,7 @@ impl LocalHealth {
         self.0 = self.0.saturating_sub(1);
     }
 
-    /// Scales `timeout` by a factor between 1 (healthy) and 5.
+    /// Multiplies `timeout` by a factor between 1 (healthy) and 5 (worst score).
     pub(super) fn scale(&self, timeout: Duration) -> Duration {
         timeout + timeout * u32::from(self.0) / 2
     }

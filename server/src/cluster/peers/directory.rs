@@ -29,8 +29,8 @@ pub struct ClientDirectory {
 
 type NameIndex = HashMap<Arc<str>, Vec<NameEntry>, foldhash::fast::RandomState>;
 
-/// The number of connections that use a client name on one server and have the same owner. An owner
-/// is an account, or the IP address of an anonymous client.
+/// Counts one owner's connections to one server under one client name. An owner is an account, or
+/// the IP address of an anonymous client.
 struct NameEntry {
     server: Uuid,
     owner: Owner,
@@ -45,7 +45,7 @@ struct ServerClients {
 }
 
 impl ClientDirectory {
-    /// Inserts or updates a client. Returns `None` unless it is new or renamed.
+    /// Inserts or updates a client. Returns a change only if the client is new or was renamed.
     pub fn set(
         &mut self,
         server: Uuid,

@@ -1,7 +1,7 @@
 //! Cache invalidation hints: notices that something in the database has changed.
 //!
-//! A hint does not contain the changed data. It is lost if the connection between two servers is
-//! down or its sender crashes, so subscribers must also check the database periodically.
+//! A hint does not contain the changed data. It can be lost if the connection between two servers
+//! is down or the sending server crashes, so subscribers must also check the database periodically.
 
 use event_listener::Event;
 use hubbub_store::repository::queue::QueueId;

@@ -49,8 +49,8 @@ use uuid::Uuid;
 /// missing. The remaining clients must detect the gap from sequence numbers.
 const MAX_GAP_NOTICES: usize = 10_000;
 
-/// The share of a turn's work budget that sending or applying one row consumes, roughly two
-/// microseconds.
+/// The cost of sending or applying one row, which takes roughly two microseconds. It is charged to
+/// the work budget of the current turn (one scheduling slice of a task).
 const ROW_COST: usize = 512;
 
 /// The peers that have an active link.
@@ -61,8 +61,8 @@ pub struct Peers {
     /// Only written while `local_tables` is locked.
     has_links: AtomicBool,
     list: RwLock<Vec<Arc<Peer>>>,
-    /// This server's tables as last sent. Held while sending, so that all peers receive the same
-    /// updates in the same order.
+    /// This server's tables as last sent. The lock is held while sending, so that all peers receive
+    /// the same updates in the same order.
     local_tables: Mutex<LocalTables>,
     directory: Mutex<ClientDirectory>,
     /// Servers whose link was lost without a `Leaving` frame, and that have not reconnected or left
@@ -71,7 +71,8 @@ pub struct Peers {
     /// Notified when a peer first acknowledges a heartbeat, when a link is lost, and when the
     /// member list is updated.
     pub changed: Event,
-    /// Cache invalidation hints from this server and its peers.
+    /// Distributes notices that cached data has changed in the database, from this server and its
+    /// peers.
     pub hints: Arc<Hints>,
     /// The address of this server's NATS listener. Must be set before the first link is
     /// established.
@@ -149,8 +150,8 @@ impl Peers {
         self.has_links() && self.list.read().iter().any(|peer| *peer.origin == *origin)
     }
 
-    /// Registers a handler for the messages that a client protocol's adapter receives from its
-    /// counterparts on other servers. The handler is passed the sender's origin and must not block.
+    /// Registers a handler for messages between the protocol adapters (such as MQTT's) of different
+    /// servers. The handler is passed the sender's origin and must not block.
     pub fn on_protocol_message<T: DeserializeOwned>(
         &self,
         handler_name: &'static str,
@@ -189,8 +190,8 @@ impl Peers {
         self.directory.lock()
     }
 
-    /// Activates a link and starts sending a snapshot. Local subscribers may miss messages until
-    /// the peer has received it.
+    /// Activates a link and starts sending a snapshot of this server's tables. Until the peer has
+    /// received the snapshot, local subscribers may miss messages published on that peer.
     pub fn activate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = true;
         self.interrupted.lock().remove(&peer.member.id);
@@ -267,8 +268,8 @@ impl Peers {
         }
     }
 
-    /// Records that `servers` did not confirm a client's subscription in time. When a server
-    /// confirms it later, the client receives a gap notice.
+    /// Records that `servers` did not confirm a client's subscription in time. When one of them
+    /// confirms it later, the client is notified that messages may be missing.
     pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
         for peer in self
             .list
@@ -311,8 +312,8 @@ impl Peers {
         self.changed.notify(usize::MAX);
     }
 
-    /// Returns `true` if a departed server's link ended without a `Leaving` frame, so that messages
-    /// may have been lost. Clears that record.
+    /// Returns `true` if the link to a departed server ended without a `Leaving` frame, in which
+    /// case messages may have been lost. Also removes the server from `interrupted`.
     pub fn take_interrupted(&self, id: Uuid) -> bool {
         let left_cleanly = |peer: Arc<Peer>| peer.leaving_received.load(Ordering::Relaxed);
         self.interrupted.lock().remove(&id) || self.get(id).is_some_and(|peer| !left_cleanly(peer))
@@ -701,7 +702,7 @@ fn send_heartbeat_ack(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut Turn
     send(peer, &Control::HeartbeatAck { sent_us, is_new }, turn);
 }
 
-/// Returns the local clients that have subscriptions, up to the limit on gap notices.
+/// Returns the local clients that have subscriptions, at most [`MAX_GAP_NOTICES`] of them.
 pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
     let subscribed = hub
         .clients
@@ -746,7 +747,7 @@ fn local_interest(hub: &Hub, pattern: &Pattern) -> Option<Interest> {
     Some(hub.channels.interest(pattern)).filter(|interest| !interest.is_empty())
 }
 
-/// Drops groups that are empty or have an invalid name.
+/// Removes the queue groups that are empty or have an invalid name.
 fn retain_valid_groups(mut interest: Interest) -> Interest {
     interest
         .groups

@@ -45,8 +45,8 @@ pub struct Peer {
     pub rtt_us: AtomicU32,
     /// Local clients with subscriptions that the peer has not acknowledged, by client key.
     ///
-    /// The timestamp is when the subscriptions were last sent, in microseconds since this server
-    /// started.
+    /// The `u64` in each value is the time when the client's subscriptions were last sent, in
+    /// microseconds since this server started.
     pub unconfirmed: Mutex<BTreeMap<u64, (Arc<Client>, u64)>>,
     /// When data was last received, in milliseconds since this server started.
     pub last_received_ms: AtomicU64,
@@ -113,9 +113,10 @@ impl Peer {
         }
     }
 
-    /// Marks the subscriptions sent up to `sent_us` as acknowledged.
+    /// Marks the subscriptions that were sent at or before `sent_us` as acknowledged.
     ///
-    /// Returns their clients, which may have missed messages in the meantime.
+    /// Returns the clients that own those subscriptions. They may have missed messages in the
+    /// meantime.
     pub fn confirm(&self, sent_us: u64) -> Vec<Arc<Client>> {
         let mut unconfirmed = self.unconfirmed.lock();
         let acknowledged = unconfirmed.extract_if(.., |_, (_, since)| *since <= sent_us);

@@ -22,9 +22,9 @@ const MAX_SORTED: usize = 1_000;
 /// The progress of a snapshot that is being sent to one peer.
 pub struct Snapshot {
     stage: Stage,
-    /// The timestamp of the peer's latest heartbeat, which has not been acknowledged yet. The peer
-    /// treats an acknowledgment as proof that it has all of this server's subscriptions, so none
-    /// is sent until the snapshot ends.
+    /// The timestamp of the peer's latest heartbeat, if it has not been acknowledged yet. The peer
+    /// treats an acknowledgment as proof that it has received all of this server's subscriptions,
+    /// so the acknowledgment is withheld until the snapshot ends.
     pub pending_heartbeat: Option<u64>,
 }
 

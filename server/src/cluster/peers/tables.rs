@@ -34,7 +34,7 @@ impl ClientRow {
 pub struct ClosedRow {
     pub reason: String,
     pub duration_s: f64,
-    /// The number of messages that the client published or sent directly.
+    /// The number of messages that the client published or sent as direct messages.
     pub messages_in: u64,
     /// The number of messages that the client received.
     pub messages_out: u64,

@@ -1,4 +1,4 @@
-//! Lists of clients, channels, services and messages.
+//! Builds the cluster-wide lists of clients, channels, services and messages.
 //!
 //! Each server builds its own portion as a [`Listing`], and the server that received the command
 //! combines the portions with [`Merge`].
@@ -27,7 +27,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The share of a turn's work budget that visiting one list entry consumes.
+/// The cost of visiting one list entry. It is charged to the work budget of the current turn (one
+/// scheduling slice of a connection).
 pub(crate) const ENTRY_COST: usize = 64;
 
 /// The budget cost of one service row, which includes computing quantiles from histograms.
@@ -43,8 +44,8 @@ pub(crate) const PAGE_MESSAGES: usize = 1_000;
 /// The approximate maximum size of a page, in bytes. The requester holds one page per server.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// A client can receive a channel through several subscriptions. It is counted only once if the
-/// channel has at most this many subscriptions.
+/// A client can receive a channel's messages through several subscriptions. Subscriber counts
+/// eliminate such duplicates only for channels with at most this many subscriptions.
 const MAX_DEDUPLICATED: usize = 1_000;
 
 /// A list that is built incrementally.
@@ -54,8 +55,8 @@ const MAX_DEDUPLICATED: usize = 1_000;
 pub(crate) type Listing<T> =
     Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Option<T>> + Send + Sync>;
 
-/// Rows limited in number and total size. The size limit keeps a reply from overflowing the
-/// client's outbox.
+/// A list of rows that is limited in both row count and total size. The size limit keeps a reply
+/// from overflowing the client's outbox.
 pub(crate) struct BoundedRows<T> {
     pub rows: Vec<T>,
     max_rows: usize,
@@ -285,8 +286,8 @@ pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> List
     })
 }
 
-/// Counts the local clients that receive a channel's messages. Above [`MAX_DEDUPLICATED`]
-/// subscriptions, counts subscriptions instead.
+/// Counts the local clients that receive a channel's messages. If the channel has more than
+/// [`MAX_DEDUPLICATED`] subscriptions, returns the number of subscriptions instead.
 fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
     let mut subscriber_sets = hub.channels.subscriber_sets(channel).unwrap_or_default();
     turn.consume_budget(ENTRY_COST * subscriber_sets.len());
@@ -307,9 +308,10 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
 }
 
 /// Returns the latest messages that were published to a channel through this server and are still
-/// cached. Returns `None` if the channel is not in memory.
+/// cached, or `None` if the channel is not in memory.
 ///
-/// If there is a database, also returns the query for the messages that are not cached.
+/// The second value is the database query for the messages that are not cached, or `None` if there
+/// is no database.
 pub(crate) fn history(
     hub: &Hub,
     name: &str,
@@ -395,8 +397,8 @@ fn to_messages<'a>(
     (messages, expired)
 }
 
-/// Lists the cached messages that this server accepted after the timestamp `hlc`, on all channels
-/// that match `patterns`.
+/// Lists the cached messages that this server accepted after `hlc`, a hybrid logical clock
+/// timestamp, on all channels that match `patterns`.
 pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
     let mut remaining = patterns.into_iter();
     let (mut pattern, mut page, mut bytes) = (None, Page::default(), 0);
@@ -453,7 +455,8 @@ pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> 
 
             if is_exhausted {
                 last = "".into();
-                // Checked last, to include channels that were evicted during the scan.
+                // Check for evictions after the scan, so that channels evicted while it ran are
+                // included.
                 let evicted = hub
                     .channels
                     .history
@@ -469,16 +472,16 @@ pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> 
     })
 }
 
-/// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` exactly if
-/// its timestamp is greater than the result.
+/// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` if and only
+/// if its timestamp is greater than the result.
 pub(crate) fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
     // IDs with equal timestamps are ordered by server number.
     id.hlc
         .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
 }
 
-/// Merges the local page with the pages from peers and the database. Also returns `true` if any
-/// page could not be read.
+/// Merges the local page with the pages from peers and the database. The returned flag is `true` if
+/// any of those pages could not be read.
 pub(crate) fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool) {
     let mut has_failed = false;
     let mut pages = vec![local];
@@ -617,8 +620,8 @@ pub(crate) trait Merge: DeserializeOwned + Send + 'static {
     fn merge(&mut self, other: Self);
     /// Removes the rows that the caller may not see.
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>);
-    /// Returns a lower bound for the byte limit, so that the most important row is sent however
-    /// large it is.
+    /// Returns the lowest byte limit that may be passed to `finish`, so that the most important row
+    /// is sent however large it is.
     fn min_bytes(&self) -> usize {
         0
     }

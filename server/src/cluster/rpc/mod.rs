@@ -1,5 +1,5 @@
-//! Requests between servers, which extend lists, name lookups and direct messages to the whole
-//! cluster.
+//! Requests between servers. They make lists, name lookups and direct messages work across the
+//! whole cluster.
 //!
 //! A [`PeerRequest`] is sent as JSON to the internal service
 //! [`PEER_QUERY_SERVICE`](crate::services::PEER_QUERY_SERVICE), and the response is JSON as well.
@@ -52,7 +52,7 @@ pub(crate) enum PeerRequest {
         channel: String,
         /// The maximum number of messages.
         limit: usize,
-        /// The lower bound of the messages to return.
+        /// Only messages after this point are returned.
         since: Since,
     },
     /// Returns a [`Page`](crate::services::Page) of the messages that the server accepted after
@@ -71,7 +71,7 @@ pub(crate) enum PeerRequest {
     /// messages published through that server now reach the groups.
     AddGroups(Vec<GroupDefinition>),
     /// Looks up idempotency keys in the server's deduplication cache. The response is a list of
-    /// [`RemoteReceipt`]s.
+    /// [`RemoteReceipt`]s. On the wire, this request is named `Once` and its key prefix is `stem`.
     #[serde(rename = "Once")]
     Receipts {
         channel: String,
@@ -113,12 +113,12 @@ pub(crate) struct ForwardedDirect {
     pub to: String,
     /// The sender's name.
     pub from: String,
-    /// The sender's client ID. It ensures that each sender receives the recipient's welcome text
-    /// only once.
+    /// The sender's client ID, used to send the recipient's welcome text to each sender only once.
     pub from_id: String,
     /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     pub payload: PayloadBuf<'static>,
+    /// The sender's key for deduplicating retries, named `once` on the wire.
     #[serde(rename = "once")]
     pub idempotency_key: Option<String>,
 }
@@ -164,7 +164,7 @@ impl PeerRequest {
         }
     }
 
-    /// Returns the channel of a request that lists a single channel.
+    /// Returns the channel name if this request is about a single channel.
     pub(crate) fn channel(&self) -> Option<&str> {
         match self {
             PeerRequest::Who { channel } | PeerRequest::History { channel, .. } => Some(channel),
@@ -175,8 +175,9 @@ impl PeerRequest {
     /// Returns the timeout for this request, given this server's `--peer-timeout`.
     pub(crate) fn timeout(&self, peer_timeout: Duration) -> Duration {
         match self {
-            // A new subscription waits for this response. It can time out sooner than a list,
-            // because the subscriber is notified of a possible gap if the response arrives late.
+            // A new subscription waits for this response. Its timeout can be shorter than a list's,
+            // because a late response only causes a notice to the subscriber that messages may be
+            // missing.
             PeerRequest::Sync => peer_timeout / 4,
             PeerRequest::After { .. } => peer_timeout.max(DATABASE_TIMEOUT),
             _ => peer_timeout,
@@ -190,8 +191,8 @@ pub(crate) type ResponseBuilder = Box<
     dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Result<String, ProtocolError>> + Send,
 >;
 
-/// Returns the builder for the response to a request. `origin` identifies the server that sent the
-/// request.
+/// Returns the builder for the response to a request. `origin` identifies the server process that
+/// sent the request.
 pub(crate) fn dispatch(
     request: PeerRequest,
     origin: &Arc<str>,

@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Large responses wait while more than this many bytes are queued for the peer. This value plus
-/// the largest response is well below the size limit of the peer's outbox.
+/// Large responses wait while more than this many bytes are queued for the peer. The threshold is
+/// low enough that adding the largest possible response cannot overflow the peer's outbox.
 const CONGESTION_THRESHOLD: usize = 4 << 20;
 
 /// The large responses that are pending for one peer.
@@ -76,8 +76,8 @@ pub(crate) fn handle_request(
     }
 }
 
-/// Sends pending responses until the turn should yield or the link is congested. Returns `true` if
-/// work remains.
+/// Sends pending responses until the link is congested or the current turn (one scheduling slice)
+/// has used up its work budget. Returns `true` if work remains.
 pub(crate) fn send_pending(
     hub: &Hub,
     services: &Services,
@@ -106,8 +106,9 @@ pub(crate) fn is_congested(peer: &Peer) -> bool {
 }
 
 fn send(peer: &Arc<Peer>, id: u64, response: Result<&str, &ProtocolError>, turn: &mut TurnContext) {
-    // The response is JSON but is sent as text, which the receiver does not validate. A list that
-    // contains a message with the maximum nesting depth would fail that validation.
+    // The response is JSON but is sent as a text payload, because the receiver validates JSON
+    // payloads. A message that is already at the maximum nesting depth would fail that validation
+    // when wrapped in a list.
     let remote: Arc<dyn Remote> = peer.clone();
     turn.write_to_peer(&remote, |out| {
         frame::encode_response(id, response.map(Payload::Text), out)

@@ -1,4 +1,4 @@
-//! Starting and stopping discovery and gossip.
+//! Starts and stops the cluster's peer discovery and gossip.
 
 use super::ServerManager;
 use crate::cluster::Member;
@@ -40,7 +40,7 @@ pub(super) struct Running {
     discovery: Discovery,
     /// The run IDs (unique to each start of a server) of the peers that were registered at startup.
     expected_peers: Vec<String>,
-    /// Whether `--join` or `--lan` implies that there is at least one peer.
+    /// Whether `--join` or `--lan` is set, which implies that there is at least one peer.
     expects_remote_peers: bool,
 }
 
@@ -169,7 +169,8 @@ impl ServerManager {
         }
     }
 
-    /// Flushes and closes all links, waiting until `deadline` at most, and then leaves the cluster.
+    /// Flushes and closes all links, and then leaves the cluster. Waits for the links no later than
+    /// `deadline`.
     pub(crate) async fn leave(&self, deadline: Instant) {
         if let Some(running) = self.running.get() {
             running.driver.leave(deadline).await;

@@ -25,8 +25,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// If startup timed out waiting for links, some servers may not have been discovered yet. This is
-/// how long after startup that is still considered possible.
+/// If startup timed out waiting for links, this server assumes for this long after its start that
+/// there may be peers that it has not discovered yet.
 const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
 
 /// The gossiped state and load of another server.
@@ -41,8 +41,8 @@ pub struct MemberStatus {
 
 /// Discovers the other servers of the cluster and gossips with them over the peer port.
 ///
-/// The manager also selects the targets of requests and balances clients across servers. Until it is
-/// started, it describes a cluster of one server.
+/// The manager also selects the targets of requests and balances clients across servers. Until it
+/// is started, it behaves as if this server were the only member.
 pub struct ServerManager {
     /// This server's name.
     pub name: String,
@@ -174,7 +174,7 @@ impl ServerManager {
             .drain_targets(&self.reachable_servers())
     }
 
-    /// Returns the live servers that this server's clients can connect to.
+    /// Returns the other live servers that this server's clients can connect to.
     fn reachable_servers(&self) -> Vec<PeerLoad> {
         let members = self.members.lock();
         let own_addr = self.addrs.lock().peer;
@@ -235,8 +235,8 @@ impl ServerManager {
             .collect()
     }
 
-    /// Returns the targets of a cluster-wide request, which are all linked peers. Live members
-    /// without a link are listed as missing.
+    /// Returns the targets of a cluster-wide request, which are all linked peers. Live members that
+    /// have no link are listed in `missing`.
     pub fn all_targets(&self) -> GatherTargets {
         let peers = self.peers.all();
         let members = self.members.lock();
@@ -249,7 +249,8 @@ impl ServerManager {
         }
     }
 
-    /// Returns `true` if another server may have subscriptions that this server has not received.
+    /// Returns `true` if another server may have subscriptions that have not been replicated to
+    /// this server.
     ///
     /// This includes servers that are marked down, because they may still be running behind a
     /// network partition.
@@ -293,8 +294,8 @@ impl ServerManager {
         })
     }
 
-    /// Returns the other servers that have a client named `name`. Unlinked servers are included
-    /// only if no linked one matches.
+    /// Returns the other servers that have a client named `name`. Servers without a link are
+    /// returned only if no linked server has such a client.
     pub fn locate_client(&self, name: &str) -> Vec<ClientLocation> {
         let locations = self.peers.directory().servers_of(name);
         let mut locations: Vec<_> = locations
@@ -427,7 +428,7 @@ impl Observer for ServerManager {
 pub struct ClientLocation {
     /// The server name.
     pub server: Arc<str>,
-    /// The owner of the client name on that server.
+    /// The account that uses the name on that server, or the IP address of an anonymous client.
     pub owner: Owner,
     /// `None` while the server is not linked.
     pub peer: Option<Arc<Peer>>,

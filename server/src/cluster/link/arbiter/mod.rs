@@ -8,14 +8,14 @@
 //! after the handshake.
 //!
 //! The other server activates a link only when it receives that frame, and then closes any other
-//! links. It dials in two cases. If it has no link after [`FALLBACK_DIAL_DELAY`], it dials because
-//! connections may work in only one direction. If it loses a link, it dials after [`REDIAL_DELAY`]
-//! to check whether the peer's process is still alive.
+//! links. It dials in only two cases. If it still has no link after [`FALLBACK_DIAL_DELAY`], it
+//! dials in case a firewall blocks connections in the other direction. If it loses a link, it dials
+//! after [`REDIAL_DELAY`] to check whether the peer's process is still alive.
 //!
 //! The caller must:
 //!
 //! - complete each [`Action::Dial`] with `on_handshake` or `on_dial_failed` within a few seconds;
-//! - call `on_link_lost` when a link breaks or misses heartbeats, unless an [`Action::Close`] closed it;
+//! - call `on_link_lost` when a link breaks or misses heartbeats, but not after [`Action::Close`];
 //! - call `add_peer` for an unknown peer before `on_handshake`.
 
 use super::handshake::RejectCode;
@@ -46,7 +46,8 @@ pub const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum backoff. It is also the retry interval after a rejection that only an operator can
 /// resolve, such as a duplicate name.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// The maximum number of links per peer that await adoption. Beyond that, the oldest is closed.
+/// The maximum number of links to one peer that may await adoption. Beyond that, the oldest is
+/// closed.
 pub const MAX_PENDING_LINKS: usize = 4;
 
 /// The reason that a dial failed.
@@ -107,8 +108,8 @@ pub enum Action {
 #[derive(Debug, Clone, Copy)]
 enum NextDial {
     At(Instant),
-    /// Dial `backoff` after `since`, but not before `earliest`. The next timeout adds jitter and
-    /// converts this to [`NextDial::At`].
+    /// Dial at `since + backoff`, but not before `earliest`. The next call to `handle_timeout` adds
+    /// jitter and converts this to [`NextDial::At`].
     Backoff {
         since: Instant,
         backoff: Duration,
@@ -142,7 +143,7 @@ struct PeerState {
 pub struct LinkArbiter {
     me: Uuid,
     peers: BTreeMap<Uuid, PeerState>,
-    /// The peer of each open link, by link ID.
+    /// Maps the ID of each open link to its peer's run ID.
     links: BTreeMap<u64, Uuid>,
     actions: VecDeque<Action>,
 }
@@ -158,7 +159,7 @@ impl LinkArbiter {
         }
     }
 
-    /// Returns `true` if this server selects the link to `peer`.
+    /// Returns `true` if this server, rather than `peer`, decides which link the two use.
     fn is_decider(&self, peer: Uuid) -> bool {
         self.me < peer
     }
@@ -501,8 +502,8 @@ impl PeerState {
         };
     }
 
-    /// Picks a delay between half and all of the backoff. Mixing in the peer's ID spreads out peers
-    /// that failed together.
+    /// Picks a delay between 50% and 100% of the backoff. The peer's ID is mixed in, so that peers
+    /// that failed together are redialed at different times.
     fn apply_jitter(&mut self, id: Uuid, jitter: f64) {
         if let NextDial::Backoff {
             since,

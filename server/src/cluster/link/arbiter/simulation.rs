@@ -1,6 +1,6 @@
 //! A deterministic simulation of several [`LinkArbiter`]s.
 //!
-//! The network injects delays, resets, partitions and one-way connectivity while servers restart.
+//! The simulation injects delays, resets, partitions, one-way connectivity and server restarts.
 //! Each start of a server has a new run ID. Once the faults stop, every pair of servers must
 //! converge on one link (TCP connection).
 
@@ -8,8 +8,8 @@ use super::*;
 use fastrand::Rng;
 use std::collections::BTreeSet;
 
-/// Faults are injected until this time. The links must then converge and remain stable until
-/// [`END_MS`].
+/// The time at which fault injection stops. The links must then converge by [`CONVERGED_BY_MS`] and
+/// remain stable until [`END_MS`].
 const FAULTS_END_MS: u64 = 20_000;
 const CONVERGED_BY_MS: u64 = FAULTS_END_MS + 10_000;
 const END_MS: u64 = CONVERGED_BY_MS + 10_000;
@@ -51,7 +51,7 @@ enum Event {
     InjectFault,
 }
 
-/// A TCP connection. End 0 is the dialer.
+/// A TCP connection. Each array has one element per end, and index 0 is the end that dialed.
 struct Link {
     /// The server index and run ID at each end.
     ends: [(usize, Uuid); 2],
@@ -66,6 +66,7 @@ struct Server {
     arbiter: LinkArbiter,
     active: BTreeMap<Uuid, u64>,
     dialing: BTreeSet<Uuid>,
+    /// The peers reported as "dead" or "suspect" since their link was last activated.
     reported: BTreeSet<(Uuid, &'static str)>,
     timeout_at: Option<u64>,
 }

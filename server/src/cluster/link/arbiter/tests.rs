@@ -1,7 +1,7 @@
 //! Scripted tests of [`LinkArbiter`], which selects one link (TCP connection) per pair of servers.
 //!
 //! The server with the lower ID selects, or *adopts*, the link. The arbiter under test belongs to
-//! server 2, so it decides for server 3 and defers to server 1.
+//! server 2. It therefore selects the link to server 3, whereas server 1 selects the link to it.
 
 use super::*;
 

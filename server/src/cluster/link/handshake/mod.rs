@@ -24,10 +24,11 @@ use std::io;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Ephemeral keys on both ends plus a pre-shared key. Uses SHA-256 because gossip already depends
-/// on it.
+/// A pattern with ephemeral keys on both ends and a pre-shared key. The hash is SHA-256 because
+/// gossip already uses it.
 const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
-/// Separates the handshake's key from other keys derived from the secret.
+/// The label for deriving the handshake's key, which makes it differ from other keys derived from
+/// the same secret.
 const KEY_LABEL: &[u8] = b"hubbub link";
 /// The minimum and maximum supported versions of the link protocol.
 const PROTOCOL_VERSIONS: [u16; 2] = [3, 3];
@@ -201,7 +202,8 @@ pub struct Initiator<'a> {
 }
 
 impl<'a> Initiator<'a> {
-    /// Starts a handshake with the server whose run ID is `to`. Also returns the first message.
+    /// Starts a handshake with the server whose run ID is `to`. Returns the initiator and the first
+    /// message to send.
     pub fn new(config: HandshakeConfig<'a>, to: Uuid) -> Result<(Self, Vec<u8>), HandshakeError> {
         let key = config
             .keys
@@ -215,8 +217,8 @@ impl<'a> Initiator<'a> {
         Ok((Initiator { config, to, noise }, hello))
     }
 
-    /// Processes the response. Also returns the third message, which must be sent before any other
-    /// data.
+    /// Processes the response. Returns the session and the third message, which must be sent before
+    /// any other data.
     pub fn finish(mut self, response: &[u8]) -> Result<(Session, Vec<u8>), HandshakeError> {
         let response: Result<Hello, (RejectCode, String)> = read(&mut self.noise, response)?;
         let hello = response.and_then(|hello| hello.validate(self.config.me).map(|()| hello));
@@ -238,9 +240,10 @@ impl<'a> Initiator<'a> {
 pub struct Responder(Session);
 
 impl Responder {
-    /// Processes the first message, calling `admit` to authorize the peer.
+    /// Processes the first message, calling `admit` to authorize the peer, and writes the second
+    /// message to `response`.
     ///
-    /// The caller must send `response` even if this fails, because it may carry the reason for a
+    /// The caller must send `response` even on error, because it may carry the reason for a
     /// rejection.
     pub fn new(
         config: HandshakeConfig,

@@ -67,7 +67,7 @@ fn unframe(mut bytes: Vec<u8>) -> Result<Vec<u8>, HandshakeError> {
     take_message(&mut bytes)?.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
-/// Runs a full handshake, passing each message and its number to `tamper`.
+/// Runs a full handshake, passing each message and its number (1 to 3) to `tamper`.
 fn handshake(
     a: &Server,
     b: &Server,
