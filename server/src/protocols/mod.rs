@@ -82,7 +82,7 @@ impl Protocols {
 
     /// Loads stored protocol state and starts the background tasks.
     ///
-    /// `addr_of` maps a protocol name to the address at which clients reach its port.
+    /// `addr_of` maps a protocol name to the address that clients of that protocol connect to.
     ///
     /// # Errors
     /// Returns a `storage` error if the database cannot be read.
@@ -109,8 +109,8 @@ impl Protocols {
         self.mqtt.flush().await;
     }
 
-    /// Returns a future that asks NATS clients to move to other servers, and gives them time to do
-    /// so. Await it before draining the server.
+    /// Returns a future that enters lame duck mode: it asks NATS clients to move to other servers,
+    /// and gives them time to do so. Await it before draining the server.
     pub fn lame_duck(&self, writer: &Arc<Writer>) -> BoxFuture<'static, ()> {
         let (nats, writer) = (self.nats.clone(), writer.clone());
         Box::pin(async move { nats.lame_duck(&writer).await })

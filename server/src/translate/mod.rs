@@ -23,7 +23,7 @@ pub(crate) struct HeadersBuilder<'a> {
 }
 
 impl<'a> HeadersBuilder<'a> {
-    /// Appends a protocol-defined header, without escaping its name.
+    /// Appends a protocol-defined header such as `mqtt-qos`, without escaping its name.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.headers.append(name, value);
     }

@@ -1,7 +1,7 @@
 //! Maps MQTT topics and NATS subjects to channel names and back.
 //!
-//! The mapping is a bijection, so a name reaches subscribers byte for byte and no channel can
-//! impersonate another.
+//! The mapping is a bijection, so subscribers receive a name exactly as it was published, and two
+//! channels never share a topic or subject.
 //!
 //! Each level of a topic or subject corresponds to one dot-separated [`token`] of the channel name.
 //! Characters that the protocol forbids in a level are percent-encoded. Text that merely looks like
@@ -23,7 +23,7 @@ pub struct NameSyntax {
     wildcards: [&'static str; 2],
     /// The printable characters that a level cannot contain.
     reserved: &'static [char],
-    /// Whether a name with several levels may have empty ones.
+    /// Whether a level may be empty, provided that the name has more than one level.
     allows_empty_levels: bool,
 }
 
@@ -127,7 +127,8 @@ impl NameSyntax {
     /// Escapes `text` as one level and appends it to `out`.
     fn escape(&self, text: &str, allows_empty: bool, out: &mut String) {
         if !allows_empty && (text.is_empty() || is_escaped_empty(text)) {
-            // Empty text becomes `%`. Text that already looks like that gets another `25`.
+            // Empty text becomes `%`. To stay distinct, `%` becomes `%25`, `%25` becomes `%2525`,
+            // and so on.
             return out.extend([text, if text.is_empty() { token::EMPTY } else { "25" }]);
         }
         for (at, ch) in text.char_indices() {
@@ -160,11 +161,12 @@ impl NameSyntax {
     /// Decodes the escape sequence at the start of `text`, returning its character and its length
     /// in bytes.
     ///
-    /// `%25` is an escape only if it precedes the digits of another escape.
+    /// `%25` counts as an escape only if it precedes the digits of another escape, as in `%252F`.
     fn escape_at(&self, text: &str) -> Option<(char, usize)> {
         let after_percent = text.strip_prefix('%')?;
         let digits = after_percent.trim_start_matches("25");
-        // A character is one to four `%XX` groups, and `digits` lacks the first `%`.
+        // An escaped character is one to four `%XX` groups. The lengths exclude the first `%`,
+        // which was stripped above.
         let decoded = [2, 5, 8, 11].into_iter().find_map(|length| {
             let escaped = format!("%{}", digits.get(..length)?);
             let ch = token::decode(&escaped)?
@@ -195,7 +197,8 @@ fn is_escaped_empty(text: &str) -> bool {
     text.trim_end_matches("25") == token::EMPTY
 }
 
-/// Converts a queue group or share name to a valid group name, hashing it if necessary.
+/// Converts the name of a NATS queue group or an MQTT shared subscription to a valid hub group
+/// name, hashing it if necessary.
 pub(crate) fn group_name(name: &str) -> Arc<str> {
     let hash = |_| {
         Sha256::digest(name)[..16]

@@ -17,10 +17,11 @@ use std::time::Instant;
 /// estimated to take well under a millisecond.
 const FRAMES_PER_YIELD: usize = 128;
 
-/// A request body. The first read triggers the response to `Expect: 100-continue`.
+/// A request body. If the client sent `Expect: 100-continue`, the first read makes hyper send
+/// `100 Continue`.
 ///
-/// Reads fail with 400 if the body is malformed or truncated, and with 429 if no memory is
-/// available for it.
+/// Reads fail with 400 if the body is malformed or truncated, and with 429 if there is no memory to
+/// buffer it.
 pub(super) struct Body {
     incoming: Incoming,
     client: Arc<Client>,
@@ -71,7 +72,8 @@ impl Body {
         check_length(bytes.len(), max).map(|()| bytes)
     }
 
-    /// Reads and ignores the body if reading has not started and it is at most `max` bytes long.
+    /// Reads and ignores the body, unless reading has already started or the body is longer than
+    /// `max` bytes.
     pub(super) async fn discard_if_unread(&mut self, max: usize) {
         if !self.has_started_reading {
             let _ = self.peek_all(max).await;

@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 /// The size limit of hyper's read buffer and of its write buffer. hyper stops polling a response
 /// body while the write buffer is full.
 const MAX_BUFFER: usize = 2 * MAX_HEAD;
-/// The number of pipelined requests in a batch. Only the first request of each batch waits until
-/// its messages have been flushed to subscribers.
+/// The number of pipelined requests in a batch. To keep pipelining fast, only the first request of
+/// each batch waits until the messages that it published have been flushed to subscribers.
 const PIPELINE_BATCH: usize = 32;
 
 /// The [`Protocol`] of an HTTP client. It hands the connection over to hyper.
@@ -89,8 +89,8 @@ impl Protocol for HttpConnection {
             .half_close(true)
             // Some embedded clients compare header names case-sensitively.
             .title_case_headers(true)
-            // hyper's timer would add system calls to every request. See `Driver::poll_timeout`
-            // instead.
+            // hyper's timer would add system calls to every request, so `Driver::poll_timeout`
+            // enforces the timeouts instead.
             .header_read_timeout(None)
             .max_header_size(MAX_HEAD)
             .max_buf_size(MAX_BUFFER)
@@ -116,11 +116,11 @@ impl Protocol for HttpConnection {
 /// The hyper service that passes each request to the connection's [`Session`].
 struct Service {
     /// Locked from the start of a request until its
-    /// [`Completion`](super::session::completion::Completion) finishes.
+    /// [`Completion`](super::session::completion::Completion) has finished. A completion is work
+    /// that continues while the response body is being sent.
     session: Arc<futures::lock::Mutex<Session>>,
     activity: Arc<Mutex<Activity>>,
-    /// Passes a response's completion to the [`Driver`]. A completion is work that continues while
-    /// the response body is being sent.
+    /// Passes a response's completion to the [`Driver`].
     completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
 }
 
@@ -140,7 +140,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
         Box::pin(async move {
             let is_batched = !pipeline_index.is_multiple_of(PIPELINE_BATCH);
             if pipeline_index > 0 {
-                // A single read may contain a thousand pipelined requests.
+                // A single read may contain a thousand pipelined requests, so let other connections
+                // run between them.
                 rt::acquire_time_slice().await;
             }
             let mut session = session.lock_owned().await;
@@ -175,8 +176,8 @@ struct Driver {
     /// The completion of the response currently being sent.
     completion: Option<BoxFuture<'static, ()>>,
     timer: rt::LazyTimer,
-    /// The value of `last_progress` when a write was first found blocked after the hub closed the
-    /// client. The stall timeout runs from this time, even if the client reads more afterwards.
+    /// The value of `last_progress` at the first blocked write after the hub closed the client. The
+    /// stall timeout runs from this time, so a closed client cannot extend it by reading slowly.
     last_progress_at_close: Option<Instant>,
 }
 
@@ -272,8 +273,8 @@ impl Driver {
             .take_if(|completion| completion.poll_unpin(context).is_ready());
     }
 
-    /// Resolves when the client has read nothing for `--stall-timeout` or has sent no request for
-    /// `--idle-timeout`.
+    /// Resolves when the client has not read any output for `--stall-timeout`, or has not sent a
+    /// request for `--idle-timeout`.
     fn poll_timeout(
         &mut self,
         context: &mut Context<'_>,

@@ -101,8 +101,9 @@ fn classify_first_line(bytes: &[u8]) -> FirstLine {
         // JSON may arrive without a trailing newline.
         None if method.starts_with(b"{") => FirstLine::Other,
         None if bytes.len() <= MAX_REQUEST_LINE => FirstLine::Incomplete,
-        // The line is too long to wait for its end. Checking for standard methods is enough,
-        // because browsers send a CORS preflight (`OPTIONS`) before they use any other method.
+        // The line is too long to buffer, so decide by the method alone. Only standard methods need
+        // checking, because a browser sends a CORS preflight (`OPTIONS`) before it uses any other
+        // method.
         None if METHODS.contains(&method) && !target.is_empty() => FirstLine::Http,
         None => FirstLine::Other,
         Some(_) => match line.rsplit(|byte| *byte == b' ').next() {

@@ -22,5 +22,6 @@ pub(crate) use session::HttpContext;
 use hubbub_hub::Format;
 
 /// The output format of a client on the HTTP port before its first request. It encodes nothing, so
-/// a client that is rejected at this stage is closed without a response.
+/// if the hub rejects the client at this stage, it closes the connection without sending a
+/// response.
 pub(crate) static UNDECIDED: Format = Format::replies_only("http", |_, _| {});

@@ -8,12 +8,13 @@ use hyper::http::request::Parts;
 use hyper::{Method, Version};
 use std::borrow::Cow;
 
-/// The maximum size of the request line and headers, in bytes. Browsers and proxies send less than
-/// half of this.
+/// The maximum size of the request line and headers together, in bytes. Browsers and proxies send
+/// less than half as much.
 pub(crate) const MAX_HEAD: usize = 16 << 10;
 /// The maximum number of query parameters. Each lookup scans all of them.
 const MAX_PARAMETERS: usize = 64;
-/// The maximum memory for a parsed JSON body, in bytes. Enough for about 2,000 Alertmanager alerts.
+/// The maximum memory that a parsed JSON body may occupy, in bytes. This is enough for about 2,000
+/// Alertmanager alerts.
 const MAX_JSON_TREE: usize = 8 << 20;
 
 /// A validated request head.
@@ -32,8 +33,8 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Validates a head parsed by hyper. Fails with 400 if it is ambiguous or has too many query
-    /// parameters.
+    /// Validates a head parsed by hyper. Fails with 400 if `Host` or `Transfer-Encoding` is
+    /// invalid, or if there are too many query parameters.
     pub(crate) fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
@@ -60,7 +61,7 @@ impl<'a> Request<'a> {
         if host_count > 1 || host_count == 0 && !is_http_10 {
             return Err(HttpError::new(40000, "send exactly one Host header"));
         }
-        // hyper decodes chunked encoding but ignores any coding listed before it.
+        // hyper decodes `chunked` but ignores any other transfer coding, as in `gzip, chunked`.
         let mut codings = values_of("transfer-encoding");
         if codings
             .next()
@@ -149,8 +150,8 @@ impl<'a> Request<'a> {
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
-    /// Returns the first non-empty parameter with one of `names`. Headers take precedence over the
-    /// query string.
+    /// Returns the first non-empty header or query parameter whose name is in `names`. Headers take
+    /// precedence.
     pub(crate) fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         let header = |name: &&str| {
             let (_, value) = self
@@ -180,7 +181,7 @@ impl<'a> Request<'a> {
         in_header.or_else(|| self.query_parameter(&names))
     }
 
-    /// Returns the first non-empty query parameter with one of `names`.
+    /// Returns the first non-empty query parameter whose name is in `names`.
     pub(crate) fn query_parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         if self.query.is_empty() {
             return None;

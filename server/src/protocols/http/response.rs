@@ -22,12 +22,13 @@ pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 /// The output format of HTTP clients. It writes each command reply as a binary header and a JSON
 /// body, which [`decode_reply`] converts to a response.
 ///
-/// HTTP needs no command ids, so the id is reused to request an ntfy-style reply. If present, it
-/// holds the pre-encoded JSON fields that follow `id` and `time` in that reply.
+/// HTTP does not need command ids to match replies to requests, so the id has another use here. If
+/// a command has an id, the reply is encoded as an ntfy message, and the id holds that message's
+/// pre-encoded JSON fields, except for `id` and `time`.
 pub(super) static REPLY_FORMAT: Format = Format::replies_only("http", encode_reply);
 
-/// The length of an encoded reply's header: status, `Retry-After` (or [`NO_RETRY_AFTER`]) and body
-/// length.
+/// The length in bytes of an encoded reply's header, which holds the status, the `Retry-After`
+/// value (or [`NO_RETRY_AFTER`]) and the body length.
 const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
 const NO_RETRY_AFTER: u64 = u64::MAX;
 
@@ -202,6 +203,8 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     reply_header.put_u64(body.len() as u64);
 }
 
+/// Appends a reply in the form of an ntfy message. `fields` is the pre-encoded remainder of the
+/// JSON object.
 fn push_ntfy_reply(id: MessageId, at_ms: i64, fields: &str, out: &mut Vec<u8>) {
     message::push_id_and_time(id, at_ms, out);
     out.extend_from_slice(fields.as_bytes());

@@ -13,19 +13,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-/// The maximum bytes of pipelined responses coalesced into one write: about sixty publish replies.
+/// The maximum number of response bytes to coalesce into one write when requests are pipelined.
+/// This holds about sixty publish replies.
 const MAX_COALESCED: usize = 16 << 10;
 
 /// Connection state shared by the transport, the request handler and the timeouts.
 pub(super) struct Activity {
-    /// When a request or body data was last received, or response data last sent. An incomplete
-    /// request head does not count.
+    /// When a request or body data was last received, or when response data was last sent. An
+    /// incomplete request head does not count.
     pub last_progress: Instant,
     /// Whether the last write would have blocked.
     pub is_write_blocked: bool,
     /// Whether the connection is between requests, so that the next bytes belong to a request head.
     pub awaits_head: bool,
-    /// The number of requests since the last socket read. All but the first were pipelined.
+    /// The number of requests handled since the last socket read. If it exceeds 1, the client is
+    /// pipelining.
     pub requests_since_read: usize,
     /// The close reason after a failed read.
     pub failure: Option<&'static str>,

@@ -42,8 +42,8 @@ files! {
     "views/messages/message-list.js" "views/messages/message.js" "views/messages/scheduled.js"
 }
 
-/// The entity tag shared by all files, without the `W/` prefix. It is sent as a weak tag because
-/// the plain and gzip versions of a file share it.
+/// The entity tag of every file, without the `W/` prefix. It is sent as a weak tag because it is
+/// the same for the plain and gzip versions of a file.
 static ETAG: LazyLock<String> = LazyLock::new(|| {
     format!(
         "\"{:x}\"",

@@ -1,7 +1,7 @@
 //! The legacy blob protocol, which serves one request per connection.
 //!
-//! A request is JSON, either prefixed with a 4-byte little-endian length or bare for interactive
-//! use. The response uses the same framing.
+//! A request is a JSON object. It is prefixed with its length (4 bytes, little-endian), or sent
+//! bare by interactive clients such as `nc`. The response uses the same framing.
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::net::connection_handler::{Input, Protocol};
@@ -25,8 +25,9 @@ const SERVICES: [&str; 3] = ["factor", "palindrome", "fibonacci"];
 
 const LENGTH_PREFIX_BYTES: usize = 4;
 
-/// The request timeout, including time spent queued for a worker. It is generous: the original
-/// server had no limit, and a single request takes less than a second.
+/// The request timeout, including time spent queued for a worker. It is generous, because the
+/// server that first implemented this protocol had no limit, and a request normally takes less than
+/// a second.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The [`Protocol`] of a blob client.
@@ -126,8 +127,8 @@ impl BlobConnection {
         server.hub.flush_counters(turn);
 
         let result = parse_request(body).and_then(|(service, payload)| {
-            // Each request has its own connection, so schedule fairly by tenant instead of by
-            // connection.
+            // Every request arrives on a new connection, so share the workers fairly among tenants
+            // instead of among connections.
             let fairness_key = Some(self.client.tenant().id);
             let request = NewRequest {
                 service,
@@ -182,7 +183,7 @@ fn detect_framing(unread: &[u8]) -> Option<State> {
     }
 }
 
-/// Parses a request, an object with a single key, into the service name and its argument.
+/// Parses a request such as `{"factor": 75}` into the service name and its argument.
 fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolError> {
     let invalid = || {
         ProtocolError::bad_argument(
@@ -256,13 +257,14 @@ impl Protocol for BlobConnection {
         self.state == State::Closed
     }
 
+    /// Returns `true` once the service has replied, so that the connection can be closed.
     fn has_work(&self) -> bool {
         self.state == State::AwaitingReply && !self.client.is_waiting()
     }
 
-    /// Interactive clients such as `nc` half-close after sending the request, so they get the full
-    /// request timeout. The original clients keep the connection open until they receive the
-    /// response.
+    /// Interactive clients such as `nc` half-close after sending the request, so the server waits
+    /// the full request timeout for the reply. Clients that use the length prefix keep the
+    /// connection open until they receive the response.
     fn half_close_timeout(&self) -> Duration {
         if *self.client.format() == BARE {
             DEFAULT_REQUEST_TIMEOUT

@@ -13,6 +13,6 @@ use std::time::Duration;
 /// How long the server waits for a service's reply after the client half-closes the connection.
 /// These protocols have no keepalive with which to check that the client is still connected.
 ///
-/// This is long enough for a request that does not have to queue. The original clients never
-/// half-close, so EOF usually means that the client has disconnected.
+/// This is long enough for a request that does not wait for a worker. The clients written for these
+/// protocols never half-close, so EOF usually means that the client has disconnected.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

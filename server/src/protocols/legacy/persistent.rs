@@ -1,10 +1,11 @@
-//! The legacy persistent protocol: many small framed requests over one connection to the client
-//! port.
+//! The legacy "persistent" protocol, in which a client sends many small framed requests over one
+//! long-lived connection.
 //!
-//! The protocol is detected from the first frame, and `hubbub_shared::legacy::persistent`
-//! implements its codec. The original clients match responses to requests by order, so requests are
-//! executed one at a time. While one is pending, further frames remain in the read buffer and the
-//! socket.
+//! It shares the main client port and is detected from the first frame. Its codec is in
+//! `hubbub_shared::legacy::persistent`.
+//!
+//! Existing clients match responses to requests by order, so requests are executed one at a time.
+//! While one is pending, further frames remain in the read buffer and the socket.
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::logging::audit;
@@ -177,7 +178,8 @@ impl PersistentConnection {
     }
 
     /// Encodes the close response that is sent when the connection ends. In the jsonpickle dialect,
-    /// its class must use the same modules as the client's open request.
+    /// the response's Python class must have the same module prefix as the class of the `open`
+    /// request.
     fn close_frame(&self, open: &Message<'_>) -> Box<[u8]> {
         let response_type = match self.dialect {
             Dialect::Plain => "close-res".to_owned(),
@@ -274,7 +276,8 @@ impl Protocol for PersistentConnection {
                 }
                 self.state = State::Open;
             }
-            // Stop once the hub has closed the client, for example for not reading its responses.
+            // Stop if the hub has closed the client, for example because it is not reading its
+            // responses.
             if !self.client.outbox.is_open() {
                 break;
             }
@@ -299,8 +302,8 @@ impl Protocol for PersistentConnection {
         self.state == State::Closed
     }
 
-    /// Keeps reading during a pending request, so that a disconnect is detected and cancels the
-    /// request. Blocks only once more input has arrived.
+    /// Reading continues while a request is pending, so that a disconnect is detected and cancels
+    /// the request. It pauses only once more input has arrived.
     fn is_blocked(&self) -> bool {
         self.state == State::AwaitingReply && self.has_buffered_input && !self.has_reply()
     }

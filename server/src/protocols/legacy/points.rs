@@ -1,5 +1,5 @@
-//! The legacy points protocol. The server sends two random points embedded in fixed text and closes
-//! the connection without reading.
+//! The legacy points protocol. As soon as a client connects, the server sends it the coordinates of
+//! two random points, embedded in fixed text, and closes the connection.
 
 use crate::net::connection_handler::{Input, Protocol};
 use crate::operations::{NewRequest, Server};

@@ -74,8 +74,8 @@ impl TopicFilter {
         // In MQTT, shared subscriptions form one group only if both the share name and the filter
         // are equal (MQTT 5.0, section 4.8.2). The hub instead merges groups that have the same
         // name and overlapping patterns. To prevent that, a filter with wildcards uses its whole
-        // text as the group name. Other filters cannot overlap, so they use the plain share name,
-        // which clients of other protocols can also join.
+        // text as the group name. Filters without wildcards cannot overlap, so they use the plain
+        // share name. This lets clients of other protocols join the same group.
         let group = group.map(|name| {
             translate::group_name(if pattern.has_wildcards() {
                 &self.text

@@ -23,7 +23,8 @@ pub(super) type EntryId = (MessageId, u64);
 /// The shared subscription through which a session received a message.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SharedGroup {
-    /// The group's internal name at the time of delivery. It changes with the client's permissions.
+    /// The group's internal name at the time of delivery. The name depends on the client's
+    /// permissions, so it can change.
     pub name: Box<str>,
     /// The topic filter, from which the name is derived.
     pub filter: Box<str>,
@@ -49,7 +50,8 @@ pub(super) struct QueueEntry {
     /// When the entry will be stored, unless it is acknowledged first.
     #[serde(skip)]
     pub store_at: Option<Instant>,
-    /// Set if the publisher is waiting for the entry to be acknowledged or committed.
+    /// Withholds the publisher's acknowledgment until this entry is committed, or acknowledged by
+    /// the subscriber.
     #[serde(skip)]
     pub hold: Option<AckHold>,
 }
@@ -72,7 +74,7 @@ impl QueueEntry {
         }
     }
 
-    /// Returns the group that receives the message if the session ends now.
+    /// Returns the group to which the message is redelivered if the session ends now.
     ///
     /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
     /// Messages on live-only channels (server events and inboxes) are never redelivered.
@@ -114,7 +116,7 @@ pub(super) struct OutboundQueue {
     in_flight: usize,
     bytes: usize,
     last_packet_id: u16,
-    /// Live messages of any QoS that are held back behind retained messages.
+    /// Live messages of any QoS that must wait until the retained messages have been sent.
     deferred: VecDeque<QueueEntry>,
     deferred_bytes: usize,
 }
@@ -123,7 +125,7 @@ pub(super) struct OutboundQueue {
 pub(super) enum AckOutcome<'a> {
     /// Delivery is complete.
     Done(QueueEntry),
-    /// The client has received the QoS 2 message and awaits `PUBREL`.
+    /// The client has sent `PUBREC` for a QoS 2 message, and awaits `PUBREL`.
     Released(&'a mut QueueEntry),
     /// The message expects a different kind of acknowledgment, and is unchanged.
     WrongAckType,

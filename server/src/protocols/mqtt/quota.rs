@@ -41,8 +41,8 @@ impl Usage {
     /// Checks that a tenant may store `bytes` more.
     ///
     /// # Errors
-    /// Returns `too-many`, naming `resource`, if that would exceed `capacity` or the tenant's fair
-    /// share of it.
+    /// Returns a `too-many` error if the total would exceed `capacity`, or the tenant would exceed
+    /// its fair share. The error message names `resource`.
     pub(super) fn check(
         &self,
         owner: Tenant,

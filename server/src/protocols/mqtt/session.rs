@@ -1,9 +1,9 @@
 //! The session of one MQTT connection: its subscriptions and its outgoing messages.
 //!
-//! A new subscription receives its retained messages incrementally. Until it has them all, the
-//! session's live messages are *deferred*, so the client sees the same order as if they had been
-//! sent atomically. A burst of large QoS 0 messages is also deferred when the outbox is nearly
-//! full.
+//! A new subscription receives its retained messages incrementally, in a *scan*. Until all scans
+//! are complete, newly published (*live*) messages are *deferred*. The client therefore sees the
+//! same order as if the retained messages had been sent atomically. Large QoS 0 messages are also
+//! deferred while the client's outbox (its socket write buffer) is nearly full.
 //!
 //! The hub acquires the session lock while it holds a channel lock. To avoid a deadlock, never
 //! publish or subscribe while holding the session lock.
@@ -38,12 +38,12 @@ pub(super) const MESSAGE_COST: usize = 512;
 /// How long changes to a persistent session's queue are buffered before they are written. The
 /// history of non-durable channels uses the same delay.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
-/// How long to wait for a subscriber's acknowledgment while the publisher is waiting: roughly one
-/// LAN round trip. After that, the message is stored so that the publisher can be acknowledged.
+/// How long to delay storing a message whose publisher is waiting: roughly one LAN round trip. If
+/// the subscriber acknowledges the message in that time, it is never stored.
 const ACK_WAIT: Duration = Duration::from_millis(2);
 
-/// The payload size from which a QoS 0 message is deferred if the outbox is nearly full. Smaller
-/// messages skip the check, because it takes a lock.
+/// The minimum payload size for which a QoS 0 message is deferred if the outbox is nearly full.
+/// Smaller messages skip the check, because it takes a lock.
 const LARGE_PAYLOAD_BYTES: usize = 32 << 10;
 
 /// Returns `true` for channels that are never queued for offline clients: server events and
@@ -82,9 +82,8 @@ pub(super) struct SessionState {
     pub will: Option<Box<Will>>,
     /// Whether any subscription still has retained messages pending.
     pub is_scanning: bool,
-    /// The `(subscription number, channel)` pairs for which a deferred message carries a new
-    /// retained value. Scans of the retained messages skip these channels, so that the value is not
-    /// sent twice.
+    /// The `(subscription number, channel)` pairs whose latest retained message is among the
+    /// deferred messages. Scans skip these channels, so that the message is not sent twice.
     pub superseded: HashSet<(u64, Box<str>)>,
 }
 
@@ -110,7 +109,7 @@ impl SessionState {
         outbound.queue.defer(entry);
     }
 
-    /// Returns whether a stored subscription still exists.
+    /// Returns whether a subscription from the database still exists in this session.
     pub(super) fn has_filter(&self, stored: &TopicFilter) -> bool {
         let found = self
             .filters
@@ -130,8 +129,8 @@ pub(super) struct Outbound {
     /// The size of the largest packet that the client accepts, in bytes.
     max_packet_size: usize,
     queue: OutboundQueue,
-    /// The position up to which the session's durable queue has been loaded. `None` until the first
-    /// load, and no queued message is sent before then.
+    /// The position up to which the session's stored queue has been loaded. `None` until the first
+    /// load; no queued message is sent before then.
     pub cursor: Option<i64>,
     /// Delivered entries that have yet to be removed from the stored queue.
     pending_removals: Vec<EntryId>,
@@ -231,8 +230,8 @@ impl Session {
         Ok(filter)
     }
 
-    /// Registers the filters of a resumed session with the hub. Filters that are now rejected
-    /// receive no messages.
+    /// Registers the filters of a resumed session with the hub. If the hub now rejects a filter,
+    /// that filter receives no messages.
     pub(super) fn register_filters(self: &Arc<Self>, turn: &mut TurnContext) {
         let filters = self.state.lock().filters.clone();
         if filters.iter().any(|filter| filter.retained_pending) {
@@ -277,7 +276,8 @@ impl Session {
             }
         };
 
-        // Permission for either `a.>` or `a` is enough to subscribe to `a/#`.
+        // The MQTT filter `a/#` becomes the two patterns `a.>` and `a`. Permission for either is
+        // enough to subscribe.
         let is_authorized = |subscription: &Subscription| {
             self.server
                 .authorize_subscribe(&self.client, std::slice::from_ref(subscription))
@@ -440,7 +440,7 @@ impl Session {
         }
     }
 
-    /// Like [`Session::deliver`], but ahead of the deferred messages.
+    /// Like [`Session::deliver`], but never defers the message, so it overtakes any deferred ones.
     pub(super) fn deliver_now(
         &self,
         state: &mut SessionState,
@@ -490,15 +490,15 @@ impl Session {
         item: &Item<'_>,
         turn: &mut TurnContext,
     ) -> Option<QueueEntry> {
-        // The limit is doubled so that a full restored backlog leaves space for new messages while
-        // it drains.
+        // Allow twice `max_queue`, because a resumed session may start with a full backlog and
+        // still needs space for new messages.
         let (bytes, max) = (
             outbound.queue.bytes() + outbound.queue.deferred_bytes(),
             self.server.hub.limits.max_queue,
         );
         if bytes > 2 * max || !memory::may_hold(bytes) {
-            // If the session exceeds its own limit, drop the message but let the publish succeed.
-            // Otherwise, any subscriber could make publishes fail.
+            // If this session's own limit was exceeded, rather than the server's memory, let the
+            // publish succeed anyway. Otherwise, any slow subscriber could make publishes fail.
             if bytes > 2 * max {
                 entry.release_hold();
             }
@@ -582,7 +582,8 @@ impl Session {
             Some(AckOutcome::Released(entry)) => {
                 entry.release_hold();
                 entry.is_dirty = true;
-                // Until this is saved, a crash would deliver a stored message twice.
+                // Until the release is saved, a crash would cause a stored message to be delivered
+                // twice.
                 let delay = if entry.is_stored {
                     ACK_WAIT
                 } else {
@@ -630,7 +631,8 @@ impl Session {
         }
     }
 
-    /// Submits all progress to the write buffer, including messages that are not yet due.
+    /// Submits all of the queue's unsaved changes to the write buffer, even those that are not yet
+    /// due.
     pub(super) fn save_all(&self, turn: &mut TurnContext) {
         if let Some(outbound) = &mut self.state.lock().outbound {
             turn.consume_budget(outbound.queue.entries().count());
@@ -667,8 +669,8 @@ impl Session {
         }
     }
 
-    /// Returns `true` if another message may be put in flight. Checked again after each
-    /// acknowledgment.
+    /// Returns `true` if another message may be put in flight. If not, the next acknowledgment
+    /// triggers another attempt.
     fn can_send(&self, outbound: &Outbound) -> bool {
         let in_flight = outbound.queue.in_flight();
         outbound.cursor.is_some()
@@ -771,12 +773,14 @@ struct SubscriptionHandler {
     session: Arc<Session>,
     filter: TopicFilter,
     acl: Option<ReadFilter>,
-    /// The subscription's group, whose name changes with the client's permissions.
+    /// The subscription's group, if it is shared. The group's name changes with the client's
+    /// permissions.
     group: Mutex<Option<Box<SharedGroup>>>,
-    /// Whether messages can use the hub's shared QoS 0 encoding and bypass the session.
+    /// Whether messages can bypass the session, so that the hub encodes them once for all QoS 0
+    /// subscribers.
     uses_shared_encoding: bool,
-    /// Whether QoS 1 and 2 messages bypass this handler, because the index of persistent sessions
-    /// dispatches them.
+    /// Whether this handler ignores QoS 1 and 2 messages, because they reach the session through
+    /// the index of persistent sessions instead.
     is_indexed: bool,
 }
 
@@ -822,7 +826,8 @@ impl Handler for SubscriptionHandler {
         for message in messages {
             let mut attrs = MessageAttributes::from_headers(message.headers);
             if attrs.is_transient(message.seq) {
-                // Downgrade, because a session would store the message until it is acknowledged.
+                // Downgrade to QoS 0, because transient messages must not be stored while they
+                // await an acknowledgment.
                 attrs.qos = 0;
             }
             let entry = QueueEntry::new(

@@ -1,4 +1,4 @@
-//! Publishes with idempotency keys.
+//! Handles native-protocol publishes that carry an idempotency key.
 //!
 //! Keys are collected alongside the pending batch and deduplicated by the hub. When a client marks
 //! a publish as a retry, the original may have been accepted by another server (a peer). The
@@ -12,8 +12,9 @@ use hubbub_shared::encoding::PublishPrefix;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
 
-/// The maximum number of key ranges per batch. A range holds keys with a common prefix and
-/// consecutive numbers. The limit is small because each new key is compared with every range.
+/// The maximum number of key ranges per batch. A key is a prefix followed by a number, and a range
+/// holds keys with the same prefix and consecutive numbers. The limit is small because each new key
+/// is compared with every range.
 const MAX_KEY_RANGES: usize = 32;
 /// The number of peer lookups cached per client. A client usually retries on only a few channels.
 const MAX_PEER_LOOKUPS: usize = 64;
@@ -21,8 +22,8 @@ const MAX_PEER_LOOKUPS: usize = 64;
 /// The state of a client that publishes with idempotency keys.
 #[derive(Default)]
 pub(super) struct IdempotencyState {
-    /// The bytes of the previous publish around its key, which let the next publish skip parsing.
-    /// Usable only if the payload was the last field.
+    /// The bytes of the previous publish that precede and follow its key. A publish with the same
+    /// bytes skips parsing. This works only if the payload is the last field.
     pub prefix: PublishPrefix,
     /// The `(channel, key prefix, first key number)` of recent peer lookups, newest first.
     peer_lookups: Vec<(Box<str>, Box<str>, u64)>,
@@ -77,8 +78,8 @@ impl Session {
         Ok(true)
     }
 
-    /// Adds the next message's key to `batch`. Flushes the batch first if it already contains that
-    /// key, or has too many key ranges.
+    /// Adds the next message's key to `batch`. If the batch already contains that key or has too
+    /// many key ranges, it is flushed first.
     fn add_key<'b>(
         &mut self,
         mut keys: IdempotencyKeys<'b>,

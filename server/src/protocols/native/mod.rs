@@ -2,6 +2,9 @@
 //!
 //! A [`Session`] parses one client's commands and batches its publishes. It also handles the
 //! greeting, the idle timeout and heartbeats.
+//!
+//! A *unit* is one complete line or frame of input. A *turn* is one scheduling slice of the
+//! connection.
 
 mod idempotency;
 
@@ -38,7 +41,7 @@ pub struct Session {
     client: Arc<Client>,
     caller: Caller,
     decoder: Decoder,
-    /// The publish authorization for the channel named in `prefix`, if known.
+    /// The authorization to publish to the channel of the previous publish, if known.
     last_grant: Option<PublishGrant>,
     /// The leading bytes of the previous publish. A publish that starts with the same bytes skips
     /// parsing.
@@ -57,7 +60,7 @@ pub struct Session {
     /// Allocated on the first publish that has an idempotency key.
     idempotency: Option<Box<IdempotencyState>>,
     command_slot: CommandSlot,
-    /// Whether the last line or frame (a *unit*) was large enough to be forwarded without copying.
+    /// Whether the last unit was large enough to be forwarded without copying.
     sends_large_frames: bool,
     /// The idle time after which the server pings the client, if requested in `hello`.
     heartbeat: Option<Duration>,
@@ -97,7 +100,8 @@ enum Action {
     Redirect(ProtocolError, Vec<String>),
 }
 
-// Argument positions in the `CommandSpec` of `publish`.
+// The positions of the arguments of `publish` in its `CommandSpec`. On the wire, the idempotency
+// key is called `once`.
 const CHANNEL: usize = 0;
 const DATA: usize = 1;
 const HEADERS: usize = 2;
@@ -349,8 +353,7 @@ impl Session {
 
     /// Adds a publish to `batch`, flushing the batch first if the channel differs.
     ///
-    /// Returns `false` if the command must wait for the replies to the flushed batch, and be
-    /// retried afterwards.
+    /// Returns `false` if the command must be retried once the flushed batch has been replied to.
     fn publish<'b>(
         &mut self,
         command: &Command<'b>,
@@ -359,8 +362,8 @@ impl Session {
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
         self.received_command = true;
-        // After a failed publish, an `ordered` client's later publishes are rejected until one sets
-        // `resume`.
+        // A client that set `ordered` in `hello` has a fence: once one of its publishes fails, the
+        // later ones are rejected too. A publish with `resume` resets the fence.
         if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
             self.flush_batch(batch, server, turn);
             self.caller.pipeline_receipt = Some(Default::default());
@@ -413,7 +416,8 @@ impl Session {
         if command.values[IDEMPOTENCY_KEY].is_some()
             && !self.check_idempotency_key(command, batch, server, turn)?
         {
-            // The caller sees that the peers are being awaited, and retries the command.
+            // A peer lookup has started. `on_data` detects that, and retries the command
+            // afterwards.
             return Ok(true);
         }
         if let Some(id) = command.id {
@@ -448,10 +452,10 @@ impl Session {
         }
     }
 
-    /// Handles a publish without parsing it, if it matches the previous one apart from its payload
-    /// and channel.
+    /// Handles a publish without parsing it, if it differs from the previous one only in its
+    /// payload and channel.
     ///
-    /// Returns `false` if `unit` (one line or frame) must be parsed in full.
+    /// Returns `false` if `unit` must be parsed in full.
     #[inline]
     fn try_fast_publish<'b>(
         &mut self,
@@ -602,7 +606,7 @@ impl Session {
         batch.idempotency_keys.clear();
     }
 
-    /// Replies to the publishes in `range` of a batch.
+    /// Replies to the publishes whose indexes in the batch are in `range`.
     fn send_receipts(
         &self,
         grant: &PublishGrant,
@@ -823,8 +827,8 @@ impl Protocol for Session {
         } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
             format!("no response to {MAX_MISSED_HEARTBEATS} heartbeats")
         } else {
-            // Restart the interval now, so that the client has all of it to respond even if the
-            // server was suspended.
+            // Restart the interval now, so that the client has a full interval to respond even if
+            // the server process was suspended.
             self.missed_heartbeats += 1;
             self.last_activity = turn.now.instant;
             self.server.hub.send(&self.client, &Outgoing::Ping, 0, turn);

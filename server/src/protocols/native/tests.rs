@@ -95,8 +95,8 @@ impl Fixture {
     }
 }
 
-/// Returns the lines that the subscriber receives in two cases: when the encoded commands in
-/// `units` arrive in one read, and when they arrive one by one.
+/// Returns the lines that the subscriber receives in two cases: when the encoded `commands` arrive
+/// in one read, and when they arrive one by one.
 fn received_both_ways(commands: &[Vec<u8>]) -> [Vec<String>; 2] {
     let [mut batched, mut one_by_one] = [Fixture::new(), Fixture::new()];
     batched.feed(&commands.concat());

@@ -1,8 +1,8 @@
 //! Zero-copy decoder for NATS client operations.
 //!
 //! It accepts and rejects the same input as nats-server (see `tests/interop/compare_nats.py`).
-//! Every error closes the connection. The client is sent the message of a `bad-command` error in
-//! `-ERR`, but not that of a `bad-argument` error.
+//! Every error closes the connection. A `bad-command` error is first reported to the client in an
+//! `-ERR`; a `bad-argument` error is not.
 
 use crate::translate::HeadersBuilder;
 use hubbub_shared::message::Headers;
@@ -32,8 +32,8 @@ enum OpKind {
     Err,
 }
 
-/// Operation names. A trailing space matches a space or a tab; a name without one may be followed
-/// by any byte.
+/// Operation names. A trailing space matches a space or a tab. A name without a trailing space may
+/// be followed by any byte.
 const OP_NAMES: [(&str, OpKind); 10] = [
     ("PUB ", OpKind::Pub),
     ("HPUB ", OpKind::Hpub),
@@ -277,8 +277,8 @@ fn unknown_operation() -> ProtocolError {
     ProtocolError::new(Code::BadCommand, "Unknown Protocol Operation")
 }
 
-/// Parses the argument of `CONNECT` or `INFO`. As in Go, `null` is an empty object, and invalid
-/// UTF-8 is replaced.
+/// Parses the argument of `CONNECT` or `INFO`. As in nats-server, `null` counts as an empty object,
+/// and invalid UTF-8 is replaced with U+FFFD.
 pub(super) fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolError> {
     let object: Result<Option<_>, _> = serde_json::from_str(&String::from_utf8_lossy(json));
     object
@@ -286,7 +286,7 @@ pub(super) fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, Proto
         .map_err(|_| ProtocolError::bad_argument("expected a JSON object"))
 }
 
-/// The hub header that stores the status following `NATS/1.0` in a header block.
+/// The name of the hub header that stores a NATS status, such as the `503` in `NATS/1.0 503`.
 pub(super) const STATUS_HEADER: &str = "nats-status";
 
 /// Parses the header block of an `HPUB`.

@@ -92,7 +92,8 @@ pub(super) fn push_envelope(
     out.len() - 2
 }
 
-/// Appends a message that originates in the hub. `address` has the form `SUBJECT SID [REPLY]`.
+/// Appends a message that the hub itself generates, such as a service reply. `address` has the form
+/// `SUBJECT SID [REPLY]`.
 pub(super) fn push_hub_message(
     address: &str,
     headers: &str,

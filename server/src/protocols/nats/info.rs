@@ -38,6 +38,7 @@ struct Info<'a> {
     server_id: &'a str,
     server_name: &'a str,
     version: &'a str,
+    /// The Hubbub version. `version` holds the nats-server version that it imitates.
     hubbub: &'a str,
     go: &'a str,
     proto: u8,
@@ -136,8 +137,8 @@ impl Nats {
 
     /// Registers a client for `INFO` updates.
     ///
-    /// Also sends the peer addresses again, because client libraries distrust an `INFO` received
-    /// before the TLS handshake.
+    /// Also resends `INFO` with the addresses of the other servers, because client libraries ignore
+    /// the addresses in an `INFO` that precedes the TLS handshake.
     pub(super) fn subscribe_to_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         self.info_clients.lock().insert(client.key, client.clone());
         if self.is_lame_duck() || self.addrs.lock().len() > 1 {

@@ -1,7 +1,8 @@
 //! The NATS client protocol, without JetStream.
 //!
-//! Subjects map to channels and queue groups to the hub's groups. A request reaches either
-//! subscribers or a hub service. See `docs/guides/nats.md` for the behavior that clients observe.
+//! Subjects map to channels, and queue groups map to hub groups, which deliver each message to one
+//! member. A request reaches either subscribers or a hub service. See `docs/guides/nats.md` for the
+//! behavior that clients observe.
 
 mod decode;
 mod encode;
@@ -43,7 +44,8 @@ const SUBSCRIPTION_SCAN_COST: usize = 16;
 
 /// Returns the factory for NATS connections over TCP or WebSocket.
 ///
-/// The server sends `INFO` immediately, or after the TLS handshake with `--tls nats-first`.
+/// The server sends `INFO` immediately. With `--tls nats-first`, it waits for the TLS handshake
+/// instead.
 pub(crate) fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
     let nats = nats.clone();
     Box::new(move |client, turn| {
@@ -100,20 +102,21 @@ struct Connection {
     awaits_tls: bool,
     /// The password verification in progress, if any.
     pending_login: Option<Box<PendingLogin>>,
-    /// Whether the client has been admitted, with or without a `CONNECT`.
+    /// Whether the client has been admitted. `CONNECT` is optional, so any first operation can
+    /// admit it.
     is_connected: bool,
     /// Subscriptions by their client-chosen ID (`sid`).
     subscriptions: HashMap<Arc<str>, Arc<NatsSubscription>>,
     last_subscription_number: u64,
     /// Set when a subscription reaches its auto-unsubscribe limit.
     has_exhausted_subscriptions: Arc<AtomicBool>,
-    /// Whether the client subscribes to `$SRV.PING`, which identifies a NATS service. Its queue
-    /// subscriptions (endpoints) are then registered as hub services.
+    /// Whether the client has subscribed to `$SRV.PING`, which marks it as a NATS service. Its
+    /// queue subscriptions are then the service's endpoints, and are registered as hub services.
     is_service: bool,
     /// Whether the client has subscribed since its last `PING`.
     needs_subscription_sync: bool,
-    /// Whether parsing is paused until the pending commands complete. An operation that could not
-    /// finish is parsed again afterwards.
+    /// Whether parsing is paused until the client's asynchronous work, such as a login or a commit,
+    /// completes. An operation that could not finish is parsed again afterwards.
     is_paused: bool,
     command_slot: CommandSlot,
     sends_large_frames: bool,
@@ -228,9 +231,9 @@ impl Connection {
 
     /// Handles a `PING`.
     ///
-    /// Client libraries use `PING` to flush. The `PONG` is therefore withheld until the other
-    /// servers have applied the client's earlier subscriptions, and its earlier durable messages
-    /// are committed.
+    /// Client libraries use `PING` to flush. The `PONG` is therefore withheld until the client's
+    /// earlier subscriptions have reached the other servers, and its earlier messages to durable
+    /// channels have been committed.
     fn ping(&mut self, server: &Server, turn: &mut TurnContext) {
         if std::mem::take(&mut self.needs_subscription_sync) {
             server.sync_subscriptions(&self.caller, turn);
@@ -319,6 +322,7 @@ impl Connection {
         }
     }
 
+    /// Removes the subscriptions that have reached their auto-unsubscribe limit.
     fn remove_exhausted(&mut self, server: &Server, turn: &mut TurnContext) {
         if self
             .has_exhausted_subscriptions

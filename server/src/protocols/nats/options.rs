@@ -15,7 +15,7 @@ pub(super) struct Options {
     pub echo: bool,
     /// Whether the client supports `HPUB` and `HMSG`.
     pub headers: bool,
-    /// Whether the client is sent a status 503 message when its request has no subscribers.
+    /// Whether the server replies with status 503 to a request that has no subscribers.
     pub no_responders: bool,
     /// Whether the client accepts `INFO` at any time after the first `PONG`.
     pub supports_async_info: bool,

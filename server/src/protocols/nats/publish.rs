@@ -23,8 +23,8 @@ use std::time::Duration;
 /// The timeout for requests to hub services. NATS requests do not carry one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The maximum number of subscription comparisons that the requests of one batch may cause: roughly
-/// a millisecond of work.
+/// The maximum number of comparisons between reply subjects and subscriptions per batch: roughly a
+/// millisecond of work.
 const MAX_INBOX_LOOKUPS: usize = 10_000;
 
 impl Connection {
@@ -111,8 +111,8 @@ impl Connection {
             batch.begin(subject.into(), &SUBJECTS, &self.caller, server, turn)?;
         }
 
-        // For each request without responders, all subscriptions are searched for the reply
-        // subject. Flush early to bound that work.
+        // If a request has no responders, all of the client's subscriptions are searched for its
+        // reply subject. Flush early to bound that work.
         let is_costly = message.reply.is_some()
             && batch.messages.len() * self.subscriptions.len() > MAX_INBOX_LOOKUPS;
         batch.messages.push(message);
@@ -149,7 +149,7 @@ impl Connection {
                 return true;
             }
             let error = message.headers.get(ERROR_HEADER);
-            // The request may have timed out, which NATS does not report to the responder.
+            // This fails if the request has timed out. NATS does not report that to the responder.
             let _ = server.services.respond(
                 &self.client,
                 id,
@@ -270,6 +270,7 @@ impl Connection {
         batch.messages.clear();
     }
 
+    /// Runs the hub's `services` command. Its result is sent to the client as discovery replies.
     fn list_services(&mut self, id: &str, server: &Server, turn: &mut TurnContext) {
         let spec = CommandSpec::find("services").expect("services is a known command");
         let command = Command {

@@ -10,8 +10,8 @@ use serde_json::json;
 
 /// The subject prefix of service discovery requests.
 pub(super) const DISCOVERY_PREFIX: &str = "$SRV.";
-/// The prefix of the reply subject for requests that the hub forwards to a NATS service. The
-/// request ID follows.
+/// The prefix of the reply subject for requests that the hub forwards to a NATS service. The rest
+/// of the subject is the request ID.
 pub(super) const RESPONSE_PREFIX: &str = "$HUB.";
 /// The header that marks a reply as an error.
 pub(super) const ERROR_HEADER: &str = "Nats-Service-Error";
@@ -23,8 +23,8 @@ pub(super) const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":1
 
 /// The destination of a reply that the hub generates for a NATS request.
 ///
-/// It is serialized as the ID of the hub command that handles the request. The hub returns that ID
-/// with the result, so no other state is needed.
+/// The target is serialized and used as the ID of the hub command that handles the request. The hub
+/// returns that ID with the result, so the connection does not need to track its requests.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReplyTarget {
     /// The reply subject and the receiving subscription's `sid`, separated by a space.
@@ -75,7 +75,7 @@ impl ReplyTarget {
         }
     }
 
-    /// Appends a "no responders" status message, if the client has enabled them.
+    /// Appends a "no responders" status message, if the client has opted in to such messages.
     pub(super) fn push_no_responders(&self, out: &mut Vec<u8>) {
         if self.no_responders {
             let headers = format!("NATS/1.0 503\r\nNats-Subject: {}\r\n\r\n", self.subject);
@@ -87,8 +87,8 @@ impl ReplyTarget {
     pub(super) fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
         let (verb, start_len) = (tokens.next().unwrap_or_default(), out.len());
-        // Many callers read only the first reply. Hide the built-in services if a user's service
-        // may reply too, unless the request names a service.
+        // Many callers read only the first reply, and are probably looking for their own services.
+        // If a subscriber may also reply, hide the built-in services unless the request names one.
         let is_hidden = |service: &ServiceInfo| {
             self.has_subscribers
                 && tokens.clone().next().is_none()

@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The NATS wire format.
 ///
-/// Subscriptions with equal encoding keys receive identical bytes. The key is twice the numeric
-/// subscription ID (`sid`), plus 1 if the client supports headers.
+/// The hub encodes a message once for all subscriptions that have the same *encoding key*. Here,
+/// the key is twice the numeric subscription ID (`sid`), plus 1 if the client supports headers.
 pub(crate) static FORMAT: Format = Format {
     encode_message: push_for_encoding_key,
     zero_copy: Some(ZeroCopyEncoder {
@@ -121,12 +121,12 @@ pub(super) struct NatsSubscription {
     pub client: Arc<Client>,
     /// The client-chosen subscription ID: any word, but usually a number.
     pub sid: Arc<str>,
-    /// `sid` as an integer, if it is one in canonical form.
+    /// `sid` as an integer, if it consists of digits without leading zeros.
     pub numeric_sid: Option<u32>,
     /// The number that identifies this subscription in the hub.
     pub number: u64,
     pub pattern: Pattern,
-    /// Filters out matching channels that the client may not read.
+    /// Filters out the channels that match `pattern` but that the client may not read.
     pub acl: Option<ReadFilter>,
     /// Whether the subscription has a queue group and no wildcards, as the endpoints of a NATS
     /// service do.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Health {
     /// Whether the server accepts durable messages.
     healthy: bool,
-    /// The state of the database. Absent for a working SQLite database.
+    /// The state of the database. Omitted if the database is SQLite and is working normally.
     #[serde(skip_serializing_if = "Option::is_none")]
     store: Option<StoreInfo>,
 }
@@ -131,6 +131,7 @@ pub(crate) fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, Ht
     let request: TokenRequest = serde_json::from_slice(body)
         .map_err(|error| HttpError::new(40024, format!("invalid token request: {error}")))?;
 
+    // `of` is the account that will own the token.
     let mut arguments =
         json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
     if let Some(seconds) = request.expires.filter(|seconds| *seconds != 0) {

@@ -1,5 +1,6 @@
-//! Parses ntfy action buttons, given as a JSON array or in the short form, such as `view, Open
-//! door, https://door/; http, Close, https://door/close, method=PUT`.
+//! Parses ntfy action buttons, given as a JSON array or in ntfy's short form:
+//!
+//! `view, Open door, https://door/; http, Close, https://door/close, method=PUT`
 
 use super::json;
 use crate::protocols::http::request::is_truthy;
@@ -156,6 +157,8 @@ fn take_value(rest: &mut &str) -> Result<String, String> {
     Ok(value)
 }
 
+/// Sets the field `key`. If `name` is given, sets that entry of the `headers` or `extras` map
+/// instead.
 fn insert(fields: &mut Fields, key: &str, name: Option<&str>, value: String) -> Result<(), String> {
     let slot = fields.entry(key).or_insert(Value::Null);
     let is_falsy = |text: &str| {

@@ -1,8 +1,8 @@
-//! Stream filters on a message's id, title, text, priority and tags.
+//! Filters a stream's messages by id, title, text, priority and tags.
 //!
-//! Filters are interned, so equal filters have the same id. A stream stores that id as its
-//! subscription number, which the hub passes to the message encoder. Streams with equal filters
-//! therefore share encoded messages, and the hub itself needs no filter support.
+//! Filters are interned, so equal filters have the same id. A stream stores that id in the `number`
+//! field of its subscriptions, which the hub passes to the message encoder. Streams with equal
+//! filters therefore share encoded messages, and the hub itself needs no filter support.
 
 use super::publication::parameter_names;
 use crate::protocols::http::error::HttpError;
@@ -20,11 +20,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The filters in use by id, each with its reference count.
+/// Maps the id of each filter in use to the filter and its reference count.
 static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::new());
 
-/// The maximum number of tags, and of priorities, in one filter. Each is compared with every
-/// message.
+/// The maximum length of a filter's tag list and of its priority list. Every entry is compared with
+/// every message.
 const MAX_VALUES: usize = 16;
 
 /// The conditions that a message must meet. Fields that are `None` or empty match any message.
@@ -44,7 +44,7 @@ struct Filter {
 pub(super) struct FilterHandle {
     /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
-    /// The share of the client's filter quota, released on drop.
+    /// This filter's share of the client's filter quota, released on drop.
     _lease: Lease,
 }
 
@@ -170,14 +170,14 @@ pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
         })
 }
 
-/// The headers that filters compare.
+/// The parsed message headers that filters are matched against.
 struct Fields {
     title: Option<String>,
     priority: u8,
     tags: Vec<String>,
 }
 
-/// The parsed headers of recent messages, so that long ones are parsed once instead of once per
+/// The parsed headers of recent messages. The cache avoids parsing long headers again for each
 /// filter.
 #[derive(Default)]
 struct FieldCache {
@@ -189,7 +189,8 @@ impl Fields {
     fn from_message(message: &MessageRef<'_>) -> Rc<Fields> {
         /// The minimum size of headers worth caching.
         const MIN_CACHED_BYTES: usize = 512;
-        /// The size in bytes at which the cache is cleared. Larger than the input of a single read.
+        /// The size in bytes at which the cache is cleared. It is large enough for all messages
+        /// from one socket read.
         const CAPACITY: usize = 2 << 20;
         thread_local!(static CACHE: RefCell<FieldCache> = RefCell::default());
 

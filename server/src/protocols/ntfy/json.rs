@@ -1,4 +1,4 @@
-//! Lenient JSON parsing that matches ntfy, which uses Go's decoder.
+//! Parses JSON as leniently as ntfy, which uses Go's decoder.
 
 use hubbub_shared::encoding::lossy;
 use serde::Deserialize;

@@ -39,12 +39,12 @@ pub(crate) struct JsonEvent<'a> {
 /// The event fields that are known before publishing.
 #[derive(Default, Serialize, JsonSchema)]
 struct Content<'a> {
-    /// The type of the event. `gap` reports that messages may be missing, and `error` that the
-    /// stream ends early.
+    /// The type of the event. `gap` means that messages may be missing, and `error` means that the
+    /// stream is ending early.
     #[schemars(extend("enum" = ["message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"]))]
     event: &'a str,
-    /// The channel. For `open` and `keepalive`, the stream's channels, separated by commas; empty
-    /// for `gap` and `error`.
+    /// The channel. In `open` and `keepalive` events, it lists the stream's channels, separated by
+    /// commas. In `gap` and `error` events, it is empty.
     topic: &'a str,
     /// A publisher-assigned notification id. A later message with the same id replaces, deletes or
     /// clears the notification.
@@ -150,7 +150,7 @@ pub(crate) struct Event<'a> {
 }
 
 impl<'a> Event<'a> {
-    /// Creates an event from which a client can resume.
+    /// Creates an event that carries a cursor, from which a client can resume the stream.
     pub(crate) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
         Event {
             name,
@@ -160,7 +160,7 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// Creates an event that reports missing messages.
+    /// Creates a `gap` or `error` event with an explanation.
     pub(crate) fn warning(name: &'a str, text: &'a str) -> Event<'a> {
         Event {
             name,
@@ -183,7 +183,8 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Appends the opening of a message object: its `id` and its actual or scheduled publish `time`.
+/// Appends the start of a message object, with the `id` and `time` fields. `at_ms` is when the
+/// message was or will be published.
 pub(crate) fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"id":""#);
     out.extend_from_slice(&id.to_text());

@@ -34,9 +34,10 @@ pub(crate) struct Publication<'a> {
     pub due: Option<DueTime>,
     /// Whether the message is delivered only to live subscribers (`Cache: no`).
     pub is_transient: bool,
-    /// Pre-encoded response fields that replace the echoed message. Used by the Matrix gateway.
+    /// Pre-encoded fields to respond with, instead of echoing the message. Used by the Matrix
+    /// gateway.
     pub reply: Option<&'static str>,
-    /// The file name if the request body is an attachment. It may be empty.
+    /// The file name, if the request body is an attachment. The name may be empty.
     pub filename: Option<Cow<'a, str>>,
 }
 
@@ -87,7 +88,8 @@ pub(crate) struct Draft<'r, 'a> {
     /// Whether the headers or the query string may contain fields. Most requests have none, so the
     /// lookups can be skipped.
     has_parameters: bool,
-    /// The fields from a JSON body or a template. They override parameters.
+    /// The fields from a JSON body or a template. They take precedence over headers and query
+    /// parameters.
     overrides: Fields,
     body: Cow<'a, [u8]>,
     /// Whether the body is longer than [`MAX_TEXT`] and was therefore left unread.
@@ -114,7 +116,8 @@ impl<'r, 'a> Draft<'r, 'a> {
         !self.request.path.is_empty() && !self.is_unified_push() && self.get("template").is_none()
     }
 
-    /// Sets the body. `None` indicates an unread file larger than [`MAX_TEXT`] bytes.
+    /// Sets the body. `None` means that the body exceeds [`MAX_TEXT`] bytes and was left unread, to
+    /// be stored as a file.
     pub(crate) fn set_body(&mut self, body: Option<&'a [u8]>) {
         self.body = body.unwrap_or_default().into();
         self.exceeds_max_text = body.is_none();
@@ -184,7 +187,7 @@ impl<'r, 'a> Draft<'r, 'a> {
         })
     }
 
-    /// Overrides fields with their rendered templates.
+    /// Replaces each templated field with its rendered text.
     pub(crate) fn set_rendered(&mut self, fields: Fields) {
         self.overrides.extend(fields);
     }
@@ -210,8 +213,8 @@ impl<'r, 'a> Draft<'r, 'a> {
             (Some(text), _) => text.clone().into(),
             (None, _) if !self.has_parameters => return None,
             (None, "priority") => self.request.priority()?,
-            // A header cannot contain a line break, so ntfy defines an escape sequence for it. The
-            // escape applies only to parameters, because JSON has its own.
+            // A header cannot contain a line break, so ntfy lets senders escape one. JSON has its
+            // own escapes, so this applies only to headers and query parameters.
             (None, "message") => {
                 unescape_line_breaks(&self.request.parameter(parameter_names(field))?).into()
             }
@@ -229,8 +232,9 @@ impl<'r, 'a> Draft<'r, 'a> {
 /// Fields that are ignored in a JSON body.
 const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
 
-/// Converts a JSON field to the text it would have as a parameter. `0`, `false` and `[]` mean that
-/// the field is not set, and become an empty string. Returns `None` if the type is wrong.
+/// Converts a JSON field to the text that it would have as a header or query parameter. `0`,
+/// `false` and `[]` mean that the field is not set, and become an empty string. Returns `None` if
+/// the type is wrong.
 fn json_field(field: &str, value: Value) -> Option<String> {
     match (field, value) {
         ("priority", value) => value

@@ -124,7 +124,8 @@ fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\n\n");
 }
 
-/// Appends a non-message event. Without an `id` field, the browser keeps its previous cursor.
+/// Appends a server-sent event that is not a message. If the event has no cursor, the `id` field is
+/// omitted and the browser keeps its previous cursor.
 fn push_sse_event(event: Event<'_>, out: &mut Vec<u8>) {
     if let Some(cursor) = event.cursor {
         out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
@@ -314,7 +315,8 @@ impl StreamRequest {
             });
         }
 
-        // Without a replay, the reply to the subscription becomes the `open` event.
+        // Without a replay, the reply to the subscribe command is encoded as the `open` event. That
+        // happens only if the command has an id.
         let id = start.is_none().then_some("open");
         let caller = Caller::new(client.clone());
         let mut command_slot = CommandSlot::default();
@@ -460,7 +462,7 @@ impl Protocol for Stream {
         used
     }
 
-    /// A poll is not finished until the client has read all of it.
+    /// A poll is finished only once its entire response has been sent.
     fn is_finished(&self) -> bool {
         self.is_done && (!self.is_poll || self.client.is_drained())
     }
@@ -478,8 +480,8 @@ impl Protocol for Stream {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        // A client without subscriptions has lost access to all its channels. End the stream, so
-        // that the client receives the error when it reconnects.
+        // If no subscriptions remain, the client has lost access to all its channels. End the
+        // stream, so that the client reconnects and receives a permission error.
         let has_no_subscriptions =
             self.command_slot.is_empty() && self.client.subscription_count() == 0;
         if has_no_subscriptions || self.awaits_pong {

@@ -56,8 +56,8 @@ impl Session {
     pub(crate) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
         self.caller
             .authorize(Permission::Write, kind, name, &self.shared.server.access)?;
-        // Any client may publish a reply to an inbox, even without write permission. That must not
-        // become a way to store files.
+        // Any client may publish a reply to an inbox channel, even without write permission. That
+        // exception must not let it store files.
         if is_system_channel(name) {
             return Err(HttpError::new(
                 40301,
@@ -129,8 +129,8 @@ impl Session {
 
         let mut size = 0;
         let expires_ms = loop {
-            // Without a deadline, a slow sender could hold its share of the incomplete-upload limit
-            // indefinitely.
+            // The number of unfinished uploads is limited. Without a deadline, a slow sender could
+            // hold one of those slots indefinitely.
             let deadline =
                 Instant::now() + Duration::from_millis(UPLOAD_IDLE_TIMEOUT_MS.unsigned_abs());
             let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
@@ -173,8 +173,8 @@ impl Session {
         }
     }
 
-    /// Waits until the rate limit allows `bytes` more bytes of a chunked upload. Returning an error
-    /// instead would make every large upload fail.
+    /// Waits until the rate limit allows `bytes` more bytes of a chunked upload. Failing instead of
+    /// waiting would make large uploads impossible.
     async fn throttle(&self, bytes: usize) -> Result<(), HttpError> {
         while let Err(error) = self.caller.charge_rate_limit(0, || bytes, Now::read()) {
             let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
@@ -205,8 +205,8 @@ fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
 
 /// Serves an attachment, or the part of it selected by the `Range` header.
 ///
-/// Each chunk is read by a separate query, so a slow client holds one chunk of memory and no open
-/// transaction. Fails with 429 if that memory is unavailable.
+/// Each chunk is read by a separate query, so a slow client ties up only one chunk of memory and
+/// does not keep a transaction open. Fails with 429 if that memory is unavailable.
 pub(crate) fn download(
     attachments: Arc<Attachments>,
     name: &str,
@@ -215,7 +215,7 @@ pub(crate) fn download(
     session: &mut Session,
 ) -> Result<Response, HttpError> {
     let StoredAttachment { id, size, filename } = file;
-    // The content at a URL never changes, so any `If-Range` condition holds.
+    // The content at a URL never changes, so `If-Range` need not be checked.
     let requested_range = request
         .header("range")
         .and_then(|range| parse_byte_range(range, size));

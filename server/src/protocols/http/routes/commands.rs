@@ -130,7 +130,7 @@ impl<'a> Arguments<'a> {
                     })?;
                 query_values[index] = Some(value);
             }
-            // These commands only read, unless their second argument supplies a new text.
+            // `topic` and `welcome` are read-only unless their second argument sets a new text.
             if request.method == "GET"
                 && matches!(spec.op, Op::Topic | Op::Welcome)
                 && query_values[1].is_some()

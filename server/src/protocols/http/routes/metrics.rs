@@ -27,8 +27,8 @@ const QUEUES: [(&str, &str); 4] = [
     ("inbox", "inbox/%"),
     ("mqtt", "mqtt/session/%"),
 ];
-/// The maximum number of jobs counted per kind of queue. Counting this many is estimated to occupy
-/// the database reader for 10 ms.
+/// The maximum number of jobs to count for each kind of queue. Counting this many is estimated to
+/// occupy a database connection for 10 ms.
 const MAX_COUNTED_JOBS: usize = 100_000;
 /// How long a scrape waits for the database. Prometheus times out after ten seconds by default.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -150,7 +150,8 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Encodes all metrics. The database query is charged to `tenant`.
+    /// Encodes all metrics. The database query that this needs counts against the quota of
+    /// `tenant`.
     pub(crate) async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
         let mut registry = Registry::with_prefix("hubbub");
         for (name, kind, help, value) in STATS_METRICS {
@@ -285,6 +286,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     );
 }
 
+/// Builds a family of gauges, with one gauge for each value of `label`.
 fn gauges(
     label: &'static str,
     values: impl IntoIterator<Item = (&'static str, i64)>,

@@ -40,8 +40,8 @@ use hyper::body::Incoming;
 use hyper::{StatusCode, header};
 use serde_json::json;
 
-/// The body size from which parsing counts as long-running work. Parsing this many bytes is
-/// estimated to take 0.1 ms.
+/// Parsing a body of at least this size counts as long-running work. It is estimated to take 0.1 ms
+/// or more.
 const LARGE_BODY_BYTES: usize = 32 << 10;
 
 impl Session {
@@ -86,7 +86,8 @@ impl Session {
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
     }
 
-    /// Authorizes a request and dispatches it to its handler.
+    /// Authorizes and handles a request. Routes whose body may be a file are handled here, and all
+    /// others in [`Session::route`].
     async fn dispatch(
         &mut self,
         request: &Request<'_>,
@@ -144,7 +145,8 @@ impl Session {
         Ok(Some(self.after_read(prefix).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
     }
 
-    /// Revalidates the client after a read, and yields before a large body is parsed.
+    /// Checks that the client is still open after a body read, and refreshes its permissions. If
+    /// the body is large, first yields to other connections.
     async fn after_read(&mut self, bytes: Result<Bytes, HttpError>) -> Result<Bytes, HttpError> {
         self.require_open()?;
         let bytes = bytes?;
@@ -156,7 +158,8 @@ impl Session {
         Ok(bytes)
     }
 
-    /// Authorizes the channels in the request path before the body is buffered or parsed.
+    /// Checks write permission for the channel in the request path or, for a subscription, the
+    /// number of channels. Runs before the body is buffered or parsed.
     fn authorize_path(&self, request: &Request<'_>) -> Result<(), HttpError> {
         let server = &self.shared.server;
         let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
@@ -191,6 +194,7 @@ impl Session {
         request: &Request<'_>,
         body: &mut Body,
     ) -> Result<Response, HttpError> {
+        // The `person:` prefix denotes a user.
         let usage = || {
             ProtocolError::bad_argument(
                 "missing or invalid recipient: expected ?for=CHANNEL or ?for=person:NAME",
@@ -497,8 +501,8 @@ impl Session {
         draft.finish()
     }
 
-    /// Publishes or schedules a message, and echoes it in the response. If the publication has a
-    /// file, it is read from `body`.
+    /// Publishes or schedules a message, and echoes it in the response. If the publication has an
+    /// attached file, the file's content is read from `body`.
     async fn publish(
         &mut self,
         publication: Publication<'_>,
@@ -573,7 +577,7 @@ impl Session {
             );
             if file.is_some() {
                 // The rate limit was already charged before the upload, so disable it for this
-                // command. The next turn restores it.
+                // command. It is restored before the connection's next command.
                 caller.rate = None;
             }
             match due {
@@ -699,7 +703,7 @@ fn command_spec(op: Op) -> &'static CommandSpec {
         .expect("every command is in the table")
 }
 
-/// Builds a command, ignoring any `arguments` that it does not accept.
+/// Builds the command `op`, ignoring any `arguments` that this command does not accept.
 ///
 /// `response_fields` comes from [`encode_response_fields`]. It is passed as the command's id, from
 /// which [`REPLY_FORMAT`] builds the ntfy-style response.

@@ -78,8 +78,8 @@ impl Builder {
         json!({"anyOf": [self.schema::<A>(), self.schema::<B>()]})
     }
 
-    /// Adds an operation with its path parameters and the default error response, and returns it.
-    /// `route` has the form `METHOD PATH`.
+    /// Adds an operation, including its path parameters and the default error response, and returns
+    /// the operation. `route` has the form `METHOD PATH`.
     fn add(&mut self, route: &str, id: &str, summary: &str, mut responses: Value) -> &mut Value {
         let (method, path) = route.split_once(' ').expect("a route has a method");
         let names = path
@@ -165,8 +165,8 @@ impl Builder {
             Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
             Op::Topic => self.schema::<reply::TopicReply>(),
             Op::Whois => self.schema::<reply::ClientInfo>(),
-            // A new command that needs its own arm is caught by `tests/interop/openapi.py`, which
-            // requires every command to be called and validates each reply against its schema.
+            // If a new command needs an arm here and lacks one, `tests/interop/openapi.py` fails.
+            // That test calls every command and validates each reply against its schema.
             _ => self.schema::<reply::Done>(),
         }
     }

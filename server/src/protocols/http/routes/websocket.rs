@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Instant;
 use tungstenite::handshake::derive_accept_key;
 
-/// The maximum number of input bytes executed in one batch, matching the read size of a plain
-/// connection.
+/// The maximum number of input bytes to decode before executing the decoded commands. It matches
+/// the read size of a plain connection.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
 macro_rules! json_format {
@@ -57,8 +57,8 @@ fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out.pop_if(|last| *last == b'\n');
 }
 
-/// Builds the response to a WebSocket handshake (RFC 6455 §4.2), selecting the first offered
-/// subprotocol that starts with `protocol`.
+/// Builds the response to a WebSocket handshake (RFC 6455 §4.2). Of the subprotocols that the
+/// client offers, it selects the first whose name starts with `protocol`.
 pub(crate) fn handshake_response(
     request: &Request<'_>,
     protocol: Option<&str>,
@@ -160,8 +160,9 @@ impl WebSocketTunnel {
             self.inner = next;
             return self.process_pending(turn);
         }
-        // Leftover input is normally an incomplete command. It may hold complete commands if the
-        // inner protocol stopped early, and always does for the native protocol.
+        // Leftover input is normally an incomplete command, but may hold complete commands if the
+        // inner protocol stopped early. For the native protocol, `pending` only ever holds complete
+        // commands.
         let may_have_stopped_early = self.is_native
             || turn.should_yield()
             || self.inner.is_blocked()
@@ -183,6 +184,7 @@ impl WebSocketTunnel {
         Ok(())
     }
 
+    /// Appends the payload of a received WebSocket message to `pending`.
     fn buffer_message(&mut self, message: &[u8], turn: &mut TurnContext) {
         if !self.is_native {
             self.has_commands = true;

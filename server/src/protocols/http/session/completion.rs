@@ -1,5 +1,5 @@
-//! Streamed responses of finite length: file downloads, and ntfy polls (`?poll=1`), which return
-//! the stored messages and then end.
+//! Completes streamed responses of finite length: file downloads, and ntfy polls (`?poll=1`), which
+//! return the stored messages and then end.
 //!
 //! The next request on the connection waits until such a response is complete.
 
@@ -43,7 +43,8 @@ impl Session {
         }))
     }
 
-    /// Keeps the request charged to its quotas until the returned guard is dropped.
+    /// Returns a guard for a download. The request counts against its quotas until the guard is
+    /// dropped.
     pub(crate) fn begin_download(&mut self) -> oneshot::Sender<()> {
         let (guard, dropped) = oneshot::channel();
         self.completion = Some(Completion::Download(dropped));

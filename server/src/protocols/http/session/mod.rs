@@ -40,8 +40,9 @@ pub(crate) struct HttpContext {
     pub metrics: Metrics,
     /// Creates the native protocol for WebSockets at `/v1/connect`.
     pub native_protocol: ProtocolFactory,
-    /// Other protocols available over WebSockets, keyed by the name used as both path and
-    /// subprotocol. They receive raw message payloads and write WebSocket frames themselves.
+    /// Other protocols available over WebSockets, by name. The name is both the URL path and the
+    /// WebSocket subprotocol. These protocols receive raw message payloads and write WebSocket
+    /// frames themselves.
     pub websocket_protocols: Vec<(&'static str, ProtocolFactory)>,
     /// The total number of requests counted by [`Session::count_request`].
     pub request_count: AtomicU64,
@@ -65,8 +66,8 @@ pub(super) struct Session {
     pub activity: Arc<Mutex<Activity>>,
     /// Whether the current request body is large enough to fill subscribers' outboxes.
     pub has_large_body: bool,
-    /// Whether the current request is pipelined and need not wait until its messages have been
-    /// flushed to subscribers. Only one request in each pipelined batch waits.
+    /// Whether the current request is pipelined and may skip the wait for its messages to be
+    /// flushed to subscribers. Only the first request in each batch of pipelined requests waits.
     pub is_batched: bool,
     /// The remaining work for the current response.
     pub completion: Option<Completion>,
@@ -77,7 +78,8 @@ pub(super) struct Session {
     credentials: Option<Credentials>,
     /// The ACL version at the last login. When it changes, the credentials are verified again.
     acl_version: u64,
-    /// Whether the previous request set a client name.
+    /// Whether the previous request gave the client a name, through the user name in its
+    /// credentials.
     is_named: bool,
     /// Whether a trusted proxy has forwarded a request on this connection.
     is_forwarded: bool,
@@ -123,8 +125,8 @@ impl Session {
             .is_some_and(|last| last + 1 < count)
     }
 
-    /// Fails with 503 if the hub has closed the client. A closed client no longer receives
-    /// permission updates.
+    /// Fails with 503 if the hub has closed the client. A closed client must not run commands,
+    /// because its permissions are no longer updated.
     pub(super) fn require_open(&self) -> Result<(), HttpError> {
         if self.client.outbox.is_open() {
             Ok(())
@@ -133,8 +135,8 @@ impl Session {
         }
     }
 
-    /// Runs `work` in a turn (one scheduling slice of the connection). Then waits until the output
-    /// that it queued for other clients has been flushed.
+    /// Runs `work` in a turn (one scheduling slice of the connection). Then waits until any output
+    /// that `work` queued for other clients has been flushed.
     ///
     /// Fails without running `work` if the client is closed.
     pub(super) async fn run_turn<T>(
@@ -156,8 +158,8 @@ impl Session {
             (result, turn.should_yield(), turn.take_dirty(&self.client))
         });
         if has_output {
-            // This flush only copies to the pipe, so deferring it to the end of the turn gains
-            // nothing.
+            // Flushing this client's own output only copies it to the pipe, so there is no reason
+            // to defer it.
             writer.flush(&self.client);
         }
 
@@ -173,9 +175,9 @@ impl Session {
         result
     }
 
-    /// Executes a command to completion and returns its reply.
+    /// Starts a command by calling `start`, drives it to completion, and returns its reply.
     ///
-    /// `id` is `None`, or holds the pre-encoded fields of an ntfy-style reply. See
+    /// To get the reply in ntfy's format, pass that reply's pre-encoded fields as `id`. See
     /// [`response::REPLY_FORMAT`].
     pub(super) async fn execute(
         &mut self,
@@ -218,13 +220,13 @@ impl Session {
         Err(closed_error())
     }
 
-    /// Awaits server-side work. In the meantime the connection does not time out, and a server that
-    /// is draining waits for the work to finish.
+    /// Awaits server-side work. In the meantime the connection does not time out, and a graceful
+    /// shutdown (drain) waits for the work to finish.
     pub(super) async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         let pending = PendingCommand::new(&self.client);
         let output = work.await;
         drop(pending);
-        // A draining server waits for this counter to change.
+        // A draining server watches this counter to detect that pending work has finished.
         self.shared.server.hub.counters.deferred_replies.add(1);
         output
     }
@@ -276,7 +278,7 @@ impl Session {
             });
             login.await?
         } else {
-            // The credentials match the previous request, so no turn is needed.
+            // The credentials are the same as in the previous request, so skip the login.
             self.require_open()?;
             self.caller.refresh();
             None
@@ -322,8 +324,8 @@ impl Session {
         }
     }
 
-    /// Sets the client's address to the request's originating address. Fails if that address is
-    /// banned.
+    /// On a connection from a proxy, sets the client's address to the address from which the
+    /// request originated. Fails if that address is banned.
     fn apply_forwarded_addr(
         &mut self,
         forwarded: Option<IpAddr>,
@@ -360,15 +362,16 @@ impl Session {
         }
     }
 
-    /// Returns `true` if the credentials match the last login and need no reverification.
+    /// Returns `true` if the credentials are those of the last login and need not be verified
+    /// again.
     fn is_logged_in_with(&self, credentials: &Option<Credentials>) -> bool {
         *credentials == self.credentials
             && (credentials.is_none()
                 || self.acl_version == self.shared.server.access.acl_version(None))
     }
 
-    /// Logs in with a request's credentials, unless they match the previous request. Returns the
-    /// pending login if password verification must be awaited.
+    /// Logs in with a request's credentials, unless the previous request had the same ones. Returns
+    /// the pending login if the password is still being verified.
     fn begin_login(
         &mut self,
         mut credentials: Option<Credentials>,

@@ -40,8 +40,8 @@ pub(crate) fn check(
         (Some(origin), _) if is_allowed(origin) => return Ok(()),
         (Some(origin), _) => origin,
         (None, Some("cross-site" | "same-site")) => "another site",
-        // Browsers omit the `Sec-Fetch-*` headers on plain HTTP, and omit `Origin` from a GET. The
-        // source of a GET that publishes is then unknown.
+        // On plain HTTP, browsers omit the `Sec-Fetch-*` headers, and a GET has no `Origin` either.
+        // Any page could therefore have sent this request to publish.
         (None, None) if is_publish_path(request) && is_browser(request) => {
             "an unidentified web page"
         }
@@ -52,7 +52,8 @@ pub(crate) fn check(
     Err(HttpError::new(40301, message))
 }
 
-/// Rejects with 403 a publish by `GET` that was triggered by a link, image, frame or prefetch.
+/// Fails with 403 if a link, image, frame or prefetch triggered a `GET` request that would publish
+/// a message.
 ///
 /// Messages can contain such URLs, so the check also applies to the hub's own pages. It applies to
 /// requests with an `Authorization` header too, because a browser or proxy may add that header
@@ -114,8 +115,8 @@ pub(crate) fn is_public(request: &Request<'_>) -> bool {
             }
 }
 
-/// Returns `true` if `host` cannot be controlled by an attacker: an IP address, a local name or a
-/// configured host.
+/// Returns `true` if `host` is an IP address, a local name or a configured host. An attacker cannot
+/// use these for DNS rebinding.
 fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -134,7 +135,8 @@ fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
             .any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
 }
 
-/// Returns `true` if the path ends in one of the segments that publish on `GET`.
+/// Returns `true` if the path ends in `publish`, `send` or `trigger`. A `GET` request for such a
+/// path publishes a message.
 fn is_publish_path(request: &Request<'_>) -> bool {
     matches!(
         request.path.last().map(|last| &**last),
@@ -144,9 +146,9 @@ fn is_publish_path(request: &Request<'_>) -> bool {
 
 /// Returns `true` if the request may come from a browser.
 ///
-/// PowerShell and uptime monitors also identify as Mozilla, but send neither a rendering engine nor
-/// `Accept-Language`. A page can override `User-Agent` only in a CORS request, and such a request
-/// has an `Origin` header that is checked instead.
+/// PowerShell and uptime monitors also identify as Mozilla, but they do not name a rendering engine
+/// or send `Accept-Language`. A page can override `User-Agent` only in a CORS request, and such a
+/// request has an `Origin` header that is checked instead.
 fn is_browser(request: &Request<'_>) -> bool {
     let agent = request.header("user-agent").unwrap_or_default();
     let has_engine = ["AppleWebKit/", "Gecko", "Trident/"]

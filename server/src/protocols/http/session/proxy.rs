@@ -20,7 +20,8 @@ pub(crate) fn forwarded_for(
     let mut client_addr = None;
     for addr in header.rsplit(',').map_while(parse) {
         client_addr = Some(addr);
-        // A loopback hop may be a TCP tunnel, which passes forged headers through.
+        // Stop at a loopback address even if it is trusted. It may be a TCP tunnel, which passes
+        // forged headers through unchanged.
         if addr.is_loopback() || !is_trusted(addr) {
             break;
         }

@@ -66,8 +66,8 @@ fn prune(dir: &Path) {
     }
 }
 
-/// Returns `true` if a file stem is a run name, such as `alpha-20260501T093000Z` or
-/// `alpha-20260501T093000Z-2`. Other files are never removed.
+/// Returns `true` if a file stem is the name of a test run, such as `alpha-20260501T093000Z` or
+/// `alpha-20260501T093000Z-2`. Pruning leaves all other files alone.
 fn is_run_name(stem: &str) -> bool {
     let is_timestamp = |part: &str| {
         let bytes = part.as_bytes();
@@ -112,7 +112,8 @@ mod tests {
                     .unwrap()
                     .starts_with("Fleet run alpha-20260501T")
             );
-            // Files with equal modification times are ordered by name.
+            // The reports may get equal modification times, in which case pruning orders them by
+            // name.
             fs::write(dir.path().join("fleet/notes.json"), "mine").unwrap();
         }
         let remaining = fs::read_dir(dir.path().join("fleet")).unwrap().count();

@@ -1,5 +1,7 @@
-//! Parses the lines sent by test clients: a command, optionally followed by `:`-separated
-//! arguments. The coordinator validates their order.
+//! Parses the lines sent by the test clients of the legacy fleet protocol.
+//!
+//! A line is a command, optionally followed by `:`-separated arguments. The coordinator checks that
+//! the commands arrive in a valid order.
 
 /// A valid line.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -10,7 +12,7 @@ pub(crate) enum Line {
     Ready,
     /// `file_stats:CHUNK:FILE`, both in MB.
     FileStats { chunk_mb: f64, file_mb: f64 },
-    /// `start`: the client has started writing.
+    /// `start`: the client has started writing its test files.
     Start,
     /// `hb`: a heartbeat.
     Heartbeat,

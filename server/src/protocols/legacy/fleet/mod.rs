@@ -96,8 +96,8 @@ impl FleetConnection {
         }
     }
 
-    /// Closes the connection. If the client has not finished, the report lists it as aborted with
-    /// `reason`.
+    /// Closes the connection. If the client has not finished, the report lists it as aborted and
+    /// gives `report_reason` as the cause.
     fn close(&mut self, close_reason: CloseReason, report_reason: &str, turn: &mut TurnContext) {
         if !std::mem::replace(&mut self.is_closed, true) {
             self.fleet
@@ -146,8 +146,7 @@ impl Protocol for FleetConnection {
         self.is_closed
     }
 
-    /// Reading from a queued client pauses at its first line, which is held until the client has an
-    /// id.
+    /// If a queued client sends a line, reading pauses until the client has been assigned an id.
     fn is_blocked(&self) -> bool {
         self.has_pending_line && self.member.is_queued()
     }

@@ -1,4 +1,4 @@
-//! State shared by all fleet connections.
+//! The state shared by all connections of the legacy fleet protocol.
 //!
 //! The coordinator is protected by a single lock. The actions that it requests (its [`Effect`]s)
 //! are performed in order, outside that lock.
@@ -252,8 +252,8 @@ impl Fleet {
         self.publish(&member, REPORTS_CHANNEL, &report.to_json(), turn);
 
         let data_dir = self.data_dir.clone();
-        // The task holds `member`, so the client's socket counts as open and shutdown waits for the
-        // report to be written.
+        // The task holds `member`, so the client's socket still counts as open. That makes a
+        // shutdown wait until the report is written.
         rt::spawn(async move {
             let run = report.run.clone();
             match rt::unblock(move || archive::write(&data_dir, &report)).await {

@@ -275,8 +275,7 @@ impl<'a> Reader<'a> {
                 Packet::Disconnect(reason, properties.number(SESSION_EXPIRY))
             }
             _ => {
-                // A packet type that clients may send can reach this arm only if its flags are
-                // invalid.
+                // The packet type is one that clients may not send, or else its flags are invalid.
                 let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
                 let reason = if is_client_packet {
                     MALFORMED
@@ -427,8 +426,8 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    /// Reads the properties of a message or a will. `extra_id` is the one property that is allowed
-    /// in addition to those that the two have in common.
+    /// Reads the properties of a `PUBLISH` or a will. `extra_id` is the one property that is
+    /// specific to the caller: the topic alias or the will delay.
     #[inline]
     fn message_properties(&mut self, extra_id: u8) -> Result<Properties<'a>> {
         self.properties(&[
@@ -533,8 +532,8 @@ impl<'a> Reader<'a> {
         ensure(id > 0, PROTOCOL_ERROR, "a packet ID must not be 0").map(|()| id)
     }
 
-    /// Reads the packet ID of a `SUBSCRIBE` or `UNSUBSCRIBE`. As in Mosquitto, an ID of 0 makes
-    /// these packets malformed.
+    /// Reads the packet ID of a `SUBSCRIBE` or `UNSUBSCRIBE`. As in Mosquitto, an ID of 0 is
+    /// reported as a malformed packet instead of a protocol error.
     fn read_subscribe_packet_id(&mut self) -> Result<u16> {
         self.read_packet_id()
             .map_err(|MqttError(_, message)| MqttError(MALFORMED, message))

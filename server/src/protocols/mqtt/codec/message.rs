@@ -1,6 +1,7 @@
 //! Conversion between MQTT messages and hub messages, and the output formats for MQTT clients.
 //!
-//! Properties are stored as headers, except for the response topic, which becomes `reply`.
+//! MQTT properties are stored as hub headers, except for the response topic, which becomes the
+//! message's reply channel.
 
 use super::decode::{self, Value};
 use super::encode::{WireFormat, push_bytes, push_text, push_varint, text_property, u32_property};
@@ -20,8 +21,8 @@ const QOS_HEADER: &str = "mqtt-qos";
 const RETAIN_HEADER: &str = "mqtt-retain";
 /// The expiry time, in milliseconds since the Unix epoch.
 const EXPIRES_HEADER: &str = "mqtt-expires";
-/// Marks a redelivery. The value is the number of group members that received the message without
-/// acknowledging it.
+/// Marks a redelivery. The value is the number of members of the shared subscription that received
+/// the message without acknowledging it.
 const ATTEMPTS_HEADER: &str = "mqtt-attempts";
 /// The correlation data, in Base64.
 const CORRELATION_HEADER: &str = "mqtt-correlation";
@@ -150,11 +151,11 @@ impl MessageAttributes {
         attrs
     }
 
-    /// Returns `true` if the message with sequence number `seq` is transient. Sessions must not
-    /// store transient messages.
+    /// Returns `true` if the message with sequence number `seq` is transient, which means that it
+    /// must never be stored.
     ///
-    /// A transient message has the placeholder `TRANSIENT_SEQ`. So does a redelivery, which is
-    /// distinguished by its `attempts`.
+    /// Transient messages and redeliveries both have the placeholder `TRANSIENT_SEQ`, but only
+    /// redeliveries have `attempts`.
     #[inline]
     pub fn is_transient(&self, seq: u64) -> bool {
         seq == TRANSIENT_SEQ && self.attempts.is_none()
@@ -273,8 +274,8 @@ pub(crate) fn to_item<'a>(message: &MessageRef<'a>) -> Item<'a> {
     }
 }
 
-/// Packs the subscription options that affect the encoding of a QoS 0 message. Subscribers with
-/// equal keys receive identical bytes.
+/// Packs the subscription options that affect the encoding of a QoS 0 message into one number. The
+/// hub encodes a message once for all subscribers that have the same key.
 pub(crate) fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u64 {
     2 * u64::from(subscription_id) + u64::from(retain_as_published)
 }

@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 /// The maximum number of unacknowledged messages per client, unless its Receive Maximum is lower.
 /// Enough for 10,000 messages per second at a round-trip time of 10 ms.
 const MAX_IN_FLIGHT: u32 = 128;
-/// The maximum payload of a will (MQTT 5.0, section 3.1.3.4), which must be buffered before the
-/// client is authenticated.
+/// The maximum size of a will's payload (MQTT 5.0, section 3.1.3.4). The will is part of `CONNECT`,
+/// so it is buffered before the client is authenticated.
 const MAX_WILL_BYTES: usize = u16::MAX as usize;
 
 /// The protocol state of a connection until its `CONNACK` is sent.
@@ -145,8 +145,8 @@ impl Handshake {
         let number = |id| connect.properties.number(id);
 
         let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
-        // Many libraries set a will automatically, so an unauthorized will is dropped instead of
-        // rejecting the client.
+        // Many libraries set a will automatically. If the client may not publish it, drop the will
+        // instead of rejecting the client.
         let will = will.filter(|will| {
             let allowed = caller.authorize(
                 Permission::Write,
@@ -191,7 +191,7 @@ impl Handshake {
         Ok(None)
     }
 
-    /// Sends the `CONNACK`, ahead of the session's first message.
+    /// Sends the `CONNACK`, then starts delivering the session's messages.
     fn accept(&mut self, connect: &Connect<'_>, opened: OpenedSession, turn: &mut TurnContext) {
         let (client, wire) = (&self.client, self.wire);
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];

@@ -1,7 +1,8 @@
 //! An established MQTT connection.
 //!
 //! Packets are processed and acknowledged in order. An acknowledgment is withheld until the
-//! packet's effect has been committed, and applied by the other servers (peers).
+//! packet's effect has been committed to the database and applied by the other servers (peers).
+//! Each such wait counts as a *pending command* of the client.
 
 pub(crate) mod handshake;
 mod publish;
@@ -31,7 +32,7 @@ use std::time::{Duration, Instant};
 pub(super) const MAX_TOPIC_ALIASES: u8 = 64;
 
 /// The number of socket reads allowed while responses wait for a commit. Reading ahead lets the
-/// server notice a `DISCONNECT`. It is limited because each new packet may delay the responses
+/// server notice a `DISCONNECT`. The limit exists because each new packet may delay the responses
 /// further.
 const MAX_READ_AHEAD: u8 = 8;
 /// The pause between chunks of retained messages, during which the client's packets are read.
@@ -50,19 +51,20 @@ pub(super) struct Connection {
     keep_alive_s: u16,
     last_activity: Instant,
     aliases: BTreeMap<u32, Box<str>>,
-    /// The subscriptions whose retained messages are still being sent.
+    /// One scan for each new subscription whose retained messages are still being sent.
     scans: VecDeque<RetainedScan>,
     next_scan: Instant,
     /// Responses that have not been sent yet, in order.
     responses: Vec<Response>,
     /// The packet IDs whose `PUBREC` or `PUBCOMP` has not been sent yet.
     unacked_packet_ids: BTreeSet<u16>,
-    /// The reads that remain of `MAX_READ_AHEAD`. `Some` while responses wait for pending commands.
+    /// How many more socket reads are allowed before the responses must be sent (see
+    /// `MAX_READ_AHEAD`). `None` unless responses are waiting for pending commands.
     reads_left: Option<u8>,
     /// Changes to the persistent session that have not been submitted to the write buffer.
     changes: Vec<Change>,
-    /// The size of the subscriptions that await their `SUBACK`, and so do not count against the
-    /// tenant's quota yet.
+    /// The size of the subscriptions that await their `SUBACK`. The tenant's quota does not include
+    /// them yet.
     unsaved_bytes: usize,
     /// The partially applied `SUBSCRIBE` or `UNSUBSCRIBE`, which blocks later packets.
     filter_request: Option<Box<FilterRequest>>,
@@ -71,8 +73,8 @@ pub(super) struct Connection {
     /// Whether to refresh the retained message cache once the peers have confirmed the new
     /// subscriptions.
     needs_retained_refresh: bool,
-    /// Whether the next packet has already waited for a refresh of the index of persistent
-    /// sessions.
+    /// Whether the next packet has already waited for the server to refresh its index of persistent
+    /// sessions. A packet waits at most once.
     has_awaited_index: bool,
     sends_large_frames: bool,
     /// Set after a `DISCONNECT` or a fatal error.
@@ -80,7 +82,7 @@ pub(super) struct Connection {
 }
 
 /// A `SUBSCRIBE` or `UNSUBSCRIBE` in progress. It may have thousands of filters, so it can span
-/// several turns.
+/// several turns (scheduling slices of the connection).
 struct FilterRequest {
     /// `SUBACK` or `UNSUBACK`.
     ack_type: u8,
@@ -94,8 +96,8 @@ struct FilterRequest {
 enum Response {
     /// The packet type, the packet ID and the reason code.
     Ack(u8, u16, u8),
-    /// The acknowledgment of an accepted message, with the fields of `Ack`. If the receipt reports
-    /// a failed commit, an error is sent instead.
+    /// The acknowledgment of an accepted message: the fields of `Ack`, and the receipt of the
+    /// message's commit. If the commit fails, an error is sent instead.
     Accepted(u8, u16, u8, CommitReceipt),
     /// A `SUBACK` or `UNSUBACK`, with one reason code per filter.
     FilterAck(u8, u16, Box<[u8]>),
@@ -130,7 +132,7 @@ struct PendingPublishes<'b> {
     batch: PublishBatch<'b>,
     /// `(packet type, packet ID)` for each message with QoS 1 or 2.
     acks: Vec<(u8, u16)>,
-    /// The outcome of the batch, or `None` if no message requires an acknowledgment.
+    /// Records whether the batch's commit fails. `None` if no message requires an acknowledgment.
     receipt: Option<CommitReceipt>,
 }
 
@@ -321,7 +323,8 @@ impl Connection {
         }));
     }
 
-    /// Applies filters until the turn must yield. Returns `true` if that completes a `SUBSCRIBE`.
+    /// Applies filters until none remain or the connection must yield. Returns `true` if a
+    /// `SUBSCRIBE` was completed.
     fn apply_filters(&mut self, mut request: Box<FilterRequest>, turn: &mut TurnContext) -> bool {
         let is_subscribe = request.ack_type == SUBACK;
         while let Some(filter) = request.filters.next() {
@@ -429,7 +432,8 @@ impl Connection {
         }
     }
 
-    /// Sends the queued responses followed by retained messages, unless commands are still pending.
+    /// Sends the queued responses and then any retained messages. Sends nothing while the client
+    /// has pending commands.
     fn send_responses(&mut self, turn: &mut TurnContext) -> Result<(), MqttError> {
         if std::mem::take(&mut self.needs_subscription_sync) {
             self.mqtt.server.sync_subscriptions(&self.caller, turn);
@@ -496,9 +500,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends retained messages, then deferred live messages.
+    /// Sends retained messages, then the live messages that were deferred in the meantime.
     ///
-    /// Uses at most half of the turn's budget, so that the client's packets are still read.
+    /// Uses at most half of the turn's work budget, so that the client's packets are still read.
     fn advance_scans(&mut self, turn: &mut TurnContext) {
         while self.can_scan() && turn.work() < MAX_WORK / 2 {
             let Some(scan) = self.scans.front_mut() else {

@@ -15,8 +15,8 @@ use hubbub_shared::protocol::limits::MAX_ENCODED_CHANNEL_BYTES;
 use hubbub_store::repository::mqtt::sessions::PACKET_BYTES;
 use std::borrow::Cow;
 
-/// The number of QoS 2 packet IDs awaiting `PUBREL` that a persistent session may have even when it
-/// is over quota. A typical client has about this many messages in flight.
+/// The number of QoS 2 packet IDs that a persistent session may hold while awaiting `PUBREL`, even
+/// if it is over quota. A typical client has about this many messages in flight.
 const UNCHARGED_PACKET_IDS: usize = 64;
 
 impl Connection {
@@ -173,7 +173,7 @@ impl Connection {
         self.finish_batch(published, pending, turn)
     }
 
-    /// Publishes `batch`. A synchronous error also fails `receipt`.
+    /// Publishes `batch`. If that fails immediately, the error is also recorded in `receipt`.
     #[inline]
     fn publish_batch(
         &self,
@@ -182,8 +182,8 @@ impl Connection {
         server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
-        // If a single transaction completes the batch, store the QoS 2 packet IDs in that
-        // transaction.
+        // If the whole batch is stored in a single transaction, store its QoS 2 packet IDs in the
+        // same one.
         batch.session = PacketIds::from_receipt(receipt)
             .filter(|_| batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn))
             .map(PacketIds::claim);

@@ -59,8 +59,8 @@ pub(super) struct BufferedUpdate {
     pub message: Option<Arc<RetainedMessage>>,
     /// When the update was published.
     pub at: Instant,
-    /// The earliest timestamp, on the database's clock, with which the update may be saved. It
-    /// keeps the update ordered after those that this server has already saved for the channel.
+    /// A lower bound for the timestamp with which the update is saved, on the database's clock. It
+    /// orders the update after those that this server has already saved for the channel.
     pub not_before_ms: i64,
 }
 
@@ -122,7 +122,7 @@ impl Cache {
         self.last_number
     }
 
-    /// Applies an update that cannot be rolled back, discarding all earlier states.
+    /// Applies an update that cannot be rolled back, discarding the channel's earlier updates.
     pub(super) fn replace(
         &mut self,
         channel: &Arc<str>,
@@ -134,8 +134,8 @@ impl Cache {
         self.push(channel, message, at);
     }
 
-    /// Marks an update as saved at `published_ms`. Earlier updates are discarded, and later ones
-    /// are ordered after it.
+    /// Marks an update as saved with the timestamp `published_ms`. Earlier updates are discarded,
+    /// and later ones will not be given an earlier timestamp.
     pub(super) fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
         self.remove_updates(channel, |unsaved| {
             let count = unsaved

@@ -5,13 +5,13 @@
 //! messages exist only in the cache.
 //!
 //! An update whose publisher expects an acknowledgment is *staged*: it is not saved until the
-//! message's other commits have succeeded, and it is rolled back if the publish fails.
+//! message's other database writes have been committed, and it is rolled back if the publish fails.
 //!
 //! A retained message is also delivered as a *live copy* to existing subscriptions. The live copy
-//! can arrive later than the cache entry, because it may wait for a commit, a link between servers
-//! or a session queue. The message is *settled* once all of these paths have been drained. Only
-//! then is it known whether a new subscription receives the live copy or must be sent the cached
-//! message.
+//! can arrive later than the cache entry, because it may wait for a commit, in a session's queue,
+//! or on the connection between two servers. The message is *settled* once all of these paths have
+//! been drained. Only then is it known whether a new subscription receives the live copy or must be
+//! sent the cached message.
 
 mod cache;
 pub(crate) mod scan;
@@ -49,12 +49,12 @@ const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 /// How long a new subscription waits for a refresh before it is served from the possibly stale
 /// cache.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of buffered updates (roughly 10 MB) above which a deletion is ignored if the channel
-/// has no cached message.
+/// The limit on buffered updates (roughly 10 MB of them) beyond which the server ignores deletions
+/// for channels that have no cached message.
 const MAX_UNCACHED_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
-/// The number of rows applied to the cache per turn: roughly half a millisecond of work.
+/// The number of rows applied to the cache before yielding: roughly half a millisecond of work.
 const ROWS_PER_YIELD: usize = 500;
 
 /// This server's view of the hub's retained messages.
@@ -78,7 +78,7 @@ struct State {
     awaited: Vec<AwaitedUpdate>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
     waiters: Vec<oneshot::Sender<()>>,
-    /// Messages seen before this time are settled.
+    /// Messages that entered the cache before this time are settled.
     settled_at: Option<Instant>,
     writes_failing: bool,
     reads_failing: bool,
@@ -91,7 +91,7 @@ struct AwaitedUpdate {
     publisher: PendingCommand,
 }
 
-/// An update that waits for its message's other commits.
+/// An update that is saved only once the other database writes for its message have been committed.
 struct StagedUpdate(Arc<RetainedStore>, AwaitedUpdate);
 
 impl Completion for StagedUpdate {
@@ -113,8 +113,8 @@ impl Completion for StagedUpdate {
 }
 
 impl State {
-    /// Returns `true` if a message seen at `seen_at` is settled, or if a database failure makes
-    /// waiting pointless.
+    /// Returns `true` if a message that entered the cache at `seen_at` is settled, or if a database
+    /// failure makes waiting pointless.
     fn is_settled(&self, seen_at: Instant) -> bool {
         Some(seen_at) < self.settled_at || self.reads_failing || self.writes_failing
     }
@@ -281,8 +281,8 @@ impl RetainedStore {
     /// Without this, a new subscription could miss an update that was published just before it, or
     /// receive one twice. The wait times out if the database or a peer is unavailable.
     ///
-    /// `stored_messages` must complete once the live copies routed through the database have been
-    /// delivered.
+    /// The future `stored_messages` must complete once all live copies that travel through the
+    /// database have been delivered.
     pub(super) fn catch_up(
         self: &Arc<Self>,
         client: &Arc<Client>,
@@ -318,8 +318,8 @@ impl RetainedStore {
                 return;
             }
             if has_shared_database {
-                // The link to each peer is ordered, so its reply arrives after the live copies that
-                // it sent earlier.
+                // The connection to each peer is ordered, so a peer's reply arrives after the live
+                // copies that it sent earlier.
                 barrier.wait(timeout).await;
             }
             rt::timeout_at(
@@ -479,8 +479,8 @@ impl SyncTask {
                         .cache
                         .put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
                 }
-                // If no peer has written since the last refresh, skip this transaction's rows in
-                // the next one.
+                // If no peer has written since the last refresh, the next refresh need not read
+                // back this transaction's rows.
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
                 }

@@ -72,8 +72,8 @@ impl RetainedScan {
             && !self.filter.excludes(&channel)
             && session.can_read(&channel)
         {
-            // Check this first. In the other order, the live message could arrive between the two
-            // checks and be sent twice.
+            // Check `is_settled` before `is_superseded`. In the other order, the live message could
+            // arrive between the two checks and be sent twice.
             let is_settled = retained.is_settled(&message);
             let mut state = session.state.lock();
             let should_send = !state.is_superseded(number, &channel);

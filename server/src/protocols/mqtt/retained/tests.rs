@@ -1,4 +1,5 @@
-//! Tests the ordering of staged updates, which are held back while other updates are saved.
+//! Tests that updates to retained messages stay in order when some are *staged*: held back from the
+//! database while others are saved.
 
 #![allow(clippy::unwrap_used)]
 
@@ -96,8 +97,8 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
         });
         block_on(peer_update).unwrap();
 
-        // Neither an unrelated save nor saving an earlier update may advance a staged update's
-        // timestamp.
+        // A staged update must keep its old timestamp, both across an unrelated save and when an
+        // earlier update of the same channel is saved.
         block_on(task.save());
         for number in staged {
             assert_eq!(save(&mut task, number), peer_payload);

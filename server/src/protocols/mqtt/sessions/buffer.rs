@@ -23,7 +23,7 @@ use std::time::Instant;
 
 /// The number of rows after which a new transaction is started: roughly ten milliseconds of work.
 const MAX_ROWS_PER_TRANSACTION: usize = 4_096;
-/// The number of rows that a session change counts as, because it takes several statements.
+/// The weight of a session change, in rows. A change takes several SQL statements.
 const ROWS_PER_CHANGE: usize = 16;
 /// The estimated memory overhead of a buffered message or target.
 const OVERHEAD_BYTES: usize = 96;
@@ -36,7 +36,8 @@ pub(crate) enum SessionWrite {
     Progress(Fence, QueueProgress),
     /// Queues messages for other members of their shared subscriptions.
     Redeliver(Redelivery),
-    /// Modifies a session. If a pending command is attached, a failure closes its connection.
+    /// Modifies a session. If the write fails, the client of the pending command, if any, is
+    /// disconnected.
     Change(SessionKey, Fence, Vec<Change>, Option<PendingCommand>),
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct EnqueueBatch {
     pub channel: String,
     pub messages: Vec<(MessageId, MessageAttributes, Message<'static>)>,
     pub targets: Vec<Target>,
-    /// Set if the publisher waits for the commit.
+    /// Set if the publisher's acknowledgment is withheld until the commit.
     pub hold: Option<AckHold>,
     /// The publisher's QoS 2 packet IDs, which are stored in the same transaction. If the
     /// publisher's session was taken over, the whole batch is skipped.
@@ -85,12 +86,12 @@ impl EnqueueBatch {
     }
 }
 
-/// The changes to a connection's queue since the last write.
+/// The changes to a connection's outgoing queue since it was last saved.
 #[derive(Default)]
 pub(crate) struct QueueProgress {
-    /// New entries that were not acknowledged in time.
+    /// New entries that must be stored, because the client did not acknowledge them in time.
     pub add: Vec<QueueEntry>,
-    /// Stored entries that have since been sent or released.
+    /// Stored entries that have since been sent, or for which the client has sent `PUBREC`.
     pub update: Vec<QueueEntry>,
     /// Stored entries that have been delivered.
     pub remove: Vec<EntryId>,
@@ -152,7 +153,7 @@ struct State {
     writes: VecDeque<SessionWrite>,
     bytes: usize,
     write_at: Option<Instant>,
-    /// The connected sessions with unsaved progress, ordered by when it is due.
+    /// The connected sessions whose queue has unsaved changes, ordered by when the save is due.
     dirty: BTreeSet<(Instant, SessionKey)>,
     waiters: Vec<oneshot::Sender<()>>,
 }
@@ -176,15 +177,15 @@ impl WriteBuffer {
         state.writes.push_back(write);
     }
 
-    /// Schedules a session's progress to be saved at `at`.
+    /// Schedules the changes to a session's queue to be saved at `at`.
     pub(crate) fn schedule(&self, session: SessionKey, at: Instant) {
         let mut state = self.state.lock();
         self.wake_if_earlier(&state, at);
         state.dirty.insert((at, session));
     }
 
-    /// Returns a future that completes once the task has attempted all earlier writes and refreshed
-    /// the index. It fails if the refresh fails.
+    /// Returns a future that completes once the commit task has attempted all earlier writes and
+    /// refreshed the session index. It fails if the refresh fails.
     pub(crate) fn sync(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.state.lock().waiters.push(sender);
@@ -202,7 +203,7 @@ impl WriteBuffer {
         self.wake.listen()
     }
 
-    /// Returns when the next write or progress save is due.
+    /// Returns when the next write, or the next save of a session's queue, is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.state.lock().deadline()
     }
@@ -212,7 +213,7 @@ impl WriteBuffer {
         std::mem::take(&mut self.state.lock().waiters)
     }
 
-    /// Takes a session whose progress is due.
+    /// Takes a session whose queue is due to be saved.
     pub(crate) fn take_dirty(&self, now: Instant) -> Option<SessionKey> {
         let dirty = &mut self.state.lock().dirty;
         dirty.first().filter(|(at, _)| *at <= now)?;

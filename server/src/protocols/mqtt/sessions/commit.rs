@@ -1,4 +1,5 @@
-//! Applies buffered session writes to the database, enforcing the queue quotas.
+//! Applies the buffered writes of persistent MQTT sessions to the database, enforcing the queue
+//! quotas.
 
 use super::super::quota;
 use super::buffer::{EnqueueBatch, QueueProgress, Redelivery, SessionWrite};
@@ -234,8 +235,8 @@ fn redeliver_orphans(
 
 /// Records that the sessions in `full_queues` have dropped messages.
 ///
-/// If such a session is connected, its server then disconnects it. The warning is logged once per
-/// offline period.
+/// If such a session is connected, its server then disconnects it. The warning is logged only once
+/// each time that a session is offline.
 fn report_dropped(
     sql: &mut dyn Sql,
     writes: &[SessionWrite],
@@ -256,7 +257,8 @@ fn report_dropped(
             }
         }
     }
-    // The remaining sessions are connected, and still have the dropped messages in memory.
+    // The remaining sessions are connected to this server, and still have the unstored messages in
+    // memory.
     for session in full_queues {
         log::debug!(session; "MQTT session queue is full; cannot store in-flight messages");
     }

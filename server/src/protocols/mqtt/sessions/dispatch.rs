@@ -1,4 +1,7 @@
-//! Dispatches the messages that this server accepts to matching persistent sessions.
+//! Dispatches published messages to the persistent MQTT sessions that subscribe to them.
+//!
+//! This is normally done by the server that *accepts* a message from its publisher. A *target* is
+//! one matching subscription of a session.
 
 use super::super::filter::NO_LOCAL;
 use super::super::queue::{QueueEntry, SharedGroup};
@@ -40,8 +43,9 @@ impl PublishHook for Mqtt {
         }
         let mut targets = self.select_targets_for_accepted(batch.channel, true, turn);
 
-        // A durable batch was queued for non-shared subscriptions in the transaction that committed
-        // it. Only shared subscriptions remain, because their member is chosen now.
+        // For non-shared subscriptions, a durable batch was already queued in the transaction that
+        // committed it. Only shared subscriptions remain, because the receiving member is chosen
+        // now.
         let is_durable = batch.first_id.position().is_some();
         let mut offline_count = 0;
         let mut any_connected = false;
@@ -85,7 +89,7 @@ impl PublishHook for Mqtt {
         }
 
         // A group's last local member may have disconnected while the batch was in transit. In that
-        // case, an offline member receives the batch.
+        // case, queue the batch for an offline member.
         let skip_group = |target: &Target, group: &str| {
             !groups.contains(&group)
                 || self
@@ -165,8 +169,8 @@ impl Mqtt {
         if stored == indexed {
             return Ok(unindexed);
         }
-        // The index may be ahead because it has just been refreshed, or because the database has
-        // lost commits.
+        // The index's version may be ahead of the database's, because the index has just been
+        // refreshed or the database has lost commits.
         for row in sessions::changed_after(transaction, indexed.min(stored))? {
             let Some(key) = SessionKey::parse(&row.identity.key) else {
                 continue;
@@ -179,8 +183,8 @@ impl Mqtt {
     /// Returns the persistent subscriptions that should receive a channel's messages.
     ///
     /// Non-shared subscriptions are included if `include_ungrouped` is set. For each shared
-    /// subscription, the most recently disconnected member is chosen, unless `skip_group` returns
-    /// `true` for its group.
+    /// subscription, one member is chosen: the one that disconnected most recently. Groups for
+    /// which `skip_group` returns `true` are omitted.
     fn select_targets(
         &self,
         channel: &str,
@@ -251,8 +255,8 @@ impl Mqtt {
 
     /// Queues a batch for the most recently disconnected member of `group`, if there is one.
     ///
-    /// The returned channel closes when the copy is committed or acknowledged, and yields `()` if
-    /// the copy is dropped instead.
+    /// The returned receiver yields `()` if the queued copy is lost. It closes without a value once
+    /// the copy is committed or acknowledged.
     pub(super) fn dispatch_to_offline_member(
         &self,
         batch: &AcceptedBatch<'_>,
@@ -302,7 +306,7 @@ impl Mqtt {
     /// Delivers a batch to the targets connected to this server, and buffers it for the rest.
     ///
     /// Returns the number of offline targets, which the hub has not counted as subscribers. If
-    /// `waiter` is given, it takes the publisher's place in waiting for the copies to be stored or
+    /// `waiter` is given, it waits instead of the publisher until the copies are stored or
     /// acknowledged.
     fn dispatch(
         &self,
@@ -316,8 +320,8 @@ impl Mqtt {
         }
 
         let messages = queueable_messages(batch);
-        // Only MQTT publishers have a receipt and wait for the copies. Other protocols do not
-        // guarantee delivery to persistent sessions.
+        // Only MQTT publishers have a receipt, and wait until the sessions' copies are safe. For
+        // other protocols, the hub does not guarantee delivery to persistent sessions.
         let publisher = batch
             .publisher
             .filter(|_| !messages.is_empty() && batch.receipt.is_some());
@@ -326,8 +330,9 @@ impl Mqtt {
         let deadline = turn.now.instant + self.timeout();
         let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
 
-        // The QoS 2 packet IDs can be stored with the queued copies only if nothing else is
-        // written. Durable history and consumer group jobs would need separate transactions.
+        // The publisher's QoS 2 packet IDs can be stored together with the queued copies only if
+        // the batch causes no other write. Durable history and consumer group jobs are written in
+        // separate transactions.
         let is_only_write = batch.first_id.position().is_none() && turn.matched_groups == 0;
         let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
         let mut connected = Vec::new();

@@ -2,8 +2,8 @@
 //! has been stored or delivered.
 //!
 //! Each copy has an [`AckHold`], which is released when the copy is committed or its subscriber
-//! acknowledges it. A hold that is dropped or expires fails the publish, so no code path can
-//! acknowledge a copy that exists only in memory.
+//! acknowledges it. If a hold expires, or is dropped without being released, the publish fails. No
+//! code path can therefore acknowledge a message while a copy exists only in memory.
 
 use hubbub_hub::PendingCommand;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

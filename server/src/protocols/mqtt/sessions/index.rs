@@ -50,8 +50,9 @@ pub(crate) struct StoredSession {
     /// A placeholder client that subscribes on the session's behalf, so that peers forward matching
     /// messages to this server. Needed only if the servers do not share a database.
     pub proxy: Option<Arc<Client>>,
-    /// Whether this server has ever found the login's principal to be valid. If not, the principal
-    /// may be too new for this server's account cache, rather than revoked.
+    /// Whether this server has ever found the login's principal (an account or token) to be valid.
+    /// If not, an unknown principal may be too new for this server's account cache, rather than
+    /// revoked.
     pub was_valid: AtomicBool,
     /// Whether the "queue full" warning has been logged.
     pub has_warned: AtomicBool,
@@ -191,7 +192,7 @@ pub(crate) struct StoredRoute {
 pub(crate) struct Target {
     pub session: Arc<StoredSession>,
     route: Arc<StoredRoute>,
-    /// The group on whose behalf this target was selected, if any.
+    /// The shared subscription for which this target was chosen as the receiving member, if any.
     pub group: Option<Box<SharedGroup>>,
 }
 
@@ -218,8 +219,8 @@ pub(crate) struct SessionIndex {
     sessions_per_server: HashMap<Arc<str>, usize>,
     /// The table version up to which all changes have been applied.
     version: i64,
-    /// Sessions that are newer than `version`. A peer pushes a session to this server if this
-    /// server fails to refresh its index in time.
+    /// The sessions that peers have sent (*pushed*) to this server because it failed to refresh its
+    /// index in time. They are newer than `version`.
     pushed: Option<Box<SessionIndex>>,
 }
 
@@ -252,7 +253,7 @@ impl SessionIndex {
             .collect()
     }
 
-    /// Returns whether any subscription may queue messages.
+    /// Returns whether the index has any subscription for which messages are queued.
     pub(crate) fn has_targets(&self) -> bool {
         !self.tree.is_empty() || self.pushed.is_some()
     }
@@ -270,9 +271,9 @@ impl SessionIndex {
         found
     }
 
-    /// Updates the `targets` that an older index found for `channel`.
+    /// Updates `targets`, the result of matching `channel` against an older index.
     ///
-    /// For each session in this index, the targets of its non-shared subscriptions are replaced
+    /// For each session in this index, the old targets of its non-shared subscriptions are replaced
     /// with current ones.
     pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
         targets.retain(|target| {

@@ -1,10 +1,11 @@
-//! Guarantees that every server applies a subscription to all messages published after its
-//! `SUBACK`.
+//! Guarantees that a persistent session receives every message published after its `SUBACK`, no
+//! matter which server accepts the message.
 //!
-//! Each server's index of persistent sessions is valid for [`INDEX_LEASE`] after a refresh, and the
-//! server accepts QoS 1 and 2 messages only while it is valid. Before sending `SUBACK`, the
-//! subscriber's server waits until each peer confirms the subscription. If a peer does not respond,
-//! it waits until that peer's lease must have expired.
+//! Each server holds a *lease* on its index of persistent sessions: the index is valid for
+//! [`INDEX_LEASE`] after a refresh, and the server accepts QoS 1 and 2 messages only while it is
+//! valid. Before sending `SUBACK`, the subscriber's server waits until every other server (peer)
+//! confirms the subscription. If a peer does not respond, the server waits until that peer's lease
+//! has certainly expired.
 //!
 //! Every periodic refresh renews the lease, so publishers have to wait only if their server has
 //! stalled.
@@ -24,8 +25,8 @@ pub(super) const INDEX_LEASE: Duration = Duration::from_millis(1_500);
 impl Mqtt {
     /// Waits until the connected peers have applied all committed session changes.
     ///
-    /// A peer that fails or times out is sent the `changed` sessions directly. Otherwise, it would
-    /// acknowledge messages without delivering them to those sessions.
+    /// If a peer fails or times out, the `changed` sessions are pushed to it directly. Otherwise,
+    /// that peer would acknowledge messages without delivering them to those sessions.
     pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
         let (
             Backend {
@@ -50,10 +51,10 @@ impl Mqtt {
 
     /// If the lease has expired, blocks `client` until the index is refreshed and returns `true`.
     ///
-    /// If the database fails or hangs, the lease is suspended until it recovers, so that live
-    /// traffic continues.
+    /// If the database fails or hangs, the lease is not enforced until the database recovers, so
+    /// that live traffic continues.
     pub(in super::super) fn await_index(self: &Arc<Self>, client: &Arc<Client>) -> bool {
-        // Use the current time, not the time at which the turn started. The process may have been
+        // Read the clock instead of using a cached time, because the process may have been
         // suspended before it read the socket.
         let Some(expiry) = self
             .index_expiry

@@ -66,8 +66,8 @@ pub(crate) struct Mqtt {
     /// The number of connections that are claiming a stored session.
     opening: AtomicUsize,
     index: RwLock<SessionIndex>,
-    /// When `index` must be refreshed before more QoS 1 and 2 messages are accepted (see
-    /// [`lease`]). `None` during a database outage, or if the database is not shared.
+    /// When `index` must be refreshed before more QoS 1 and 2 messages are accepted (see the
+    /// [`lease`] module). `None` during a database outage, or if the database is not shared.
     index_expiry: Mutex<Option<Instant>>,
     /// Mirrors [`SessionIndex::has_targets`], so that a hub without persistent sessions pays only
     /// one atomic load per batch.
@@ -78,17 +78,18 @@ pub(crate) struct Mqtt {
     log_limit: Mutex<LogLimit>,
 }
 
+/// The database, and the RPCs to the peers, on which persistent sessions rely.
 struct Backend {
     /// Access to the database. If the cluster does not share one, it holds only this server's
     /// sessions.
     engine: Engine,
     writer: Arc<Writer>,
-    /// Makes a peer commit its buffer and refresh its index. Fails if the peer cannot read the
-    /// database.
+    /// Makes a peer commit its write buffer and refresh its index. Fails if the peer cannot read
+    /// the database.
     sync_rpc: Arc<Rpc>,
     /// Sends a stored session to a peer whose index lacks it.
     push_rpc: Arc<Rpc>,
-    /// Sends messages to the peer that a session is connected to, during a database outage.
+    /// During a database outage, sends a session's messages to the peer that it is connected to.
     relay_rpc: Arc<Rpc>,
 }
 
@@ -218,10 +219,10 @@ impl Mqtt {
         }
     }
 
-    /// Authorizes a request and closes any local connection to the same session.
+    /// Authorizes a request to open a session, and closes any local connection to the same session.
     ///
-    /// Returns `true` if the caller must continue with [`Mqtt::open_stored`], and `false` for
-    /// [`Mqtt::open_in_memory`].
+    /// Returns `true` if the caller must continue with [`Mqtt::open_stored`], and `false` if it
+    /// must continue with [`Mqtt::open_in_memory`].
     pub(super) fn prepare_open(
         &self,
         request: &mut SessionRequest,
@@ -292,7 +293,8 @@ impl Mqtt {
             }
             let opened = self.register(request, attached, &mut turn);
             if !opened.session.client.outbox.is_open() {
-                // The connection closed before the session was registered, so it could not detach.
+                // The connection closed before the session was registered, so its disconnect
+                // handler found nothing to detach.
                 self.detach(&opened.session, &mut turn);
             }
             let _ = backend.writer.submit(turn);
@@ -301,8 +303,8 @@ impl Mqtt {
         self.opening.fetch_sub(1, Ordering::Relaxed);
         let mut opened = opened?;
 
-        // Wait for all servers to apply the takeover. The server that had the previous connection
-        // closes it and commits its queue before it responds.
+        // Wait for all servers to apply the takeover. Before it responds, the server that had the
+        // previous connection closes that connection and commits the session's queue.
         backend.engine.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let current_token = self
@@ -363,7 +365,8 @@ impl Mqtt {
         }
     }
 
-    /// See [`RetainedStore::catch_up`].
+    /// Withholds a client's acknowledgments until the retained messages are up to date. See
+    /// [`RetainedStore::catch_up`].
     pub(super) fn catch_up_retained(self: &Arc<Self>, client: &Arc<Client>) {
         self.retained
             .catch_up(client, self.clone().await_stored_messages());
@@ -383,7 +386,7 @@ impl Mqtt {
         }
     }
 
-    /// Checks that a tenant's sessions may grow by `bytes`. Fails with `too-many`.
+    /// Checks that a tenant's persistent sessions may grow by `bytes`. Fails with `too-many`.
     pub(super) fn check_growth(&self, owner: Tenant, bytes: usize) -> Result<(), ProtocolError> {
         let capacity = quota::capacity(&self.server.hub.limits) / 2;
         self.index
@@ -402,7 +405,7 @@ impl Mqtt {
         self.connected.lock().get(&key).cloned()
     }
 
-    /// Returns the session connected to this server, if it is the stored session `id`.
+    /// Returns the locally connected session for `key`, provided that its database ID is `id`.
     fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<Session>> {
         self.connected_session(key)
             .filter(|session| session.fence.is_some_and(|fence| fence.session == id))
@@ -461,6 +464,7 @@ impl Mqtt {
         ))
     }
 
+    /// Creates the in-memory session, and closes any local connection that it replaces.
     fn register(
         &self,
         request: SessionRequest,
@@ -527,8 +531,8 @@ impl Mqtt {
                 self.check_growth(owner, extra_bytes(request))
             };
         }
-        // An anonymous address may have as many persistent sessions as connections. A limit of 0
-        // means unlimited.
+        // An anonymous address has the same limit for persistent sessions as for connections. A
+        // limit of 0 means unlimited.
         let max = self.server.access.quota.connections as usize;
         if owner.tier == Tier::Anonymous
             && (1..=self.index.read().counts.used_by(owner)).contains(&max)
@@ -541,12 +545,12 @@ impl Mqtt {
         )
     }
 
-    /// Checks that a client may take over a session. Only clients with a restricted token can fail
-    /// this check.
+    /// Checks that a client may take over a session. Only a client whose access token has fewer
+    /// permissions than its account can fail this check.
     ///
-    /// If the session belongs to another credential, the token must be able to read all of the
-    /// session's filters. Otherwise, the takeover would discard messages that the token has no
-    /// access to.
+    /// If the session was opened with another credential, the token must have read permission for
+    /// all of the session's filters. Otherwise, the takeover would discard messages that the token
+    /// has no access to.
     fn check_takeover(
         &self,
         client: &Client,
@@ -672,14 +676,15 @@ fn extra_bytes(request: &SessionRequest) -> usize {
             .map_or(0, |will| will.message.byte_len())
 }
 
-/// Reads a session's queue after position `after`. Returns the entries that are not already in
-/// memory, and the last position.
+/// Reads the entries of a session's stored queue that follow the position `after`. Returns those
+/// that are not already in memory, and the last position.
 fn read_queue(
     sql: &mut dyn Sql,
     fence: Fence,
     after: i64,
 ) -> Result<(Vec<QueueEntry>, i64), Error> {
     let jobs = session_queue::read(sql, fence.session, after)?;
+    // A session's queue stores each job's position in `due_ms`.
     let position = jobs.last().map_or(after, |job| job.due_ms);
     Ok((
         jobs.into_iter()

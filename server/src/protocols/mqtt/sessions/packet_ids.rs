@@ -1,9 +1,9 @@
 //! Persists the packet IDs of the QoS 2 messages that a persistent session publishes, so that
 //! retransmissions are recognized after a reconnect.
 //!
-//! If possible, the last transaction that stores a batch *claims* the batch's IDs and writes them
-//! too. The batch is then stored exactly once. Otherwise, the IDs are written after the batch is
-//! committed, so a failure can duplicate a message but never lose it.
+//! If possible, the last transaction that stores a batch of messages *claims* the batch's IDs and
+//! writes them too. The batch is then stored exactly once. Otherwise, the IDs are written after the
+//! batch is committed, so a failure can duplicate a message but never lose it.
 
 use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
@@ -27,8 +27,8 @@ pub(crate) struct PacketIds {
 }
 
 impl PacketIds {
-    /// Wraps `receipt` in one that also persists `ids`. Publish the batch with the returned
-    /// receipt. Its failures propagate to `receipt`.
+    /// Returns a receipt that wraps `receipt` and also persists `ids`. Publish the batch with the
+    /// returned receipt; any failure propagates to `receipt`.
     #[inline]
     pub(crate) fn track(
         ids: impl Iterator<Item = u16>,

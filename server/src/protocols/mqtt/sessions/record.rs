@@ -48,6 +48,7 @@ impl fmt::Display for SessionKey {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Will {
     pub channel: String,
+    /// The message to publish, stored under the key `draft`.
     #[serde(rename = "draft")]
     pub message: Message<'static>,
     /// The will delay interval in seconds.
@@ -94,8 +95,8 @@ impl From<Subscription> for TopicFilter {
 /// The metadata that is stored with a message in the durable queue.
 #[derive(Serialize, Deserialize)]
 struct JobMetadata<'a> {
-    /// The group that receives the message if the session ends. This must be the first field; see
-    /// [`REDELIVERABLE_PREFIX`].
+    /// The group to which the message is redelivered if the session ends. This must be the first
+    /// field; see [`REDELIVERABLE_PREFIX`].
     ///
     /// [`REDELIVERABLE_PREFIX`]: hubbub_store::repository::mqtt::redeliveries::REDELIVERABLE_PREFIX
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,7 +104,8 @@ struct JobMetadata<'a> {
     /// The topic filter of `group`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     filter: Option<Cow<'a, str>>,
-    /// The principal of the terminated session, which the store adds to a redelivery.
+    /// The principal of the terminated session. The store adds this field when it queues a
+    /// redelivery.
     #[serde(default, skip_serializing)]
     principal: Option<Principal>,
     delivery: Delivery,
@@ -160,7 +162,8 @@ impl<'a> EncodedJob<'a> {
         }
     }
 
-    /// Encodes an entry that is held in memory by the connection with fencing token `token`.
+    /// Encodes a queue entry. `token` is the fencing token of the connection that has the entry in
+    /// memory, if any.
     pub(crate) fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
         let content = entry
             .message

@@ -1,9 +1,9 @@
-//! Redelivers a terminated session's unacknowledged shared-subscription messages to another member
-//! (MQTT 5.0, section 4.8.2).
+//! Redelivers the messages of a shared subscription to another member if a session ends without
+//! acknowledging them (MQTT 5.0, section 4.8.2).
 //!
-//! The messages pass through a single durable queue that any server can consume. A persistent
-//! session's messages move there in the transaction that deletes it. Those of other sessions go
-//! through the write-behind buffer.
+//! The messages pass through a single durable job queue that any server can consume. A persistent
+//! session's messages move there in the transaction that deletes the session. The messages of other
+//! sessions go through the write-behind buffer.
 
 use super::super::filter::{ParsedFilter, TopicFilter};
 use super::super::queue::{QueueEntry, SharedGroup};
@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-/// How long redelivery pauses once it has half filled a member's queue. Without the pause, the
-/// backlog of a slow member would overwhelm the member that inherits it.
+/// How long redelivery pauses once a member's queue is half full. Without the pause, the backlog of
+/// a slow member would overwhelm the member that inherits it.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(100);
 /// The delay before a failed job is claimed again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -43,7 +43,8 @@ enum Outcome {
 }
 
 impl Mqtt {
-    /// Queues a terminated session's unstored shared-subscription messages for redelivery.
+    /// Queues the shared-subscription messages that a terminated session has only in memory, so
+    /// that they are redelivered.
     pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
         let entries = session.take_redeliverable();
         if entries.is_empty() || self.backend.get().is_none() {
@@ -129,7 +130,8 @@ impl Mqtt {
             }
             self.log_dropped(abandoned, "no member is reachable");
 
-            // If these fail, the jobs are claimed again when their leases expire.
+            // If these writes fail, the claims on the jobs (their leases) expire, and the jobs are
+            // claimed again.
             let _ = engine
                 .store
                 .transact_without_fsync(move |sql| redeliveries::ack(sql, &done))

@@ -1,9 +1,8 @@
-//! Delivers messages to sessions that are connected to other servers (peers) during a database
-//! outage.
+//! Provides a fallback during a database outage: messages for a session that is connected to
+//! another server (a peer) are relayed to that server instead of being queued.
 //!
-//! The server that accepted the messages sends them directly to the peer, and the publisher waits
-//! for the peer's reply. The peer replies once each message has been acknowledged or stored, or has
-//! failed (see [`AckHold`]).
+//! The publisher waits for the peer's reply. The peer replies once each message has been
+//! acknowledged or stored, or has failed (see [`AckHold`]).
 
 use super::super::queue::QueueEntry;
 use super::Mqtt;
@@ -23,14 +22,14 @@ pub(super) struct RelayRequest {
     key: String,
     session: SessionId,
     entries: Vec<QueueEntry>,
-    /// Whether the publisher is waiting for the reply.
+    /// Whether the publisher is waiting for the reply. Called `is_held` on the wire.
     #[serde(rename = "is_held")]
     is_publisher_waiting: bool,
 }
 
 impl Mqtt {
-    /// Relays a batch that failed to commit. Each target session that is connected to a peer is
-    /// sent the messages through that peer, and is removed from the batch.
+    /// Relays a batch that failed to commit. If a target session is connected to a peer, the
+    /// messages are sent to that peer and the target is removed from the batch.
     pub(super) fn relay(
         &self,
         EnqueueBatch {
@@ -75,8 +74,8 @@ impl Mqtt {
         });
     }
 
-    /// Delivers relayed messages. The future resolves to `true` if all of their holds were
-    /// released.
+    /// Delivers relayed messages. The future resolves to `false` if a message whose publisher is
+    /// waiting could be neither delivered nor stored.
     pub(super) fn receive_relayed(
         &self,
         request: RelayRequest,
@@ -108,7 +107,8 @@ impl Mqtt {
             // retransmits.
             drop(hold);
         } else {
-            // No publisher is waiting, so queue the messages. Token 0 belongs to no connection.
+            // No publisher is waiting, so queue the messages. The fencing token 0 belongs to no
+            // connection.
             let progress = QueueProgress {
                 add: entries,
                 ..QueueProgress::default()

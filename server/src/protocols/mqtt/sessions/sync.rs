@@ -31,8 +31,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a server must be unreachable before its sessions are detached, and how long a principal
-/// (an account or token) must be unknown before its sessions are deleted.
+/// How long a server must be unreachable before its sessions are detached. Also how long a
+/// principal (an account or token) must be unknown before its sessions are deleted.
 ///
 /// It can take a few seconds for a server to connect to this one, or for a new account to reach the
 /// account cache.
@@ -57,8 +57,8 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Adds a session that a peer sent directly. It receives messages until the next index refresh
-    /// replaces it.
+    /// Adds a session that a peer sent directly. Messages are dispatched to this copy until the
+    /// next index refresh replaces it.
     pub(super) fn receive_session(&self, row: sessions::Session, turn: &mut TurnContext) {
         let Some(key) = SessionKey::parse(&row.identity.key) else {
             return;
@@ -124,7 +124,7 @@ struct SyncTask {
     changed: HashSet<SessionKey>,
     /// The ACL version at which all principals were last checked.
     acl_version: Option<u64>,
-    /// The sessions whose principal has never been valid on this server, and when that was first
+    /// The sessions whose principal this server has never recognized, and when that was first
     /// observed.
     unverified_principals: HashMap<SessionKey, Instant>,
     /// The servers that are unreachable but still recorded as having connected sessions, and when
@@ -321,8 +321,7 @@ impl SyncTask {
         let _ = mqtt.backend().writer.submit(turn);
     }
 
-    /// Releases the pending `SUBACK` and `UNSUBACK` packets once the peers have applied the
-    /// changes.
+    /// Sends the withheld `SUBACK` and `UNSUBACK` packets once the peers have applied the changes.
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
             let (mqtt, pending) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
@@ -490,8 +489,8 @@ impl SyncTask {
         Ok(())
     }
 
-    /// Applies a row that contains only a session's changed subscriptions. `numbers` identifies the
-    /// subscriptions that were deleted.
+    /// Applies a row that contains only a session's changed subscriptions. `removed` holds the
+    /// numbers of the subscriptions that were deleted.
     fn update_subscriptions(
         &self,
         session: &Arc<StoredSession>,
@@ -499,6 +498,7 @@ impl SyncTask {
         row: sessions::Session,
         turn: &mut TurnContext,
     ) {
+        // A changed subscription is removed and then added again.
         removed.extend(
             row.subscriptions
                 .iter()
@@ -547,15 +547,15 @@ impl SyncTask {
                 proxy.set_login(stored.login.clone());
                 proxy
             });
-        // At startup, the account cache was loaded after any stored session disconnected. If such a
-        // session's principal is unknown, it was revoked and needs no grace period.
+        // During startup, the account cache is newer than every disconnected session. If such a
+        // session's principal is unknown, it must have been revoked, so it needs no grace period.
         stored.was_valid =
             AtomicBool::new(self.acl_version.is_none() && stored.disconnected_ms.is_some());
         Arc::new(stored)
     }
 
-    /// Replaces a session in the index with its state at `version`, and evicts a connection that no
-    /// longer owns it.
+    /// Replaces a session in the index with its state at `version`. If a local connection no longer
+    /// owns the session, closes that connection.
     fn apply(
         &mut self,
         key: SessionKey,
@@ -708,8 +708,8 @@ impl SyncTask {
         self.unverified_principals.remove(&session.key);
     }
 
-    /// Detaches the sessions whose server disappeared without doing so, which starts their expiry
-    /// timers. A server that was merely partitioned reattaches its sessions later.
+    /// Detaches the sessions whose server has disappeared, which starts their expiry timers. If
+    /// that server was merely partitioned, it reattaches its sessions later.
     fn detach_orphans(&mut self) {
         let (mqtt, now) = (&self.mqtt, Instant::now());
         let (own_id, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);

@@ -1,5 +1,6 @@
-//! Will publication, and the durable timers for delayed wills and session expiry. Any server can
-//! claim a timer.
+//! Publishes wills, and runs the timers for delayed wills and session expiry.
+//!
+//! Each timer is a job in a durable queue, so any server can claim it.
 
 use super::record::{PendingWill, Will};
 use super::{Backend, Mqtt};
@@ -19,8 +20,8 @@ use std::time::Duration;
 
 /// The limits for claiming jobs from a durable queue.
 ///
-/// A job that is not completed within its lease is claimed again. An outage longer than the lease
-/// may therefore cause a will or a message to be published twice.
+/// A claim (a *lease*) expires if the job is not completed in time, and the job is then claimed
+/// again. A longer outage may therefore cause a will or a message to be published twice.
 pub(super) const CLAIM_LIMITS: ClaimLimits = ClaimLimits {
     max_jobs: 128,
     max_bytes: 1 << 20,
@@ -38,8 +39,8 @@ impl Mqtt {
         let consumer = engine.queue(sessions::WILLS).consumer();
         loop {
             let jobs = consumer.claim(CLAIM_LIMITS).await;
-            // The connections to other servers may already be closed, so let another server publish
-            // these wills.
+            // While draining, the connections to other servers may already be closed, so let
+            // another server publish these wills.
             if writer.hub.is_draining() {
                 let _ = consumer
                     .nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO)

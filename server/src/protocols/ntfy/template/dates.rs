@@ -1,9 +1,9 @@
-//! The date and duration functions of Sprig, the Go template function library, and Go's time
-//! layouts.
+//! Implements Go's time layouts, and the date and duration functions of Sprig (a library of Go
+//! template functions).
 //!
 //! A layout describes a format by showing how Go's reference time, `Mon Jan 2 15:04:05 MST 2006`,
-//! would be written in it. gtmpl has no time type, so a time is represented as a string in Go's
-//! default format.
+//! would be written in it. The gtmpl template engine has no time type, so a time is represented as
+//! a string in Go's default format.
 
 use super::functions::{Result, error, exact_args, integer, text};
 use super::sandbox::{charge, check_deadline};
@@ -21,7 +21,8 @@ const DEFAULT_LAYOUT: &str = "2006-01-02 15:04:05.999999999 -0700 MST";
 /// The result of `toDate` for input that does not match the layout.
 const ZERO_TIME: &str = "0001-01-01 00:00:00 +0000 UTC";
 const ISO_DATE: &str = "2006-01-02";
-/// The maximum ratio of a formatted time's length to its layout's length, as when `1` becomes `12`.
+/// The maximum factor by which a formatted time can be longer than its layout. For example, the
+/// month `1` may become `12`.
 const MAX_GROWTH: usize = 2;
 
 pub(super) const FUNCTIONS: &[(&str, Func)] = &[
@@ -71,7 +72,8 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
 enum Element {
     /// A field, with its `strftime` specifier.
     Field(&'static str),
-    /// The offset from UTC, with its specifier, and whether UTC is written as `Z`.
+    /// The offset from UTC. Holds the `strftime` specifier, and whether a zero offset is written as
+    /// `Z`.
     Offset(&'static str, bool),
     /// The abbreviation of the time zone.
     Zone,
@@ -340,8 +342,8 @@ fn format_seconds(seconds: i64) -> String {
     }
 }
 
-/// Formats a duration in the largest unit that it exceeds, such as `3d`. `value` is a duration
-/// string, a number of nanoseconds, or a time whose age is used.
+/// Formats a duration using only its largest unit, such as `3d`. `value` is a duration string, a
+/// number of nanoseconds, or a time. For a time, the duration is its distance from now.
 fn round_duration(value: &Value) -> String {
     const DAY: i64 = 86_400;
     const UNITS: [(i64, &str); 6] = [

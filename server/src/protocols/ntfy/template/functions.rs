@@ -19,7 +19,7 @@ const MAX_EXPANSION: usize = 6;
 /// The largest width or precision in `printf`.
 const MAX_WIDTH: usize = 999;
 
-/// Functions that extend or override gtmpl's built-ins.
+/// Functions that extend or override those built into the gtmpl template engine.
 pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("print", |args| call_expanding(args, funcs::print)),
     ("println", |args| call_expanding(args, funcs::println)),
@@ -252,8 +252,8 @@ pub(super) fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> 
         .map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
 
-/// Calls a function whose result is at most [`MAX_EXPANSION`] times the size of its arguments. That
-/// size is charged to the memory budget first.
+/// Calls a function whose result is at most [`MAX_EXPANSION`] times the size of its arguments,
+/// after charging that maximum to the memory budget.
 fn call_expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Result {
     charge(MAX_EXPANSION * args.iter().map(estimated_size).sum::<usize>())?;
     function(args)
@@ -347,8 +347,8 @@ fn printf(args: &[Value]) -> Result {
             continue;
         };
         match operand {
-            // Convert a collection to a string. Otherwise each element would be padded, which is
-            // more than was charged.
+            // Convert a collection to a string. Otherwise each element would be padded separately,
+            // using more memory than was charged.
             Value::Array(_) | Value::Map(_) => *operand = operand.to_string().into(),
             Value::Number(_) if verb.is_some_and(|verb| "eEfFgG".contains(verb)) => {
                 *operand = Value::Number(Number::float(float(operand)));
@@ -372,7 +372,7 @@ fn hex(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Decodes Base64. As in Sprig, invalid input yields the error message.
+/// Decodes Base64. As in Sprig, invalid input returns the error message as an ordinary result.
 fn decode_base64(text: &str) -> String {
     BASE64_STANDARD.decode(text).map_or_else(
         |cause| cause.to_string(),

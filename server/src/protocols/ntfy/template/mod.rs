@@ -20,12 +20,13 @@ pub(super) const FIELDS: [&str; 10] = [
     "delay",
 ];
 
-/// Message field values by JSON key.
+/// The values of a message's fields, keyed by their names in ntfy's JSON API.
 pub(super) type Fields = BTreeMap<&'static str, String>;
 
 /// The input for rendering one message.
 pub(crate) struct RenderJob {
-    /// The `template` parameter: the name of a built-in format, or `yes`.
+    /// The `template` parameter: the name of a built-in format, or `yes` to use only the templates
+    /// in `fields`.
     pub name: String,
     /// The fields set by the sender. Each is a template and overrides the built-in format.
     pub fields: Fields,

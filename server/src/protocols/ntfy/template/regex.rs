@@ -12,15 +12,15 @@ use regex_lite::{Regex, RegexBuilder};
 const MAX_PATTERN: usize = 4 << 10;
 /// The maximum number of capture groups. Every search state stores the offsets of all groups.
 const MAX_GROUPS: usize = 32;
-/// Size limits in bytes for a compiled program. The smallest limit under which a pattern compiles
-/// serves as the estimate of its size. One state takes about 32 bytes.
+/// Size limits in bytes for a compiled regex program, in which one state takes about 32 bytes. A
+/// pattern's size is estimated as the smallest limit under which it compiles.
 const PROGRAM_SIZES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
 /// The maximum product of haystack bytes and program bytes. A search of this size is estimated to
 /// take one second.
 const MAX_SEARCH: usize = 1 << 29;
 
-/// The regex functions. In Sprig, only the `must` variants return an error for an invalid pattern.
-/// Here, all functions do except `regexMatch`.
+/// The regex functions. In Sprig, only the `must` variants fail on an invalid pattern. Here, every
+/// function except `regexMatch` fails.
 pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("regexMatch", is_match),
     ("mustRegexMatch", must_match),
@@ -39,8 +39,8 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     }),
 ];
 
-/// Compiles `pattern` for searching `haystack`. The outer error reports an exceeded limit, and the
-/// inner error an invalid pattern.
+/// Compiles `pattern` for searching `haystack`. Returns `Err` if a limit is exceeded, and
+/// `Ok(Err(_))` if the pattern is invalid.
 fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     check_deadline()?;
     if pattern.len() > MAX_PATTERN {
@@ -95,6 +95,7 @@ fn parse_counted_args(args: &[Value]) -> Result<(Regex, String, usize)> {
     ))
 }
 
+/// Converts `part` to a list item, checking the deadline and charging the memory budget.
 fn list_item(part: &str) -> Result {
     check_deadline()?;
     charge(size_of::<Value>() + part.len())?;

@@ -27,7 +27,7 @@ const MAX_TIME: Duration = Duration::from_secs(2);
 const MAX_DEPTH: usize = 32;
 /// The maximum length in bytes of a gtmpl error message, which may quote the data.
 const MAX_ERROR: usize = 300;
-/// The name of the function that [`instrument`] inserts.
+/// The name under which templates call [`meter`]. [`instrument`] inserts these calls.
 const METER: &str = "_meter";
 
 thread_local! {
@@ -152,8 +152,8 @@ fn template_error(code: u32, error: &impl ToString) -> HttpError {
     HttpError::new(code, message)
 }
 
-/// Wraps each use of `.`, a field or a variable in a call to [`METER`]. Rejects deep nesting. Like
-/// ntfy, also rejects the keywords that allow recursion.
+/// Wraps each use of `.`, a field or a variable in a call to [`meter`]. Rejects deep nesting. Like
+/// ntfy, it also rejects the keywords that allow recursion.
 fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
     // `outer_depths` holds the depth to restore at the end of each open block or parenthesis.
@@ -258,8 +258,8 @@ fn requote(literal: &str) -> Option<String> {
     })
 }
 
-/// Decodes the escapes of a Go string, except octal ones and the control characters `\a`, `\b`,
-/// `\f` and `\v`.
+/// Decodes the escapes of a Go string. Returns `None` for an invalid or unsupported escape. Octal
+/// escapes, `\a`, `\b`, `\f` and `\v` are unsupported.
 fn unescape(mut rest: &str) -> Option<String> {
     let mut bytes = Vec::new();
     while let Some((plain, escape)) = rest.split_once('\\') {
@@ -292,7 +292,7 @@ fn ends_with_open_delimiter(text: &str) -> bool {
 }
 
 /// Returns the length in bytes of the first token in a `{{ }}` action. A token is a literal, a
-/// comment, a name with its fields, or a single character.
+/// comment, a name (including field accesses, as in `$a.b`), or a single character.
 fn token_length(text: &str) -> usize {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let mut chars = text.char_indices();

@@ -1,5 +1,5 @@
-//! Built-in formats for Alertmanager, Grafana and GitHub webhooks. Truncated messages state how
-//! much was omitted.
+//! Built-in message formats for Alertmanager, Grafana and GitHub webhooks. If a message must be
+//! truncated, it ends with a note on how much was omitted.
 
 use super::Fields;
 use crate::protocols::ntfy::publication::MAX_TITLE;
@@ -166,7 +166,7 @@ pub(super) fn github(json: &Value, event: Option<&str>) -> Fields {
     )
 }
 
-/// Describes what the sender did to a subject, such as `merged the pull request #7 Faster`.
+/// Describes what the sender did to `subject`, such as `merged the pull request #7 Fix typo`.
 fn describe_github_action(json: &Value, subject: &Value, noun: &str) -> String {
     let action = text(&json["action"]);
     let verb = match (action, text(&json["review"]["state"])) {
@@ -216,7 +216,8 @@ fn format_commits(commits: &[Value]) -> String {
     out
 }
 
-/// Lists a group's alerts, firing alerts first, followed by the number that did not fit.
+/// Lists a notification's alerts, starting with those that are firing. Ends with the number of
+/// alerts that did not fit, if any.
 fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
     alerts.sort_by_key(|alert| is_resolved(alert));

@@ -1,8 +1,11 @@
 //! The sans-I/O state machine that coordinates a fleet of test clients.
 //!
 //! The caller supplies the time and performs the [`Effect`]s returned by
-//! [`Coordinator::poll_effect`]. A run starts with the first client and ends when no client is
-//! active or queued. Client ids start at 100 in each run.
+//! [`Coordinator::poll_effect`]. A test run starts when the first client joins, and ends when no
+//! client is active or queued.
+//!
+//! A client has two numbers: a *key*, which identifies its connection, and an *id*, which it is
+//! assigned when it becomes active. Ids start at 100 in each run.
 
 use super::line::Line;
 use hubbub_hub::{Now, Timestamp, seconds};
@@ -10,13 +13,13 @@ use hubbub_shared::legacy::fleet::{ClientReport, Event, Report, Status};
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
 
-/// The maximum number of concurrently running clients, as in the original coordinator. Further
-/// clients are queued.
+/// The maximum number of concurrently running clients, as in the protocol's original server.
+/// Further clients are queued.
 pub(super) const MAX_ACTIVE: usize = 5;
 /// The maximum number of queued clients, a tenth of the default `max-clients`. Further clients are
 /// disconnected. Queued clients are exempt from the idle timeout.
 pub(super) const MAX_QUEUED: usize = 100;
-/// The first client id of a run, as in the original coordinator.
+/// The first client id of a run, as in the protocol's original server.
 pub(super) const FIRST_ID: u64 = 100;
 /// The maximum number of clients in one run, which keeps the report within a channel's default
 /// history size of 256 KiB. Later clients wait for the next run.
@@ -43,8 +46,7 @@ pub(crate) enum LineOutcome {
     QueueFull,
 }
 
-/// An action for the caller to perform. The first field is the client's key, which identifies its
-/// connection and is distinct from its id in the run.
+/// An action for the caller to perform. The first field is always the client's key.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Effect {
     /// Send a line to the client.
@@ -53,7 +55,7 @@ pub(super) enum Effect {
     Activate(u64),
     /// Publish an event to a channel on behalf of the client.
     Publish(u64, String, Event),
-    /// Store the report of a run that ended when this client left.
+    /// Store the report of the finished run. The key is that of the last client to leave.
     Report(u64, Box<Report>),
 }
 
@@ -484,7 +486,8 @@ fn client_channel(run: &TestRun, id: u64) -> String {
     format!("fleet.{}.{id}", run.name)
 }
 
-/// Returns the channel for events about clients that are waiting in line.
+/// Returns the channel for events about queued clients. Its last token, `line`, means the waiting
+/// line.
 fn queue_channel(run: &TestRun) -> String {
     format!("fleet.{}.line", run.name)
 }
