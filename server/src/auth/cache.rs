@@ -33,8 +33,8 @@ pub struct TokenUsage {
     pub usable: usize,
     /// The memory used by all of the account's tokens, in bytes.
     pub bytes: usize,
-    /// The ids of the tokens that can be deleted, oldest first. They are expired or logged out, and
-    /// no other token was issued with them.
+    /// The ids of the tokens that can be deleted, oldest first. A token qualifies if it is expired
+    /// or logged out, and is not the issuer of another token.
     pub prunable: Vec<String>,
 }
 
@@ -123,7 +123,7 @@ impl AclCache {
         self.accounts.get(&*fold_case(name))
     }
 
-    /// Iterates over all accounts, by name.
+    /// Iterates over all accounts, sorted by name.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
         self.accounts.values()
     }
@@ -143,12 +143,12 @@ impl AclCache {
         self.tokens.get(id)
     }
 
-    /// Iterates over all tokens, by id.
+    /// Iterates over all tokens, sorted by id.
     pub fn tokens(&self) -> impl Iterator<Item = (&str, &Token)> {
         self.tokens.iter().map(|(id, token)| (id.as_str(), token))
     }
 
-    /// Iterates over the tokens that an account owns or has issued, by id.
+    /// Iterates over the tokens that an account owns or has issued, sorted by id.
     pub fn related_tokens(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> + Clone {
         let ids = self
             .tokens_by_account
@@ -215,7 +215,7 @@ impl AclCache {
         self.bans.get(&*fold_case(target))
     }
 
-    /// Iterates over all bans, by account name or address.
+    /// Iterates over all bans, sorted by the banned account name or address.
     pub fn bans(&self) -> impl Iterator<Item = (&str, &Ban)> {
         self.bans.iter().map(|(target, ban)| (target.as_str(), ban))
     }

@@ -57,7 +57,8 @@ pub enum AnonymousPolicy {
 /// A server's access control state, and the permission checks against it.
 pub struct AccessControl {
     operator: OperatorToken,
-    /// Whether any loopback client may shut down the server through the legacy persistent protocol.
+    /// Whether loopback clients may shut down the server without a token, using the `shutdown`
+    /// request of the legacy protocol for persistent connections.
     pub allow_shutdown: bool,
     anonymous: AnonymousPolicy,
     /// The resource limits that apply to each tenant.
@@ -189,8 +190,8 @@ impl AccessControl {
 
     /// Checks that a caller has read or write access to a channel, a service or a user.
     ///
-    /// `client` is the caller's connection, if it has one. Rules are not evaluated while the hub
-    /// [is open](AccessControl::is_open).
+    /// `client` is the caller's connection, if it has one. Rules are not evaluated until access
+    /// control has been configured (see [`AccessControl::is_open`]).
     #[inline]
     pub fn authorize(
         &self,
@@ -233,7 +234,8 @@ impl AccessControl {
         self.is_open.load(Ordering::Acquire)
     }
 
-    /// Returns `true` if the caller may see an entry in a list.
+    /// Returns `true` if a channel, service or user may appear in the lists that the caller
+    /// requests.
     pub fn can_see(&self, login: Option<&Login>, kind: SubjectKind, name: &str) -> bool {
         // An account is always visible to itself.
         let is_self = || {
@@ -262,8 +264,8 @@ impl AccessControl {
         })
     }
 
-    /// Returns `true` if the rules let the caller read at least part of `pattern`. This is only an
-    /// estimate, so each channel must still be authorized.
+    /// Returns `true` if the rules let the caller read some of the channels that `pattern` matches.
+    /// False positives are possible, so each channel must still be authorized.
     pub fn may_read_some_channels(&self, login: Option<&Login>, pattern: &str) -> bool {
         let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else {
             return false;
@@ -390,8 +392,8 @@ impl AccessControl {
         let mut segments = pattern[1..].split('.');
         let prefix = segments.next();
         if permission == Permission::Write {
-            // A client with read access to anything may publish to inboxes, so that it can reply to
-            // the messages it receives.
+            // A client may publish to inboxes if it has at least one read permission, so that it
+            // can reply to the messages it receives.
             return match prefix.filter(|_| segments.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
                 Some("inbox") => Err(ProtocolError::denied(
@@ -446,8 +448,8 @@ impl AccessControl {
         }
     }
 
-    /// Returns `true` if a rule below `$dead` grants read access. Other rules, such as `>`, do not
-    /// cover dead letters.
+    /// Returns `true` if the caller may read the dead letters in `subject`. Only rules whose
+    /// pattern starts with `$dead` count, so a rule for `>` does not grant this access.
     fn can_read_dead_letters(
         &self,
         cache: &AclCache,
@@ -625,7 +627,7 @@ impl AccessControl {
         rules
     }
 
-    /// Checks that a client may shut down the server through the legacy persistent protocol.
+    /// Checks that a client may shut down the server with the legacy protocol's `shutdown` request.
     ///
     /// The client must present the operator token, or connect over loopback to a server that runs
     /// with `--allow-shutdown`.
@@ -689,11 +691,12 @@ impl AccessControl {
 }
 
 impl AclCache {
+    /// Returns `true` if an account has ever been created.
     fn has_accounts(&self) -> bool {
         !self.reserved.is_empty()
     }
 
-    /// Returns `true` if the caller has an admin account and its token is unrestricted.
+    /// Returns `true` if the caller is the operator, or an admin whose token is unrestricted.
     fn is_admin(&self, login: Option<&Login>) -> bool {
         self.has_admin_role(login) && self.token_restrictions(login).is_none()
     }
@@ -743,10 +746,11 @@ pub fn is_localhost(addr: IpAddr) -> bool {
     .contains(&addr.to_canonical())
 }
 
-/// Returns `true` if a channel maps to an MQTT topic below `$SYS/broker`, where brokers publish
-/// statistics. The topics in which MQTT bridges report their connection state are excluded.
+/// Returns `true` if a channel maps to an MQTT topic that starts with `$SYS/broker/`, where brokers
+/// publish statistics. The topics in which MQTT bridges report their connection state are excluded.
 #[inline]
 fn is_broker_statistic(channel: &str) -> bool {
+    // The `$` of an MQTT topic is percent-encoded in the channel name.
     let topic = channel
         .strip_prefix('#')
         .unwrap_or(channel)

@@ -114,7 +114,8 @@ impl AclCache {
         Overlay::committed(self).check_credential_exists(principal)
     }
 
-    /// Extends `changes` to delete every token whose account or issuer those changes revoke.
+    /// Adds to `changes` the deletion of each token that they orphan by revoking its account or its
+    /// issuer.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
         let with_changes = Overlay {
             cache: self,
@@ -190,11 +191,10 @@ impl AccessControl {
         Some((account.password.clone()?, account.password_principal()))
     }
 
-    /// Returns the principal of a schedule that an earlier version stored with only the sender's
-    /// name.
+    /// Returns the owner of a scheduled message from an earlier version of the hub, which stored
+    /// only the sender's name.
     ///
-    /// Such a schedule belongs to the account that had this name, or to the operator if there was
-    /// none.
+    /// The owner is the account that had this name, or the operator if there was none.
     pub fn legacy_schedule_owner(&self, sender: &str) -> Principal {
         if self.is_open() {
             Principal::Anonymous

@@ -10,11 +10,12 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The cost of one authorization (roughly two microseconds), in units of a turn's work budget.
+/// The cost of one authorization (roughly two microseconds), in units of the work budget of a turn
+/// (one scheduling slice of a connection).
 pub const AUTHORIZATION_COST: usize = 512;
 
-/// Flags that are combined with [`AccessControl::acl_version`] to form a cached decision. The low
-/// 32 bits of that version are free, because they are 0 if no login is passed.
+/// Flags that record whether all channels matching the pattern are readable. One of them is ORed
+/// into [`AccessControl::acl_version`], whose low 32 bits are 0 if no login is passed.
 const FULLY_READABLE: u64 = 1;
 const PARTLY_READABLE: u64 = 2;
 

@@ -88,7 +88,8 @@ pub struct Token {
     pub label: String,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
-    /// The rules that restrict the token to a subset of its account's permissions, if any.
+    /// The rules that restrict the token to a subset of its account's permissions, if any. Stored
+    /// under the name `can`.
     #[serde(rename = "can")]
     pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of the account.
@@ -99,8 +100,8 @@ pub struct Token {
     pub issued_by: Option<Principal>,
     /// Whether this token belongs to a login session that has ended.
     ///
-    /// The token no longer authenticates. Its schedules, and the tokens that it created for other
-    /// accounts, remain valid until the password changes.
+    /// The token no longer authenticates. However, the messages that were scheduled with it and the
+    /// tokens that it created for other accounts remain valid until the password changes.
     #[serde(default)]
     pub logged_out: bool,
     /// The creation time, in milliseconds since the Unix epoch.
@@ -175,7 +176,7 @@ pub struct Changes {
     pub accounts: BTreeMap<String, Option<Account>>,
     /// Tokens, by id.
     pub tokens: BTreeMap<String, Option<Token>>,
-    /// Rules, by the name of their account or [`EVERYONE`], and their subject.
+    /// Rules, keyed by grantee (an account name or [`EVERYONE`]) and subject.
     pub rules: BTreeMap<(String, Subject), Option<Access>>,
     /// Bans, by account name or address.
     pub bans: BTreeMap<String, Option<Ban>>,

@@ -1,7 +1,7 @@
 //! Display names that are reserved for accounts, so that no client can impersonate an account.
 //!
 //! The account `alice` reserves its name, confusable spellings (`alice.`, `a_lice`, `a1ice`), and
-//! names that extend it after punctuation (`alice-phone`).
+//! its name followed by punctuation and a suffix (`alice-phone`).
 //!
 //! Names are compared by their *skeleton*, a form without punctuation in which similar-looking
 //! characters are equal. This is an ASCII version of Unicode Technical Standard #39, section 4.

@@ -68,8 +68,8 @@ pub(crate) fn evaluate<'a>(
     Err(None)
 }
 
-/// Returns `true` if some rule grants `permission` on part of `subject`, and no rule before it
-/// denies the whole of `subject`.
+/// Returns `true` if a rule grants `permission` on some of the names that `subject` matches, and no
+/// earlier rule denies all of them.
 pub(crate) fn grants_any_part<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,
@@ -81,7 +81,8 @@ pub(crate) fn grants_any_part<'a>(
         .is_some_and(|rule| rule.access.grants(permission))
 }
 
-/// Returns the widest allowed subset of `subject`, as a suggestion for error messages.
+/// Returns the broadest pattern within `subject` on which `permission` is granted, as a suggestion
+/// for error messages.
 pub(crate) fn widest_allowed<'a>(
     rules: impl Iterator<Item = &'a Rule> + Clone,
     permission: Permission,

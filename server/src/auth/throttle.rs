@@ -10,8 +10,8 @@
 //! | address, and IPv6 /48 | spraying many names |
 //! | name | guessing from many addresses; slows logins down but never rejects them |
 //!
-//! If the account has logged in from an address before, only the first scope applies to that
-//! address.
+//! If the account has logged in from an address before, attempts from that address are limited only
+//! by the first scope.
 //!
 //! Repeating the same wrong password does not count as a new guess. Only that password is
 //! throttled, so a misconfigured device affects no other client.
@@ -86,6 +86,7 @@ struct Bucket {
     blocked_until: Instant,
 }
 
+/// A password that was recently found to be correct.
 struct Verified {
     stored_hash_digest: String,
     password_digest: String,
@@ -161,8 +162,8 @@ impl Throttle {
         Ok(())
     }
 
-    /// Returns `true` if the account is under a distributed attack and has not logged in from this
-    /// address before.
+    /// Returns `true` if the account is under a distributed attack (guessing from many addresses)
+    /// and has not logged in from this address before.
     pub(crate) fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
         !self.is_known_address(attempt)
             && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0

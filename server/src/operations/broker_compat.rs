@@ -218,11 +218,11 @@ impl Server {
     /// Returns `true` if a request to the channel `name` should be routed to the service of that
     /// name.
     ///
-    /// If a client is subscribed to exactly that channel, the request goes to the subscriber
-    /// instead, as on nats-server. This would let any reader of the channel intercept requests.
-    /// Once ACLs are configured, a service that a client provides therefore takes precedence over
-    /// subscribers. The exception is a service whose description is `endpoint_description`, because
-    /// such a service is itself a subscription.
+    /// If a client is subscribed to exactly that channel, the request normally goes to the
+    /// subscriber instead, as on nats-server. That would let any reader of the channel intercept
+    /// requests, so once ACLs are configured, a service that a client provides takes precedence.
+    /// Services with the description `endpoint_description` are exempt, because they are themselves
+    /// subscriptions.
     pub fn is_for_service(&self, name: &str, endpoint_description: &str) -> bool {
         let is_protected = || {
             !self.access.is_open()

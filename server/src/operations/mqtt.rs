@@ -66,7 +66,7 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
         // Notify all servers even if the database had no retained message, because a server may
-        // have one that is not written yet.
+        // hold one that it has not written yet.
         ctx.server.cluster.peers.hints.broadcast(Hint::Retained);
         if !existed {
             return Err(not_found);
@@ -129,8 +129,8 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Returns the database. If the cluster has no shared database, this one holds only the MQTT state
-/// of this server.
+/// Returns this server's database. If it is not shared with the cluster, it holds only this
+/// server's MQTT state.
 fn store(server: &Server) -> Result<&Arc<Store>> {
     server
         .store

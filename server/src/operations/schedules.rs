@@ -190,7 +190,7 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
 }
 
 /// Checks that a principal's token will still be valid at `due_ms`. Session tokens, which a
-/// password login creates, are exempt because their schedules remain valid after they expire.
+/// password login creates, are exempt, because a schedule remains valid after its session expires.
 fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
     let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
     let expiry = access
@@ -250,8 +250,8 @@ pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Lists the scheduled messages that subscriptions to `patterns` would receive, using at most half
-/// of the free capacity of the caller's outbox.
+/// Lists the scheduled messages that subscriptions to `patterns` would receive. The list is
+/// truncated to half of the free space in the caller's outbox.
 ///
 /// # Errors
 /// `storage` if the database cannot be read.
@@ -534,7 +534,7 @@ impl CancelRequest {
 
 impl Server {
     /// Publishes a due schedule with the current permissions of its sender, and removes it from the
-    /// queue.
+    /// queue. `lease` is this server's claim on the schedule.
     ///
     /// # Errors
     /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error

@@ -30,6 +30,7 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
         about: spec.about.to_owned(),
         arguments: spec.args.iter().map(|a| a.name.to_owned()).collect(),
     };
+    // `verb` is the protocol's name for the command to describe.
     let commands = match command
         .text("verb")?
         .unwrap_or_default()
@@ -105,6 +106,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         bytes_in: counters.bytes_in.get(),
         bytes_out: counters.bytes_out.get(),
         slow_consumers: counters.slow_consumers.get(),
+        // `refusals` is the protocol's name for error replies.
         refusals: counters.errors.get(),
         services,
         requests_open,

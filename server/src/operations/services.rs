@@ -42,6 +42,7 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
             })?,
     };
 
+    // `once` is the protocol's name for the idempotency key.
     let idempotency_key = server.scoped_idempotency_key(
         caller,
         validate_channel_name(&service).unwrap_or(&service),
@@ -117,6 +118,7 @@ pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
 
 pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {
     let service = call.command.required("service")?;
+    // `about` is the protocol's name for the description.
     let description = call.command.text("about")?.unwrap_or_default();
     call.server
         .services

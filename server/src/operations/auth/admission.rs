@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The time that a connection has to start a login if its address is over quota. This is enough for
-/// a TLS handshake on a slow network.
+/// How long a connection may take to start logging in if its address is over quota. This is enough
+/// for a TLS handshake on a slow network.
 const OVER_QUOTA_GRACE: Duration = Duration::from_secs(3);
 
 impl Server {
@@ -86,6 +86,7 @@ impl Server {
 
     /// Recomputes a connection's tenant after its login or the ACLs have changed.
     pub fn reassign_tenant(&self, client: &Arc<Client>, now: Instant) {
+        // A parked connection holds no quota until its next request. See `Server::park`.
         let is_parked = client.admission.lock().is_parked;
         if !is_parked {
             // A failure is recorded in the client, and reported by `require_admitted`.
@@ -117,8 +118,8 @@ impl Server {
         }
     }
 
-    /// Releases the quota that an idle connection from a reverse proxy holds, because its next
-    /// request may come from another tenant.
+    /// Parks an idle connection from a reverse proxy, which releases the quota that it holds. Its
+    /// next request may come from another tenant.
     pub fn park(&self, client: &Arc<Client>, now: Instant) {
         let provisional = Some(
             self.hub

@@ -36,8 +36,8 @@ impl<'a> AclContext<'a> {
 /// `plan` runs inside the transaction against the current state of the database, so it must check
 /// the caller's permissions and all other preconditions.
 ///
-/// The caller's next command waits until the change is enforced. A message that the caller sends
-/// next therefore cannot reach a client whose access was just revoked.
+/// The caller's next command waits until the change is enforced, so its next message cannot reach a
+/// client whose access was just revoked.
 pub(crate) fn commit(
     ctx: RequestContext<'_>,
     reply: Reply,

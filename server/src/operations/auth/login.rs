@@ -225,7 +225,8 @@ impl Server {
 pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
     let [token, password, name] = ["token", "password", "name"].map(|arg| call.command.text(arg));
     let (token, password, name) = (token?, password?, name?);
-    // In the text protocol, the first argument is an account name if a second one follows.
+    // The text protocol's arguments are positional. With two of them, the one parsed as `token` is
+    // really the account name.
     let (name, secret) = match (name, token, password) {
         (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => {
             (Some(name), password)

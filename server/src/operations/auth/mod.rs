@@ -91,10 +91,11 @@ fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option
         .ok_or_else(invalid)
 }
 
-/// Parses the `can` argument, which is a comma-separated list or an array of rules.
+/// Parses a list of rules from the argument named `can`, which is either comma-separated text or an
+/// array.
 fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let words = match command.value("can") {
-        // A channel name may contain spaces.
+        // Do not split the text into words, because a channel name may contain spaces.
         Some(hubbub_shared::protocol::command::Value::Text(text)) => vec![text.into()],
         _ => command.words("can")?,
     };
@@ -299,7 +300,7 @@ fn commit_with_password(
 /// Sets an account's password.
 ///
 /// A new password normally revokes all tokens that were issued under the old one. If the caller
-/// changes its own password, the tokens that it issued to other accounts are kept.
+/// changes its own password, the tokens that it issued to other accounts remain valid.
 fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, changes: &mut Changes) {
     account.set_password(hash.to_owned());
     if !context.is_own_account(&account.name) {
@@ -357,6 +358,7 @@ pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
+    // The argument `of` is the account for `create`, and the token for `delete`.
     let target = call.command.required("of")?;
     match call.command.choice("action", &["create", "delete"])? {
         Some("create") => create_token(call, &target),
@@ -494,8 +496,8 @@ fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
                 authorize_token_management(context, &token.account)?;
             }
 
-            // A session token is marked as logged out instead of being deleted, so that its
-            // schedules remain valid.
+            // A session token is marked as logged out instead of being deleted, so that the
+            // messages scheduled with it remain valid.
             let token = (is_logout && token.is_session()).then_some(Token {
                 logged_out: true,
                 ..token
@@ -523,6 +525,7 @@ pub(super) fn deny(call: Call<'_>) -> Result<Outcome> {
 }
 
 fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
+    // `who` is the protocol's name for the grantee.
     let grantee = call.command.required("who")?.into_owned();
     let subject = call.command.required("subject")?.parse::<Subject>()?;
     if subject.kind == SubjectKind::Channel
@@ -532,8 +535,8 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         let message = "rules cannot apply to channels that start with $, except those below $dead";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
-    // The `+` would be taken literally. The rule would then match nothing, and a denial would
-    // silently have no effect.
+    // Reject MQTT's `+` wildcard, which would be taken literally. The rule would then match
+    // nothing, and a denial would silently have no effect.
     if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
         return Err(ProtocolError::new(
             Code::BadChannel,
@@ -594,6 +597,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
         find_account(&server.access.cache(), grantee)?;
     }
 
+    // `right` is the protocol's name for the permission to check.
     let Some(permission) = command.text("right")? else {
         return list_access(call, grantee.map(Cow::into_owned));
     };
@@ -746,6 +750,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
 
 /// Parses the target of a ban, which is an IP address or an account name.
 fn parse_ban_target(command: &Command<'_>) -> Result<String> {
+    // `whom` is the protocol's name for the target.
     let target = command.required("whom")?;
     match target.parse::<IpAddr>() {
         Ok(addr) => Ok(addr.to_canonical().to_string()),

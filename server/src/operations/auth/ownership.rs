@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub(crate) struct ChannelPrivileges {
     /// The value that is stored as the owner of the caller's channels, or `None` for an admin.
     pub identity: Option<String>,
-    /// Whether the identity is a connection, not an account.
+    /// Whether the owner would be an anonymous connection instead of an account.
     pub is_anonymous: bool,
     /// Whether the caller is an admin, or the hub has no access control.
     pub is_trusted: bool,
@@ -204,9 +204,9 @@ impl Server {
     /// members. Accounts therefore share a group only if they may write to its channels. Any other
     /// principal gets a private group.
     ///
-    /// A member that may read only part of the pattern shares a group only with members that have
-    /// the same permissions. The reason is that a message is routed to a server without regard to
-    /// ACLs. It would be lost if no member on that server could read it.
+    /// If a member may read only some of the channels that the pattern matches, it shares a group
+    /// only with members that have the same permissions. A message is routed to a server without
+    /// regard to ACLs, so it would be lost if no member on that server could read it.
     pub fn queue_group_name(
         &self,
         login: Option<&Login>,
@@ -230,8 +230,9 @@ impl Server {
         if !self.can_share_groups(principal, pattern) {
             return digest(&[&principal.namespace(), group]).into();
         }
-        // A private group's name is a digest. Any name of that length is hashed too, so that a
-        // client cannot join a private group by using its digest as the name.
+        // A private group's name is a digest, which is `MAX_NAME_BYTES` long. Names of that length
+        // are hashed too, so that a client cannot join a private group by using its digest as the
+        // name.
         if group.len() < MAX_NAME_BYTES {
             return group.clone();
         }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of concurrent hashes. Each uses 19 MiB.
+/// Maximum number of passwords that are hashed concurrently. Each hash needs 19 MiB of memory.
 const MAX_THREADS: usize = 4;
 /// The delay before each attempt on an account that is under a distributed attack. It limits the
 /// attack to two guesses per second.

@@ -86,7 +86,7 @@ struct StoredChannelsQuery {
     pattern: Option<Pattern>,
     visibility: Visibility,
     default_retention: String,
-    /// The limit on the approximate size of all rows.
+    /// The maximum total size of the rows, in bytes (approximate).
     max_bytes: usize,
 }
 

@@ -49,6 +49,7 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
         .text("topic")?
         .map(|t| validate_short_text(&t, "a topic"))
         .transpose()?;
+    // `keep` is the protocol's name for the retention.
     let retention = match call.command.text("keep")?.as_deref() {
         None => None,
         Some("none") => Some(None),
@@ -56,6 +57,7 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             retention::parse(time).map_err(ProtocolError::bad_argument)?,
         )),
     };
+    // Fail early if there is no shared database.
     call.server.engine()?;
 
     check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
@@ -204,7 +206,7 @@ impl Server {
             .commit(engine, tenant.id, name.to_owned(), plan))
     }
 
-    /// Reserves memory and quota for one more permanent channel. Dropping the returned lease
+    /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
     /// releases the quota.
     fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
@@ -229,9 +231,9 @@ struct UpdatePlan {
     author: String,
     now_ms: i64,
     tenant: Tenant,
-    /// The quota reserved for the channel, or the error from reserving it. It is held until the
-    /// metadata cache has charged the channel to its tenant. The error is ignored if the channel is
-    /// already permanent.
+    /// The quota reserved for the channel, or the error from reserving it. The quota is held until
+    /// the metadata cache has charged the channel to its tenant. The error is ignored if the
+    /// channel is already permanent.
     reservation: Result<Lease>,
     permanent_count: usize,
     is_in_memory: bool,

@@ -25,7 +25,8 @@ use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Number of subscriptions that are added between checks of the turn budget.
+/// Number of subscriptions that are added before checking whether the turn (one scheduling slice of
+/// a connection) has used up its work budget.
 const SUBSCRIBE_CHUNK: usize = 32;
 /// The measured cost of adding one subscription, in units of a turn's work budget.
 const SUBSCRIBE_COST: usize = 512;
@@ -55,8 +56,8 @@ pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
 }
 
 impl super::Server {
-    /// Checks that a client may read every pattern in `subscriptions`. If a subscription has an ACL
-    /// filter, read access to part of its pattern is sufficient.
+    /// Checks that a client may read every pattern in `subscriptions`. If a subscription filters
+    /// its messages by ACL, the client needs read access to only some of the matching channels.
     pub fn authorize_subscribe(
         &self,
         client: &Client,
@@ -411,6 +412,7 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let channel = validate_channel_name(&name)?.to_owned();
+    // With `after`, the client is paging through the history for an export.
     if call.command.value("after").is_some() {
         return transfer::history_page(call, channel, limit);
     }

@@ -25,12 +25,13 @@ use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::{HistoryReply, ImportReply, Reply};
 use std::collections::BTreeSet;
 
-/// Maximum length in bytes of a message's `origin`, which names the server that numbered it. A
-/// server name with its numeric suffix needs about 40.
+/// Maximum length in bytes of a message's `origin`, which names the server that assigned its
+/// sequence number. A server name with its numeric suffix needs about 40 bytes.
 const MAX_ORIGIN_BYTES: usize = 64;
 
-/// Replies with up to `limit` messages of a channel that follow a given id or time. The messages
-/// are gathered from all servers. If more exist, the reply includes the id from which to continue.
+/// Replies with up to `limit` of a channel's messages, starting after a given id or time. The
+/// messages are gathered from all servers. If more exist, the reply includes the id from which to
+/// continue.
 pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
     let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
     // The time within a message id can be ahead of the wall clock, so also filter by the message's

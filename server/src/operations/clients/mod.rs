@@ -30,8 +30,9 @@ use std::sync::atomic::Ordering;
 /// Maximum number of clients that are notified of a rename, so that one command cannot cause a
 /// flood.
 const MAX_NOTIFIED: usize = 1_000;
-/// Maximum number of subscribers that are scanned to find the clients to notify (roughly half a
-/// millisecond). A client may subscribe to a thousand channels, each matched by many patterns.
+/// Maximum number of subscribers that are scanned to find the clients to notify, which takes
+/// roughly half a millisecond. The scan needs a limit because a client may subscribe to a thousand
+/// channels, and many patterns may match each of them.
 const MAX_SCANNED: usize = 10_000;
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
@@ -345,6 +346,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let connections = resolve_name(&call, &to);
     // Accounts are cluster-wide, so the server suffix is irrelevant to offline delivery.
     let account = to.split('@').next().unwrap_or_default();
+    // `once` is the protocol's name for the idempotency key.
     let idempotency_key = call.server.scoped_idempotency_key(
         call.caller,
         &fold_case(account),

@@ -90,7 +90,8 @@ pub(crate) fn store(
         inbox::push(sql, id, sender.id, key.as_deref(), &message).map(Ok)
     });
 
-    // After the commit, notify all servers, in case the recipient has logged in meanwhile.
+    // After the commit, send a hint (a best-effort notification) to all servers, in case the
+    // recipient has logged in meanwhile.
     let hint = Hint::Inbox(fold_case(to).into());
     let stored = async move {
         transaction.await??;

@@ -64,8 +64,8 @@ pub struct Server {
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
     pub passwords: PasswordVerifier,
-    /// A dedicated thread for rendering templates, so that notifications do not wait behind other
-    /// work.
+    /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
+    /// behind other work.
     pub template_pool: WorkerPool,
     /// The database, or `None` if the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
@@ -181,9 +181,9 @@ impl Server {
     /// Closes all clients, with advice on when and where to reconnect. The suggested delays are
     /// jittered to avoid a thundering herd.
     ///
-    /// If `skip_busy` is set, a client stays connected while it is waiting for a reply or still has
-    /// to send one. Call this method again as those replies arrive. If `skip_busy` is not set, all
-    /// pending requests fail.
+    /// If `skip_busy` is set, a client stays connected while it is waiting for a service response,
+    /// or still owes a response or a job acknowledgment. Call this method again as those complete.
+    /// If `skip_busy` is not set, all pending requests fail.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server {
             hub,
@@ -445,7 +445,8 @@ fn suspend_until<T>(
     let mut finish = Some(finish);
     Outcome::Suspended(Box::new(move |ctx| {
         let value = poll()?;
-        // A draining server watches this counter to detect that a reply has been sent.
+        // During a graceful shutdown, the server watches this counter to detect that a reply has
+        // been sent.
         ctx.server.hub.counters.deferred_replies.add(1);
         Some(finish.take()?(ctx, value))
     }))
@@ -655,7 +656,7 @@ pub(super) fn no_such_channel(name: &str) -> ProtocolError {
 /// Parses an RFC 3339 time, or a duration relative to `now_ms`, into milliseconds since the Unix
 /// epoch.
 ///
-/// `sign` is 1 if a duration points to the future, and -1 if it points to the past.
+/// `sign` is 1 to add a duration to `now_ms`, and -1 to subtract it.
 pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
     if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
         return Some(time.timestamp_millis());

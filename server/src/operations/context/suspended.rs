@@ -51,8 +51,8 @@ impl CommandSlot {
     pub fn is_blocked(&self, client: &Client) -> bool {
         self.0.as_ref().is_some_and(|command| {
             let pending = client.pending_commands();
-            // Call `is_drained` for its side effect: it asks for the connection to be woken when
-            // the outbox empties. An earlier request may already have been used up.
+            // `is_drained` is also called for its side effect: it requests a wakeup for when the
+            // outbox empties. An earlier wakeup request may already have fired.
             pending >= command.resume_threshold
                 || !client.is_drained() && client.outbox.is_backlogged()
         })
@@ -94,7 +94,8 @@ impl CommandSlot {
     fn suspend(&mut self, client: &Client, mut command: Box<SuspendedCommand>, turn: &TurnContext) {
         let pending = client.pending_commands();
         // A command that has only run out of budget can resume in the next turn. Otherwise it waits
-        // for one pending operation to finish. The minimum of 2 keeps it from waiting for itself.
+        // for one pending operation to finish. The command itself counts as pending, so a threshold
+        // below 2 would never be met.
         command.resume_threshold = if turn.should_yield() {
             u32::MAX
         } else {

@@ -41,7 +41,7 @@ impl<T: Send + 'static> BlockingTask<T> {
             NEXT_ID.fetch_add(1, Ordering::Relaxed),
             move |canceled| {
                 // This closure stores the result itself. Mark the job as canceled, so that the pool
-                // does not also queue its return value as a service response.
+                // does not treat the closure's return value as a service response.
                 canceled.set();
                 match supervisor::isolate(work) {
                     Some(value) => *slot.lock() = Some(value),

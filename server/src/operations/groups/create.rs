@@ -17,7 +17,7 @@ use hubbub_store::repository::groups::{self, Backfill, Group};
 use hubbub_store::{Error, Sql, repository};
 use std::time::{Duration, Instant};
 
-/// The maximum time until every server has loaded a new group by polling the database.
+/// The time within which every server loads a new group by polling the database.
 const PROPAGATION_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
 /// How long to wait before a new group is backfilled with history. In that time, peers load the
 /// group and write their buffered non-durable messages to the database.
@@ -144,8 +144,8 @@ impl PendingJoin {
     /// Sends recently created groups to the connected peers, and then joins. This ensures that
     /// every server enqueues jobs for later publishes.
     ///
-    /// If a peer does not confirm, the join is delayed until that peer must have loaded the groups
-    /// from the database.
+    /// If a peer does not confirm, the join is delayed for long enough that the peer loads the
+    /// groups by polling the database.
     fn propagate(self, ctx: RequestContext<'_>) -> Result<Outcome> {
         let (server, now) = (ctx.server, ctx.turn.now.instant);
         let groups = self
@@ -200,8 +200,9 @@ fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<O
 }
 
 impl CreateGroups {
-    /// Commits the groups and returns their current rows. A new group with `since` is backfilled
-    /// with its first page of history, so that its members start with the oldest messages.
+    /// Commits the groups and returns their current rows. If `since_ms` is set, each new group is
+    /// backfilled with its first page of history, so that its members start with the oldest
+    /// messages.
     async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
         engine.hints.broadcast(Hint::Groups);
@@ -274,7 +275,8 @@ impl CreateGroups {
                 MessageId::hlc_at(now_ms),
             )?;
             if let Some(since_ms) = self.since_ms {
-                // The range includes the time that the other servers need to load the group.
+                // Extend the backfill past the present, to cover messages that other servers accept
+                // before they have loaded the group.
                 let until = MessageId::hlc_at(now_ms + BACKFILL_DELAY.as_millis() as i64);
                 backfills.push(groups::add_backfill(
                     sql,

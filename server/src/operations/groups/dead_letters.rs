@@ -29,7 +29,8 @@ pub enum StageOutcome {
     Queued,
     /// The job exceeded a quota, and was deleted.
     Discarded,
-    /// The lease on the job was no longer valid, so nothing changed.
+    /// This server's lease (its time-limited claim on the job) was no longer valid, so nothing
+    /// changed.
     LeaseLost,
 }
 
@@ -112,7 +113,7 @@ impl Server {
         DeadLetterQuotas(quotas)
     }
 
-    /// Publishes a job of the staging queue, and deletes it in the same transaction.
+    /// Publishes a job from the staging queue, and deletes it in the same transaction.
     ///
     /// # Errors
     /// `internal` if the job is corrupt. Other errors are temporary.

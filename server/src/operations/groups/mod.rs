@@ -57,6 +57,7 @@ pub(super) fn parse_consumer_config(
     }
     Ok(Some(ConsumerConfig {
         max_in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
+        // `wait` is the protocol's name for the ack timeout.
         ack_timeout: parse_duration(command, "wait")?
             .filter(|wait| !wait.is_zero())
             .unwrap_or(DEFAULT_ACK_TIMEOUT),
@@ -119,8 +120,8 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
     }
 }
 
-/// Acknowledges a delivery, or requeues its job if `retry_after` is given. Replies after the
-/// commit, with `action` as the verb.
+/// Acknowledges a delivery, or requeues its job if `retry_after` is given. The reply is sent after
+/// the commit, and its text starts with `action`.
 ///
 /// JSON clients may pipeline these commands, so that they share a commit.
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
@@ -152,7 +153,8 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
                     )
                 }
             };
-            // A draining server watches this counter to detect that a reply has been sent.
+            // During a graceful shutdown, the server watches this counter to detect that a reply
+            // has been sent.
             hub.counters.deferred_replies.add(1);
             drop(pending);
         })
@@ -174,6 +176,7 @@ pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
     complete(call, Some(delay), "rejected")
 }
 
+/// Restarts the ack timeout of a job that is still being processed.
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
     call.server.hub.groups.deliveries.extend_deadline(

@@ -54,13 +54,13 @@ pub(crate) struct DurableBatch {
     segments: Vec<Segment>,
     /// The consumer groups for which the transaction has enqueued jobs.
     groups: Vec<GroupId>,
-    /// A queue job that this publish completes, and that is acknowledged in the same transaction.
-    /// If the lease on the job is no longer valid, nothing is published.
+    /// The lease (time-limited claim) on a queue job that this publish completes. The job is
+    /// acknowledged in the same transaction. If the lease is no longer valid, nothing is published.
     job: Option<Lease>,
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
     /// rejected if another connection has taken over the session.
     session: Option<(Fence, Vec<Change>)>,
-    /// Shared by the batches of a publisher that must stay in order. See
+    /// Shared by the batches of a publisher whose messages must stay in order. See
     /// [`DurableBatch::with_pipeline_receipt`].
     pipeline_receipt: Option<CommitReceipt>,
     /// Receives the result of a single-message batch.
@@ -114,7 +114,7 @@ impl DurableBatch {
         }
     }
 
-    /// Makes the batch fail if an earlier batch with the same `fence` has failed, so that a
+    /// Makes the batch fail if an earlier batch with the same receipt has failed, so that a
     /// publisher's messages are never committed out of order.
     pub(crate) fn with_pipeline_receipt(
         self,
@@ -166,6 +166,7 @@ impl DurableBatch {
 
     /// Queues the batch for the database writer.
     pub(crate) fn submit(self, server: &Server) -> Result<(), ProtocolError> {
+        // The tail has an origin (the identity of the database) only if the database is shared.
         let Some(store) = server
             .store
             .as_ref()
@@ -547,7 +548,8 @@ impl WriteOp for DurableBatch {
             }
         }
         if self.client.is_some() {
-            // A draining server watches this counter to detect that a reply has been sent.
+            // During a graceful shutdown, the server watches this counter to detect that a reply
+            // has been sent.
             hub.counters.deferred_replies.add(1);
         }
     }
@@ -577,6 +579,7 @@ impl WriteOp for InDoubtCommit {
             };
             // Compare more than the position, because after a rollback another server may have
             // reused it.
+            // The `place` column holds the position, and server 0 marks durable messages.
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
                 WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
             let (position, at_ms) = (first.first_id.hlc, batch.at.unix_ms());

@@ -60,7 +60,8 @@ pub(crate) struct EnqueueJobs {
     /// The estimated number of bytes to write. It counts toward the size limits of a transaction
     /// and of the database writer's queue.
     bytes: usize,
-    /// A queue job that this publish completes, and that is acknowledged in the same transaction.
+    /// The lease (time-limited claim) on a queue job that this publish completes. The job is
+    /// acknowledged in the same transaction.
     job: Option<Lease>,
     result_tx: Option<oneshot::Sender<Result<()>>>,
     groups: Vec<GroupId>,
@@ -102,7 +103,7 @@ impl EnqueueJobs {
     /// Assigns new ids to the jobs of a batch that is being published again.
     ///
     /// The ids in the receipt of such a batch are only estimates, so they could collide with those
-    /// of other jobs. A job is dropped if its group already has one with the same id.
+    /// of other jobs. A collision would drop the new job as a duplicate.
     pub(crate) fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
         EnqueueJobs {
             first_id: hub
@@ -279,7 +280,8 @@ impl WriteOp for EnqueueJobs {
         }
         if let Some(pending) = &self.publisher {
             self.reply(pending, &result, hub, turn);
-            // A draining server watches this counter to detect that a reply has been sent.
+            // During a graceful shutdown, the server watches this counter to detect that a reply
+            // has been sent.
             hub.counters.deferred_replies.add(1);
         }
         if let Some(result_tx) = self.result_tx {

@@ -26,7 +26,8 @@ impl Server {
     }
 
     /// Scopes the key of a request or a direct message to the caller and to `target`, the service
-    /// or recipient. The key's trailing number is preserved.
+    /// or recipient. The key's prefix is hashed, but its numeric suffix is not, so consecutive keys
+    /// stay consecutive.
     ///
     /// # Errors
     /// `bad-argument` if the key is malformed.

@@ -73,8 +73,8 @@ pub struct Messages<'a> {
     pub items: &'a [Item<'a>],
     /// Whether the publisher also receives the messages if it is subscribed.
     pub echo: bool,
-    /// The receive buffer that contains the payloads. If it is set, large payloads are shared with
-    /// it instead of being copied.
+    /// The receive buffer that contains the payloads. If it is set, large payloads are referenced
+    /// in place instead of being copied.
     pub receive_buffer: Option<&'a ReceiveBuffer>,
     /// Records the failure of any commit that the messages depend on.
     pub receipt: Option<&'a CommitReceipt>,
@@ -307,8 +307,8 @@ impl Server {
         segments.into_iter().map(publish).collect()
     }
 
-    /// Asks the peers whether they have accepted messages with `keys` or with later keys of the
-    /// same prefix. Their receipts are added to the local deduplication cache.
+    /// Queries the peers for messages that they have accepted under `keys`, or under keys with the
+    /// same prefix and a higher number. The receipts are added to the local deduplication cache.
     ///
     /// Call this before publishing a message that a peer may already have accepted. Returns `false`
     /// if no request was sent.
@@ -412,9 +412,10 @@ impl Server {
 
     /// Authorizes and publishes one message. The caller does not need a connection.
     ///
-    /// `job` is the lease on a queue job, such as a schedule, that this publish completes. On a
-    /// durable channel, the job is acknowledged in the same transaction, so the message is
-    /// published exactly once. On other channels, the job is acknowledged after delivery.
+    /// `job` is the lease (time-limited claim) on a queue job that this publish completes, such as
+    /// a schedule. On a durable channel, the job is acknowledged in the same transaction, so the
+    /// message is published exactly once. On other channels, the job is acknowledged after
+    /// delivery.
     ///
     /// # Errors
     /// Fails immediately if the message is invalid or permission is denied. The future can fail
@@ -525,8 +526,9 @@ impl Server {
             return self.publish_with_keys(caller, &renewed, messages, keys, acks, turn);
         }
 
-        // Authorization consumes no work budget. Count this publish as a command instead, so that
-        // the turn is charged for the elapsed time after every few commands.
+        // A turn (one scheduling slice of a connection) has a work budget, but authorization does
+        // not consume it. Count this publish as a command instead, because the elapsed time is
+        // charged to the budget after every few commands.
         turn.record_command();
         let Messages {
             items,
@@ -583,9 +585,9 @@ impl Server {
                     acks(),
                     turn.timestamp,
                 );
-                // After a failed commit, the fence rejects all publishes until the client retries.
-                // Clients retry only publishes with idempotency keys, so the fence applies only to
-                // those.
+                // After a failed commit, the pipeline receipt makes all publishes fail until the
+                // client retries. Clients retry only publishes with idempotency keys, so it applies
+                // only to those.
                 let pipeline_receipt = caller.pipeline_receipt.clone().filter(|_| !keys.is_empty());
                 return batch
                     .with_pipeline_receipt(pipeline_receipt)
@@ -656,6 +658,7 @@ pub fn publish_one(
         ..Messages::new(&items)
     };
 
+    // `once` is the protocol's name for the idempotency key.
     let published = match command.text("once")? {
         None => server.publish(caller, &grant, messages, acks, turn)?,
         Some(key) => {

@@ -32,7 +32,7 @@ pub fn replay_latest(
         .map(|subscription| subscription.pattern.to_string())
         .collect();
 
-    // The messages together must fit into the client's outbox.
+    // Together, the messages must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 2;
     let mut bytes = 0;
     let in_memory = |name: &String| {

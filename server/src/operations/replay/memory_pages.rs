@@ -20,13 +20,13 @@ pub(crate) struct MemoryPages {
     /// `collected` contains every message up to this time, which is a value of the hybrid logical
     /// clock (HLC) in message ids.
     scanned_until: u64,
-    /// The HLC value after which the last page started.
+    /// The HLC value after which the previously returned page started.
     last_page_start: u64,
 }
 
 impl MemoryPages {
-    /// Returns the next page after `hlc`, or `None` if the turn has to yield. In that case, call it
-    /// again with the same arguments.
+    /// Returns the next page after `hlc`, or `None` if the turn (one scheduling slice of a
+    /// connection) has used up its budget. In that case, call this again with the same arguments.
     ///
     /// If the page's `until` is `None`, it is the last page. It then includes every message that
     /// was published before the page was first requested.

@@ -102,8 +102,8 @@ pub enum ReplayMode {
 /// yet.
 ///
 /// # Errors
-/// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read
-/// all channels, and `storage` if durable messages cannot be read.
+/// `too-many` if more than [`MAX_REPLAYED_PATTERNS`] patterns have wildcards, `not-allowed` if the
+/// caller may not read all channels, and `storage` if durable messages cannot be read.
 pub fn replay(
     ctx: RequestContext<'_>,
     subscriptions: Vec<Subscription>,
@@ -140,8 +140,8 @@ struct Replay {
     allows_for_skew: bool,
     /// The position up to which this replay has sent durable messages.
     sent_position: u64,
-    /// The position up to which this server had delivered durable messages live when the current
-    /// page was requested. The replay does not send messages beyond it from that page.
+    /// How far this server's live delivery had advanced when the current page was requested, as a
+    /// position. Messages in the page that lie beyond it are not sent.
     live_position: u64,
     /// The last position in the database at the first read. The replay does not finish until
     /// `live_position` has reached it.
@@ -235,7 +235,7 @@ impl Replay {
     /// yield.
     fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
         let client = ctx.caller.client.clone()?;
-        // Permissions may have changed since the last turn.
+        // Permissions may have changed since the last turn (one scheduling slice of a connection).
         let result = ctx
             .server
             .authorize_subscribe(&client, &self.subscriptions)
@@ -430,8 +430,8 @@ impl Replay {
             return;
         }
 
-        // Omit server-local channels from the request. Every server publishes its own copy of their
-        // events.
+        // Omit server-local channels from the request. Every server publishes its own events on
+        // them.
         let shared = patterns
             .iter()
             .filter(|pattern| !is_server_local(pattern.as_str()));
@@ -663,7 +663,8 @@ impl Handler for ReplayBuffer {
     }
 }
 
-/// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if it did.
+/// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if the
+/// notice was sent.
 fn report_evicted(
     page: &Page,
     cursor: Cursor,
