@@ -28,7 +28,8 @@ const EXIT_FAILURE: u8 = 1;
 /// Invalid usage or configuration. Matches clap's exit code.
 const EXIT_USAGE: u8 = 2;
 
-/// The most file descriptors to preallocate at startup, which takes 512 KiB of kernel memory.
+/// The maximum number of file descriptor slots to preallocate at startup. This many take 512 KiB of
+/// kernel memory.
 const MAX_PREALLOCATED_FDS: u64 = 64 << 10;
 
 fn main() -> ExitCode {
@@ -247,7 +248,7 @@ fn print(text: &[u8]) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// Standard output that discards data once the pipe is broken, as with `| head`.
+/// A writer to standard output that discards data once the pipe is broken, as with `| head`.
 ///
 /// The subcommand still runs to completion and exits with its usual code.
 struct Output;
@@ -282,8 +283,8 @@ fn raise_fd_limit() -> Option<u64> {
     }
 }
 
-/// Grows the kernel's file descriptor table to fit `clients`. Growing it on demand stalls a
-/// multi-threaded process for 10 to 20 ms each time.
+/// Grows the kernel's file descriptor table to fit `clients` connections. Growing it on demand
+/// stalls a multi-threaded process for 10 to 20 ms each time.
 fn preallocate_fd_table(clients: usize) {
     let max_fds = getrlimit(Resource::Nofile)
         .current
@@ -313,8 +314,8 @@ fn data_home() -> Option<PathBuf> {
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    // Without `HOME`, etcetera consults the user database, and fails for a user who is not in it
-    // even if `XDG_DATA_HOME` is set.
+    // If `HOME` is unset, the `etcetera` crate consults the user database. It then fails for a user
+    // who is not listed there, even if `XDG_DATA_HOME` is set.
     match absolute("HOME") {
         Some(_) => Some(Xdg::new().ok()?.data_dir()),
         None => absolute("XDG_DATA_HOME"),

@@ -95,8 +95,9 @@ pub(crate) async fn yield_now() {
 /// Waits until the caller may run the next slice of a long computation. A slice should take about a
 /// millisecond.
 ///
-/// All long-running tasks wait in one queue, which periodically lets the other tasks run. The delay
-/// for those other tasks is therefore bounded, no matter how many long-running tasks there are.
+/// All long-running tasks wait in one queue, which periodically pauses so that ordinary tasks can
+/// run. The delay for ordinary tasks is therefore bounded, no matter how many long-running tasks
+/// there are.
 pub(crate) async fn acquire_time_slice() {
     /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,4 +1,4 @@
-//! The panic policy.
+//! Decides whether a panic fails one connection or exits the process.
 //!
 //! A panic inside [`isolate`] or [`isolate_task`] fails one connection or request. Any other panic
 //! exits the process, so that the service manager can restart it. Such a panic may have killed the
@@ -21,8 +21,8 @@ thread_local! {
     static IS_ISOLATED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes every panic that is not isolated exit with status 1, after the current panic hook has
-/// reported it.
+/// Installs a panic hook. For a panic that is not isolated, the hook calls the previous hook and
+/// then exits with status 1.
 pub fn install() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

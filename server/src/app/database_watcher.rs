@@ -39,8 +39,8 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
-    /// Reports whether the [`PublishIncoming`] job that the database writer is running succeeded.
-    /// `None` if no job is in flight.
+    /// Receives the result of the [`PublishIncoming`] job in flight: `true` on success. `None` if
+    /// no job is in flight.
     in_flight: Option<Receiver<bool>>,
 }
 

@@ -37,8 +37,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long before the drain deadline pending requests are failed. The margin leaves time to
-/// deliver the errors to the clients.
+/// Pending requests are failed this long before the drain deadline, which leaves time to deliver
+/// the errors to the clients.
 const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
 /// The minimum time allowed for each flush during shutdown, even if the drain deadline has passed.
 const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -227,9 +227,9 @@ async fn serve(
         let accepting = pin!(async {
             cluster.wait_for_links().await;
             if let Ok(engine) = server.engine() {
-                // Peers wait only for linked servers when they commit a channel change, so this
-                // server may have missed some changes. If the refresh fails, the periodic refresh
-                // retries it.
+                // A peer that changes a channel waits only for the servers that are connected to
+                // it, so this server may have missed changes while it was starting. If this refresh
+                // fails, the periodic refresh catches up.
                 let _ = server.channel_sync.refresh(engine).await;
             }
             protocols.on_peers_connected().await;

@@ -25,8 +25,8 @@ use std::time::Duration;
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// The rate limit for messages that fall due together, chosen so that subscribers can keep up.
 const BYTES_PER_SECOND: f64 = 10e6;
-/// The limits on the jobs that are claimed at a time. They are low enough to publish all of the
-/// jobs well before the lease expires, even if escaping makes the payloads six times larger.
+/// The limits for one batch of claimed jobs. They are low enough that the whole batch is published
+/// well before its lease expires, even if escaping makes the payloads six times larger.
 const CLAIM: ClaimLimits = ClaimLimits {
     max_jobs: 256,
     max_bytes: 1 << 20,
@@ -64,8 +64,8 @@ pub(crate) async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: 
 /// Deletes the schedules of senders whose credentials have been revoked, retrying until that
 /// succeeds.
 ///
-/// `waiters` belongs to the ACL changes that are waiting for this cleanup. It is dropped after the
-/// first attempt, which lets those changes complete.
+/// ACL changes that wait for this cleanup complete when `waiters` is dropped, which happens after
+/// the first attempt.
 pub(crate) async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     let mut result = server.delete_revoked_schedules().await;
     drop(waiters);

@@ -1,4 +1,4 @@
-//! Requests to stop or reload that come from signals or from the end of standard input.
+//! Stops or reloads the server in response to signals or to the end of standard input.
 
 use super::MAX_SLEEP;
 use super::reload::Reloader;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-/// Registers the signal handlers. Omits SIGHUP if it is ignored, as under `nohup`.
+/// Registers the signal handlers. SIGHUP is left alone if the process was started with that signal
+/// ignored, as under `nohup`.
 pub(super) fn register() -> io::Result<Signals> {
     let ignores_hangup = || -> Option<bool> {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;

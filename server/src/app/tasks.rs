@@ -38,7 +38,8 @@ pub(super) async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Forwards this server's cache invalidation hints to its peers.
+/// Forwards this server's invalidation hints to its peers. A hint notifies a peer that data in its
+/// cache has changed in the database.
 pub(super) async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
     let peers = &server.cluster.peers;
     let outgoing = peers.hints.outgoing();
@@ -70,8 +71,8 @@ pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
                 writer.yield_if_needed(&mut turn).await;
             }
         }
-        // The ACL changes that wait for enforcement complete once `delete_revoked` has dropped its
-        // clone as well.
+        // ACL changes that wait for enforcement complete when both this task and `delete_revoked`
+        // have dropped `waiters`.
         drop(waiters);
         writer.finish_turn(turn).await;
         let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {

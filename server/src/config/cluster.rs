@@ -16,8 +16,8 @@ pub const DEFAULT_PEER_PORT: u16 = 7412;
 pub const DEFAULT_CLUSTER: &str = "hubbub";
 /// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 const MIN_SECRET_CHARS: usize = 16;
-/// The maximum number of secrets in a file. The limit is low because decryption tries each secret
-/// in turn. Rotating a secret needs only three.
+/// The maximum number of secrets in a file. The limit is low because decryption tries the secrets
+/// one after another. Rotating a secret needs only three.
 const MAX_SECRETS: usize = 16;
 const MAX_SECRET_FILE_BYTES: u64 = 64 << 10;
 const MAX_JOIN_ADDRS: usize = 64;
@@ -31,7 +31,7 @@ pub struct ClusterConfig {
     pub name: String,
     /// Seed addresses, from `--join`.
     pub join: Vec<JoinAddr>,
-    /// The shared secrets. The first is used to encrypt, and all are tried to decrypt.
+    /// The shared secrets. Encryption uses the first, and decryption tries all of them.
     pub secrets: Vec<Secret>,
     /// Whether multicast discovery is enabled.
     pub lan: bool,
@@ -39,7 +39,8 @@ pub struct ClusterConfig {
     pub run_dir: PathBuf,
 }
 
-/// A seed address. A host name is resolved on each use.
+/// The address of a server to contact in order to join the cluster (a seed). If the host is a name,
+/// it is resolved on each use.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct JoinAddr {
     /// A host name, or an IP address without brackets.

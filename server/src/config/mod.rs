@@ -40,7 +40,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use values::{ParseResult, bytes, count, duration, format_bytes, format_duration, one_of, seconds};
 
-/// The default of `--peer-timeout`. It allows about a hundred round trips between machines.
+/// The default of `--peer-timeout`. It is about a hundred times a typical round trip between
+/// machines.
 pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// File descriptors reserved for listeners, the log, files and the runtime.
@@ -48,8 +49,9 @@ pub const RESERVED_FDS: u64 = 64;
 /// The upper bound of `--max-clients`, and its default if file descriptors are unlimited.
 const MAX_CLIENTS: usize = 1 << 20;
 
-/// The upper bound of `--max-fibonacci`. The Fibonacci number at this index has two million digits,
-/// takes several seconds to compute, and fills a quarter of a client's outbox.
+/// The upper bound of `--max-fibonacci`, which limits the legacy `fibonacci` service. The Fibonacci
+/// number at this index has two million digits, takes several seconds to compute, and fills a
+/// quarter of a client's outbox.
 const MAX_FIBONACCI: u64 = 10_000_000;
 
 const LOG_LEVELS: &[(&str, LevelFilter)] = &[
@@ -62,8 +64,8 @@ const LOG_LEVELS: &[(&str, LevelFilter)] = &[
 ];
 const LOG_FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
 
-/// An option value that records whether it is the default. Startup may adjust a default to avoid
-/// conflicts with other servers, but never a configured value.
+/// An option value that records whether it is the default. At startup, the server may adjust a
+/// default to avoid conflicts with other servers, but it never changes a configured value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MaybeDefault<T> {
     pub value: T,
@@ -79,7 +81,8 @@ pub struct Config {
     pub peer_listen: MaybeDefault<SocketAddr>,
     /// Listeners for legacy protocols.
     pub legacy: legacy::Listeners,
-    /// Whether any local client may shut the server down through the legacy persistent protocol.
+    /// Whether any local client may shut the server down through the legacy protocol named
+    /// "persistent".
     pub allow_shutdown: bool,
     /// Whether the server stops when standard input is closed.
     pub until_stdin_ends: bool,
@@ -99,7 +102,7 @@ pub struct Config {
     /// `None` if TLS is disabled.
     pub tls: Option<TlsConfig>,
     pub web: WebConfig,
-    /// Dedicated listeners, as protocol name and address.
+    /// Additional listeners that each serve one protocol, as pairs of protocol name and address.
     pub ports: Vec<(&'static str, SocketAddr)>,
     /// Where durable state is stored.
     pub store: StoreConfig,
@@ -116,11 +119,12 @@ pub struct Config {
     pub drain_deadline: Duration,
     /// How long a command waits for responses from peers.
     pub peer_timeout: Duration,
-    /// The names of the options that were set by a flag, the environment or the file.
+    /// The names of the options that were set by a flag, an environment variable or the
+    /// configuration file.
     pub explicit: Vec<&'static str>,
 }
 
-/// Properties of the machine and the process that defaults are derived from.
+/// Properties of the machine and the process, from which defaults are derived.
 #[derive(Debug, Clone)]
 pub struct HostInfo {
     /// All environment variables.
@@ -334,6 +338,7 @@ impl Resolver {
 
         let store = self.store(&cluster, &peer_listen);
         let database_dir = paths::database_dir(&data_dir, &cluster.name, host);
+        // `--keep` sets the retention of durable channels.
         let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| {
             retention::format_rules(rules)
         });
@@ -424,9 +429,9 @@ impl Resolver {
             count(1..=MAX_CLIENTS),
             usize::to_string,
         );
-        // The minimum of 128 bytes fits an `operator` command with its token. Frames must stay
-        // below 144 MiB, because protocol detection requires the first byte of a frame's length
-        // prefix to be at most 8.
+        // The minimum of 128 bytes is enough for an `operator` command and its token. Frames must
+        // stay below 144 MiB, because protocol detection requires the first byte of a frame's
+        // length prefix to be at most 8.
         let max_line = self.resolve(
             "max-line",
             defaults.max_line,
@@ -520,7 +525,7 @@ impl Resolver {
             bytes(0..=65_536 * GIB),
             format_bytes,
         );
-        // On a small machine, the history cache must leave memory for large messages.
+        // Cap the history cache so that a small machine still has memory for large messages.
         let default_total = defaults.history_total_bytes.min(max_memory / 8);
         let history_total_bytes = self.resolve(
             "history-total-bytes",

@@ -15,11 +15,11 @@ pub struct OptionSpec {
     pub about: &'static str,
     /// The default, as shown in `--help`.
     pub default: &'static str,
-    /// Whether the option selects a server, and so also applies to `status`, `shutdown` and
-    /// `backup`.
+    /// Whether the option selects which server to act on. Such options also apply to `status`,
+    /// `shutdown` and `backup`.
     pub is_selector: bool,
-    /// Whether the flag may be repeated, and the file may hold an array. The values are joined with
-    /// commas, as in the environment variable.
+    /// Whether the flag may be repeated, and the configuration file may give an array. The values
+    /// are joined with commas, as in the environment variable.
     pub is_repeatable: bool,
     /// Whether the option exists for the legacy protocols. Legacy options come last in [`OPTIONS`],
     /// have their own heading, and are omitted from the short help.
@@ -47,7 +47,8 @@ pub(super) const CONFIG: &str = "config";
 /// The heading of the legacy options in `--help` and in the example configuration.
 const LEGACY_HEADING: &str = "Legacy options";
 
-/// Defines [`OPTIONS`] from rows of the form `name placeholder [default] (tags) help;`.
+/// Defines [`OPTIONS`] from rows of the form `name placeholder [default] (tags) help;`. The tags
+/// are `selector`, `many` (repeatable) and `legacy`.
 macro_rules! options {
     (@has $tag:ident) => { false };
     (@has selector selector $($rest:ident)*) => { true };
@@ -245,7 +246,7 @@ Examples:
 
 Exit codes: 0 stopped on request, 1 failed, 2 invalid usage or configuration.";
 
-/// The clap ID of `check --database`, distinct from that of the server option `--database`.
+/// The clap ID of `check --database`. It must differ from the ID of the server option `--database`.
 pub const CHECK_DATABASE: &str = "check-database";
 
 /// Builds the clap definition of the `hubbubd` command line.
@@ -405,7 +406,8 @@ pub fn command() -> Command {
         )
 }
 
-/// Returns the arguments for `--config` and for the options that `include` accepts.
+/// Returns the clap arguments for `--config` and for each option for which `include` returns
+/// `true`.
 fn option_args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
     let file = Arg::new(CONFIG)
         .long(CONFIG)

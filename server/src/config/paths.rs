@@ -1,6 +1,6 @@
 //! Options for the server's name, data directory, pid file and runtime directory.
 //!
-//! Startup may later adjust the defaults to avoid conflicts with other running servers.
+//! At startup, the server may adjust the defaults to avoid conflicts with other running servers.
 
 use super::cluster::DEFAULT_CLUSTER;
 use super::{ConfigErrors, HostInfo, MaybeDefault, Resolver, format_path, sources, values};

@@ -1,4 +1,4 @@
-//! Options for dedicated HTTP, MQTT and NATS listeners.
+//! Options for additional listeners that each serve only HTTP, MQTT or NATS.
 
 use super::web::{format_list, split_list};
 use super::{Resolver, is_external, values};

@@ -1,4 +1,4 @@
-//! The text syntax of retention settings.
+//! Parses and formats retention settings.
 //!
 //! A retention is a duration or `forever`, optionally followed by a size limit: `30d`, `30d/1GiB`.
 //! A rule assigns a retention to the channels that match a pattern: `alerts.>=30d`.
@@ -73,7 +73,8 @@ pub(crate) fn format(Retention { seconds, bytes }: Retention) -> String {
     format!("{time}{bytes}").replace(' ', "")
 }
 
-/// Formats the retention of non-durable channels, which also limits the number of messages.
+/// Formats the retention of non-durable channels. Unlike other retentions, it includes a limit on
+/// the number of messages.
 pub(crate) fn format_default(limits: &Limits) -> String {
     let retention = Retention {
         seconds: Some(limits.history_age_s as u64),

@@ -21,9 +21,9 @@ pub enum Source {
     Environment,
     File {
         path: PathBuf,
-        /// One-based.
+        /// The line number, starting at 1.
         line: usize,
-        /// One-based, in characters.
+        /// The column in characters, starting at 1.
         column: usize,
     },
     /// The option is not set.
@@ -159,8 +159,8 @@ fn from_environment(
     }
 }
 
-/// Returns a warning if `key` looks like a misspelled option. Other unknown variables are ignored,
-/// because other programs may use the prefix.
+/// Returns a warning if the environment variable `key` looks like a misspelled option. Other
+/// unknown variables are ignored, because other programs may also use the `HUBBUB_` prefix.
 fn typo_warning(key: &str) -> Option<String> {
     let rest = key.strip_prefix(PREFIX)?;
     let former = || FORMER_NAMES.iter().map(|(_, former)| *former);

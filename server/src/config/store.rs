@@ -73,7 +73,7 @@ impl Resolver {
         }
         let store = self.resolve("store", default, str::parse, StoreConfig::to_string);
 
-        // The options that imply peers on other machines, each with an explanation.
+        // The options that imply that there are peers on other machines, each with the reason.
         let mut remote_options = Vec::new();
         if !peer_listen.is_default && is_external(peer_listen.value) {
             remote_options.push((

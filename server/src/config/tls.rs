@@ -20,7 +20,8 @@ pub struct TlsConfig {
     pub client_ca: Option<PathBuf>,
     /// Whether clients on other machines must use TLS.
     pub is_required: bool,
-    /// Whether NATS clients begin with the TLS handshake, instead of waiting for `INFO`.
+    /// Whether NATS clients begin with the TLS handshake, instead of first waiting for the server's
+    /// `INFO`.
     pub is_nats_first: bool,
 }
 

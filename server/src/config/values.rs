@@ -1,6 +1,7 @@
 //! Parsers and formatters for option values.
 //!
-//! Errors describe the expected syntax or range. The caller prefixes the source of the value.
+//! Errors describe the expected syntax or range. The caller adds a prefix that says where the value
+//! was set.
 
 use bytesize::ByteSize;
 use hubbub_shared::duration;
@@ -130,7 +131,7 @@ pub(super) fn name(text: &str) -> ParseResult<String> {
         .map_err(|error| error.message.into())
 }
 
-/// Parses a path. Does not expand `~`, which is left to the shell.
+/// Parses a path. Rejects a leading `~/`, because only a shell expands it.
 pub(super) fn path(text: &str) -> ParseResult<PathBuf> {
     if text.starts_with("~/") {
         return Err(format!(

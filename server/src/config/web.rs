@@ -16,7 +16,7 @@ pub struct WebConfig {
     pub allow_origin: Vec<String>,
     /// The networks whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<IpNet>,
-    /// The total size limit of all attachments. Zero disables attachments.
+    /// The maximum combined size of all attachments. Zero disables attachments.
     pub max_attachment_bytes: usize,
 }
 

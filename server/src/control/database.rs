@@ -34,6 +34,7 @@ pub fn check_database(
             ..
         } = &report;
         let time = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(ms).to_string());
+        // In the JSON output, `damage` lists corruption and `oddities` lists inconsistencies.
         let report = json!({
             "data_dir": db_dir, "channels": channels, "messages": messages, "bytes": bytes,
             "oldest": time(report.oldest_ms), "newest": time(report.newest_ms),
@@ -137,7 +138,7 @@ pub fn rotate_secret(
 }
 
 /// Returns the directory of the selected SQLite file. If the hub uses PostgreSQL, fails with an
-/// error that ends with the advice in `postgres_advice`.
+/// error that ends with `postgres_advice`.
 fn sqlite_dir(
     selector: &ServerSelector,
     store: &StoreConfig,

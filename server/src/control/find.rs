@@ -17,7 +17,7 @@ pub(super) const IN_MEMORY_ERROR: &str = "a hub with --store memory has no datab
 
 /// The result of [`find`].
 pub(super) enum Target {
-    /// A single server, identified by its pid file. It may not be running.
+    /// A single server, identified by its pid file. The server is not necessarily running.
     PidFile(PathBuf),
     /// More than one running server matches.
     Several(Vec<RunFile>),
@@ -70,8 +70,8 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     })
 }
 
-/// Returns the directory that contains the selected hub's database, or a marker file that points to
-/// the database. The hub need not be running.
+/// Returns the directory that contains either the selected hub's database or a marker file that
+/// points to it. The hub need not be running.
 ///
 /// # Errors
 /// Fails if the matching servers use different databases, or if the hub runs with `--store memory`.
@@ -108,8 +108,8 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
                 SERVICE_DATA_DIR.into()
             }
             // Use the cluster's shared directory, unless a named server's data directory has its
-            // own marker file. It has one only with PostgreSQL or after an upgrade from an earlier
-            // version.
+            // own marker file. Such a marker exists only if the server uses PostgreSQL or was
+            // upgraded from an earlier version.
             (None, Some(shared))
                 if selector.name.is_none()
                     || Marker::new(&selector.data_dir).location()?.is_none() =>
@@ -121,8 +121,8 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
     )
 }
 
-/// Returns all servers registered in the runtime directory. Failure to open it is ignored if
-/// `--pid-file` or `--data-dir` is set.
+/// Returns all servers registered in the runtime directory. If `--pid-file` or `--data-dir` is set,
+/// a failure to open that directory is ignored.
 pub(super) fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>> {
     Ok(match RuntimeDir::open_existing(&selector.run_dir.value) {
         Ok(Some(run_dir)) => run_dir.running()?,

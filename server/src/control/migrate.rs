@@ -66,8 +66,8 @@ pub fn merge(
             db_dir.join(SQLITE_FILE).display()
         )?;
     }
-    // Import only after all files are merged, so that deletions recorded in one file apply to the
-    // others.
+    // Run the upgrade and import steps only after all databases are merged, so that a deletion
+    // recorded in one database also applies to data from the others.
     upgrade::run(&mut database)?;
     upgrade::import_files(&mut database, &db_dir)?;
     for source in &sources {
@@ -102,12 +102,12 @@ pub fn migrate_to(
 }
 
 /// Copies a PostgreSQL database to a new SQLite file. An existing file is renamed and kept as a
-/// backup. The markers of `directories` and of the default data directories are then updated to
-/// point to the new file.
+/// backup. Then updates the markers in `directories` and in the default data directories to point
+/// to the new file.
 ///
 /// # Errors
-/// Fails if the hub has already been migrated back to the existing file, because that file may be
-/// newer than the PostgreSQL database.
+/// Fails if an earlier migration already moved the hub from PostgreSQL to the existing file,
+/// because that file may now be newer than the PostgreSQL database.
 pub fn migrate_from(
     selector: &ServerSelector,
     store: &PostgresUrl,
@@ -127,15 +127,16 @@ pub fn migrate_from(
         bail!("{store} contains no Hubbub data; check the database URL");
     }
 
-    // If the two databases have the same `origin` identifier, one is a copy of the other.
+    // `origin` is a database's unique ID, which copies inherit. If the IDs match, one database is a
+    // copy of the other.
     if old_sqlite
         .as_ref()
         .is_some_and(|old_sqlite| old_sqlite.origin() == postgres.origin())
         && has_own_database(&db_dir)?
     {
         let file = path.display();
-        // The file could also be outdated, if the servers went back to PostgreSQL after it was
-        // created. So only point other directories to it if the user has listed directories
+        // The file may instead be outdated, if the servers returned to PostgreSQL after it was
+        // created. So point other directories to it only if the user has listed directories
         // explicitly.
         if other_dirs.is_empty() || directories.is_empty() {
             bail!(
@@ -179,7 +180,7 @@ pub fn migrate_from(
     point_directories_to(&other_dirs, &db_dir, out)
 }
 
-/// Returns the data directories other than `db_dir` that use the PostgreSQL database.
+/// Returns the data directories that use the PostgreSQL database, except for `db_dir`.
 fn other_directories(
     selector: &ServerSelector,
     db_dir: &Path,
@@ -200,8 +201,7 @@ fn other_directories(
     }
 
     // A default data directory may belong to any cluster, so include it only if its marker names
-    // this database. The marker of `db_dir` may spell the same address differently from `store`, so
-    // accept both spellings.
+    // this database. The address may be spelled as in `store` or as in the marker of `db_dir`.
     let addresses = [
         Some(Location::Postgres(store.to_string())),
         Marker::new(db_dir).location()?,
@@ -233,7 +233,7 @@ fn other_directories(
     Ok(found)
 }
 
-/// Points the marker of each directory to the SQLite file in `db_dir`.
+/// Updates the marker in each directory to point to the SQLite file in `db_dir`.
 fn point_directories_to(
     directories: &[PathBuf],
     db_dir: &Path,
@@ -281,8 +281,8 @@ fn add_shutdown_hint(error: hubbub_store::Error) -> anyhow::Error {
     }
 }
 
-/// Copies a database and returns a summary. Reports progress on standard error, as a bar on a
-/// terminal and otherwise as one line per 10%.
+/// Copies a database and returns a summary. Reports progress on standard error: a progress bar on a
+/// terminal, or else one line for every 10%.
 fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
     let (is_terminal, mut last_step) = (io::stderr().is_terminal(), None);
     let copied = hubbub_store::copy(from, to, &mut |done, total| {

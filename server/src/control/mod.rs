@@ -1,5 +1,5 @@
-//! Administrative subcommands (`status`, `shutdown`, `check --database`, `backup`, `migrate`,
-//! `rotate-secret`), and the pid and ready files.
+//! Implements the administrative subcommands (`status`, `shutdown`, `check --database`, `backup`,
+//! `migrate`, `rotate-secret`), and manages the pid file and the ready file.
 //!
 //! All I/O in this module is blocking. The server itself uses it only during startup and shutdown.
 
@@ -56,6 +56,7 @@ mod tests {
         write_ready_file(&path, &example()).unwrap();
         let written = fs::read_to_string(&path).unwrap();
         let pid = std::process::id();
+        // `origin` identifies this run of the server, and `doors` lists its legacy listeners.
         assert_eq!(
             written,
             format!(

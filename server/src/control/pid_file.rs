@@ -19,15 +19,15 @@ use std::time::{Duration, Instant};
 
 /// How long a starting server waits for an exiting one to release the lock.
 const PREVIOUS_SERVER_EXIT_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long to wait for another process to finish a [`probe`], or to write its pid after locking.
-/// Both take microseconds unless the process is descheduled.
+/// How long to wait for another process to finish a [`probe`], or to write its pid after it has
+/// locked the file. Both take microseconds unless the process is descheduled.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// The read limit for a pid file. A process ID has at most ten digits.
 const MAX_PID_FILE_BYTES: u64 = 64;
 
-/// This process's pid file. Dropping it removes the files, but the lock is held until the process
-/// exits, which [`RunningServer::wait_for_exit`] relies on.
+/// This process's pid file. Dropping it removes the pid file and its `.json` file. The lock is held
+/// until the process exits, because [`RunningServer::wait_for_exit`] uses it to detect the exit.
 pub struct PidFile {
     path: PathBuf,
     // Never closed, so that the lock is held until the process exits.
@@ -83,7 +83,7 @@ impl PidFile {
             }
 
             // A server locks the file exclusively, whereas `probe` takes a shared lock. So if a
-            // shared lock is available, only a probe is in the way.
+            // shared lock is available, the file is locked only by a probe.
             let is_probed = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
             if started.elapsed()
                 >= if is_probed {
@@ -120,8 +120,8 @@ impl PidFile {
         })
     }
 
-    /// Writes the server's addresses next to the pid file. They are read by `status`, and by a
-    /// second server that fails to acquire the pid file and reports the conflict.
+    /// Writes the server's addresses to the `.json` file next to the pid file. `status` reads them,
+    /// and so does a second server that fails to acquire the pid file, for its error message.
     pub fn write_ready_info(&self, ready_info: &ReadyInfo) -> io::Result<()> {
         files::write_atomic(&ready_info_path(&self.path), &ready_info.to_json(), 0o644)
     }

@@ -4,8 +4,8 @@ use procfs::net::{TcpNetEntry, TcpState, tcp, tcp6};
 use procfs::process::{FDTarget, Process, all_processes};
 use std::net::SocketAddr;
 
-/// Describes the process whose listener conflicts with `addr`. Returns `None` if `/proc` does not
-/// reveal it, as with other users' processes.
+/// Describes the process whose listener conflicts with `addr`. Returns `None` if the process cannot
+/// be found in `/proc`, for example because it belongs to another user.
 pub fn describe_port_owner(addr: SocketAddr) -> Option<String> {
     let listening = |entry: &TcpNetEntry| {
         entry.state == TcpState::Listen && conflicts(entry.local_address, addr)

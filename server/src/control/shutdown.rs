@@ -22,8 +22,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// machine, one at a time. Waits up to `timeout` for each server, and returns the exit code.
 ///
 /// # Errors
-/// Fails without stopping anything if the selection is ambiguous: several servers match without
-/// `all`, or the matching servers belong to several clusters.
+/// Fails without stopping anything if the selection is ambiguous: either several servers match and
+/// `all` is not set, or the matching servers belong to different clusters.
 pub fn shutdown(
     selector: &ServerSelector,
     all: bool,
@@ -61,8 +61,7 @@ pub fn shutdown(
     let mut code = stop_server(&pid_file, timeout, out)?;
     let cluster = match selected {
         Some(server) => &server.cluster,
-        // The selected server has already stopped, but others in its cluster may still be using its
-        // database.
+        // The selected server is not running, but `--all` must still stop the rest of its cluster.
         None if all && code == EXIT_NOT_RUNNING => match &selector.cluster {
             Some(cluster) => cluster,
             None if !selector.is_exact && selector.name.is_none() => DEFAULT_CLUSTER,

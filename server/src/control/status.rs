@@ -34,15 +34,17 @@ struct Report {
     stale_pid_file: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pid: Option<u32>,
+    /// The name and addresses of the server, once it is ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     serving: Option<ReadyInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stats: Option<StatsReply>,
+    /// Why the statistics could not be fetched.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
 
-/// The output of `--json` for several servers.
+/// The output of `--json` when several servers are running.
 #[derive(Serialize)]
 struct Reports<'a> {
     running: bool,
@@ -100,7 +102,7 @@ fn print_json(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out)
 }
 
-/// The status of one server as a JSON report, as text and as an exit code.
+/// The status of one server in three forms: a JSON report, text and an exit code.
 struct ServerStatus {
     report: Report,
     text: String,
@@ -156,7 +158,8 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         if let Some(database) = &info.database {
             text += &format!("database  {}\n", escape_text(database));
         }
-        // Omitted if this user cannot read the certificate. The server also logs the fingerprint.
+        // The fingerprint is omitted if this user cannot read the certificate. It can also be found
+        // in the server's log.
         if let Some(Ok(fingerprint)) = info.tls.as_deref().map(certificates::fingerprint) {
             text += &format!("tls       {fingerprint}\n");
         }
@@ -264,8 +267,8 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
             }) => {
                 bail!("request rejected: {}", escape_text(&error.message))
             }
-            // Skip greetings and notices. But report an error that the server sends before it
-            // closes the connection, for example because it is full.
+            // Skip greetings and notices, unless the line is an error that the server sends before
+            // it closes the connection, for example because it is full.
             _ => {
                 if let Some(error) = ProtocolError::from_closing_line(line.as_bytes()) {
                     if error.code == Code::NotAllowed {
@@ -314,8 +317,8 @@ mod tests {
         (code, String::from_utf8(out).unwrap())
     }
 
-    /// Locks a pid file that points to a listener, which responds to one connection with `script`.
-    /// The thread returns the request that it received.
+    /// Starts a fake server that holds a pid file and responds to one connection with
+    /// `canned_response`. Its thread returns the request that it received.
     fn fake_server(
         dir: &Path,
         canned_response: &'static str,

@@ -17,10 +17,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a change waits for this server's earlier changes before the database is presumed
-/// unavailable.
+/// How long a change waits for this server's earlier changes to commit. After that, the database is
+/// presumed unavailable.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval at which a server stores a token's last-used time, in milliseconds.
+/// Minimum time between two writes of the same token's last-used time, in milliseconds.
 const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 
 /// Synchronizes a server's [`AccessControl`] cache with the database.
@@ -113,6 +113,7 @@ impl AclSync {
         on_commit(&changes);
         self.cluster.access.apply(version, changes);
         drop(guard);
+        // Signal to all servers that these admins have a new notification in their inbox.
         for admin in notified_admins {
             engine.hints.broadcast(Hint::Inbox(admin));
         }
@@ -209,6 +210,7 @@ impl AclSync {
         uses
     }
 
+    /// Waits until this server has re-authorized its connected clients.
     async fn await_local_enforcement(&self) {
         let (sender, receiver) = oneshot::channel();
         self.enforcement_waiters.lock().push(sender);

@@ -24,7 +24,7 @@ pub(crate) const RETENTION_MS: i64 = 7 * 86_400_000;
 /// Minimum quota charge per attachment, in bytes (one database page).
 pub(crate) const MIN_CHARGE: usize = 4 << 10;
 /// Time without a new chunk after which an incomplete upload is considered abandoned, in
-/// milliseconds. This implies a minimum rate of 437 bytes per second.
+/// milliseconds. Given the chunk size, an upload must average at least 437 bytes per second.
 pub(crate) const UPLOAD_IDLE_TIMEOUT_MS: i64 = 10 * 60_000;
 /// Interval between scans for expired attachments.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -125,7 +125,8 @@ impl Attachments {
         Ok(upload)
     }
 
-    /// Deletes an attachment in the background. If that fails, the attachment expires.
+    /// Deletes an attachment in the background. If that fails, the attachment remains until it
+    /// expires.
     pub(crate) fn discard(self: &Arc<Self>, name: String) {
         let deleted = self
             .store
@@ -215,6 +216,7 @@ impl Attachments {
         self.purge().await
     }
 
+    /// Frees the chunks of deleted attachments.
     async fn purge(&self) -> Result<(), ProtocolError> {
         loop {
             let _guard = self.write_lock.lock().await;
@@ -288,8 +290,8 @@ impl Upload {
         let size = offset + last_chunk.len();
         if !last_chunk.is_empty() {
             let _guard = write_lock.lock().await;
-            // Lock the usage before the attachment. A deletion locks them in the same order, which
-            // prevents a deadlock.
+            // Lock the usage row before the attachment row. A deletion locks them in the same
+            // order, which prevents a deadlock.
             let write = move |sql: &mut dyn Transaction| {
                 attachment::lock_usage(sql)?;
                 attachment::write_chunk(sql, id, offset, &last_chunk)

@@ -66,7 +66,8 @@ pub struct Rpc {
 
 impl Rpc {
     /// Starts serving requests from peers. `handler` is called for each request in order and must
-    /// not block.
+    /// not block. It receives the context of the current turn (one scheduling slice of a
+    /// connection).
     pub fn start<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
         name: &'static str,
         cluster: &Arc<ServerManager>,

@@ -106,6 +106,7 @@ impl ChannelSync {
         let affects_messages = match change {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
             ChannelChange::Delete => {
+                // Signal to all servers that the channel's retained MQTT message has been deleted.
                 engine.hints.broadcast(Hint::Retained);
                 true
             }
@@ -128,7 +129,7 @@ impl ChannelSync {
         Ok(previous)
     }
 
-    /// Updates the cache from the database. The future fails with `storage`.
+    /// Updates the cache from the database. Fails with `storage` if it cannot be read.
     pub fn refresh(
         self: &Arc<Self>,
         engine: &Engine,

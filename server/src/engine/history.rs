@@ -103,9 +103,9 @@ fn read_after(
     let names = (!filter.has_wildcards()).then_some(&name[..]);
     let accept = &|name: &str| filter.matches(name);
 
-    // Read the database's last position before the page. A durable message that is committed after
-    // this point may still sort before the end of the page, so the next cursor must not advance
-    // past this position.
+    // A position is a durable message's place in the global order. Read the last one before reading
+    // the page. A message that is committed in between may still sort before the end of the page,
+    // so the next cursor must not advance past `last_position`.
     let last_position = history::last_position(reader)?;
     let query = Query {
         after: Some(after),
@@ -155,8 +155,9 @@ fn read_before(
         .map(|(_, record)| record.hlc)
         .filter(|_| page.has_more());
     if let Some(hlc) = oldest {
-        // The limit may have cut between messages from different servers that share a clock value.
-        // Read the same range again without a limit, so that the page includes all of them.
+        // The limit may have split a group of messages that share a clock value but come from
+        // different servers. Read the same range again without a limit, so that the page includes
+        // the whole group.
         page = history::newest(
             reader,
             channel,

@@ -96,8 +96,8 @@ impl Inboxes {
                 );
             }
 
-            // An inbox hint signals that a message was stored. Its recipient may have logged in
-            // during the commit, too early to find the message.
+            // An inbox hint is a notification that a message was stored. Its recipient may have
+            // logged in during the commit, too early to find the message.
             if let Either::Left((hints, _)) = select(pin!(hints.next()), account_added).await {
                 for hint in hints {
                     let Hint::Inbox(name) = hint else {
@@ -172,7 +172,7 @@ async fn claim(
     client: &Client,
 ) -> Result<ClaimOutcome, ProtocolError> {
     let (name, serial) = (fold_case(&account.name), account.serial);
-    // JSON escaping can expand each byte to six.
+    // JSON escaping can turn one byte into six.
     let claim = ClaimLimits {
         max_jobs: MAX_CLAIM,
         max_bytes: client.outbox.reply_capacity() / 6,
@@ -219,7 +219,7 @@ async fn send(
     if is_queued && wait_until_written(engine, &client, &leases).await {
         rt::spawn(confirm(engine.clone(), client, leases));
     } else {
-        // If this fails, the leases expire.
+        // If the release fails, the messages return to the inbox when their leases expire.
         let _ = engine
             .store
             .transact_without_fsync(move |sql| queue::release(sql, &leases))
@@ -262,8 +262,8 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
         rt::sleep(CHECK_INTERVAL).await;
     };
 
-    // Keep the client, and with it the socket, alive until the first attempt has finished. A
-    // stopping server waits for open sockets, so it will not exit before that attempt.
+    // Keep the client, and with it the socket, alive until the first database write has finished. A
+    // stopping server waits for open sockets, so it will not exit before that write.
     let mut client = Some(client);
     let complete = if is_reset { queue::release } else { queue::ack };
     loop {

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval at which caches and queue consumers poll the database. Changes are normally signaled
-/// immediately by an invalidation hint, but a hint can be lost.
+/// immediately by an invalidation hint (a best-effort notification), but a hint can be lost.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A cheaply cloneable handle to the database shared by all servers of the hub.

@@ -19,7 +19,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Rows scanned per listing query, roughly 1–2 ms of work.
+/// Maximum number of rows that one listing query scans, which takes 1–2 ms.
 const PAGE_SIZE: usize = 1_000;
 
 /// A scheduled message.
@@ -102,7 +102,8 @@ impl Schedule {
     }
 }
 
-/// Returns the timer key for a sender's key. Neither a scope nor a channel can contain a tab.
+/// Combines a sender-chosen `key` with its scope and channel into a timer key. The parts are
+/// separated by tabs, which neither a scope nor a channel can contain.
 pub fn scoped_key(scope: &str, channel: &str, key: &str) -> String {
     format!("{scope}\t{channel}\t{key}")
 }
@@ -298,7 +299,7 @@ impl Schedules {
 }
 
 /// Checks that a tenant may schedule another `bytes`. The tenant already uses `tenant_bytes`, and
-/// the whole hub uses `total`.
+/// the whole hub uses `total_bytes`.
 fn check_quota(
     bytes: usize,
     tenant_bytes: usize,

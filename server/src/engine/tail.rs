@@ -70,6 +70,7 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
 /// need a timeout.
 pub async fn await_commits(store: &Store, hub: &Hub) {
     let tail = &hub.channels.tail;
+    // The origin identifies the shared database. Without one, there are no durable messages.
     if tail.origin().is_none() {
         return;
     }
@@ -88,8 +89,8 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
     }
 }
 
-/// Delivers the messages after position `previous`. `last_position` is the newest position in the
-/// database.
+/// Delivers the messages in `page`, which follow position `previous`. `last_position` is the newest
+/// position in the database.
 async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
@@ -109,8 +110,9 @@ async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &
     for mut remaining in messages.chunk_by(is_same_batch) {
         while let Some((channel, first)) = remaining.first() {
             writer.yield_if_needed(&mut turn).await;
-            // Messages from two connections with the same name look like one batch. Split them at
-            // the original boundary, so that each batch is matched with its own publisher.
+            // Consecutive messages from two connections that share a name look like one batch.
+            // Split them at the original boundary, so that each batch is matched with its own
+            // publisher.
             let boundary = tail.lock().batch_boundary(first.hlc);
             let length = boundary.map_or(remaining.len(), |end| {
                 remaining.len().min((end - first.hlc) as usize)

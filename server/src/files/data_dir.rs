@@ -20,8 +20,8 @@ const MARKER_FILE: &str = "store";
 pub enum Location {
     /// `hubbub.db` in the directory itself.
     Own,
-    /// `hubbub.db` in another directory, given by its absolute path. That directory's marker holds
-    /// the flags.
+    /// `hubbub.db` in another directory, given by its absolute path. The flags are then stored in
+    /// that directory's marker file.
     Shared(PathBuf),
     /// A PostgreSQL database, identified by its URL without the password.
     Postgres(String),
@@ -75,9 +75,9 @@ pub(crate) fn lock(data_dir: &Path) -> anyhow::Result<File> {
 pub enum Flag {
     /// An account, rule or ban has been committed to the database.
     HasAcl,
-    /// The database is known to belong to the cluster in whose default directory it is stored.
-    /// Without this flag, the file may have been left there by an earlier version for a different
-    /// cluster.
+    /// The database, which is stored in a cluster's default directory, is known to belong to that
+    /// cluster. Without this flag, an earlier version may have created the file there for a
+    /// different cluster.
     ClusterKnown,
 }
 
@@ -120,7 +120,7 @@ impl Marker {
             }))
     }
 
-    /// Records the database. Preserves the flags.
+    /// Records which database the directory belongs to. Leaves the flags unchanged.
     pub fn set_location(&self, location: &Location) -> io::Result<()> {
         let old = self.read()?;
         let first_line = match location {
@@ -161,8 +161,8 @@ impl Marker {
     }
 }
 
-/// Removes group and world access from the server's files, such as a restored backup or files from
-/// an earlier version.
+/// Removes group and world access from the server's files. A restored backup or an earlier version
+/// may have left them too permissive.
 ///
 /// The directory itself and unrelated files are left unchanged, because the directory may be shared
 /// with other programs.
@@ -173,6 +173,8 @@ pub(crate) fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
             .file_name()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
+        // `files` holds the attachments of earlier versions, and `fleet` holds the test reports of
+        // the legacy Fleet protocol.
         let is_data = name.starts_with(SQLITE_FILE)
             || [MARKER_FILE, "files", "fleet", "tls-key.pem"].contains(&name);
         let mode = path

@@ -45,7 +45,7 @@ pub(super) struct Dispatcher {
     server: Arc<Server>,
     writer: Arc<Writer>,
     engine: Engine,
-    /// Invalidation hints, each of which signals that a group's queue has changed.
+    /// Notifications that a group's queue has changed.
     hints: HintSubscription,
     /// The earliest time at which each group may have a due job. Groups known to be empty have no
     /// entry.
@@ -78,7 +78,7 @@ enum JobUpdate {
 struct RoundResult {
     /// For each completion, whether its lease was valid.
     lease_valid: Vec<bool>,
-    /// The name of the group of each discarded dead letter.
+    /// The group name of each dead letter that was discarded.
     discarded: Vec<String>,
     /// For each claim, its jobs and the time until the next one is due.
     claimed: Vec<(Vec<Job>, Option<Duration>)>,
@@ -147,7 +147,7 @@ impl Dispatcher {
                 let hints = {
                     let (hints, stopped) = (pin!(self.hints.next()), pin!(stop.recv()));
                     let woken = select(hints, select(activity, stopped));
-                    // Without a deadline, any long timeout will do.
+                    // With nothing scheduled, sleep for an arbitrary long time.
                     match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken)
                         .await
                     {
@@ -174,6 +174,8 @@ impl Dispatcher {
         }
     }
 
+    /// Returns the leases of all jobs in flight if it is time to renew them, and schedules the next
+    /// renewal.
     fn take_due_renewals(&mut self, has_deliveries: bool, now: Instant) -> Vec<Lease> {
         if !has_deliveries {
             self.renew_at = None;
@@ -228,8 +230,8 @@ impl Dispatcher {
         completions.iter().map(to_update).collect()
     }
 
-    /// Adds claims for the longest-waiting groups whose members have capacity. Returns those groups
-    /// and the time at which to plan again.
+    /// Adds claims to `round` for the groups that have waited longest and whose members have
+    /// capacity. Returns those groups and the time at which to plan again.
     fn plan_claims(
         &mut self,
         round: &mut Round,

@@ -26,11 +26,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Interval for storing each group's last use and for deleting unused groups.
+/// Interval at which each group's last-used time is stored and unused groups are deleted.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Jobs of a deleted group purged per transaction, roughly 10 ms of work.
+/// Maximum number of jobs that one transaction purges from deleted groups, which takes roughly 10
+/// ms.
 const PURGE_BATCH: usize = 1_000;
-/// Limits for one batch of dead letters, roughly a millisecond of delivery work.
+/// The limits on claiming one batch of dead letters. Delivering a batch takes roughly a
+/// millisecond.
 const DEAD_LETTER_CLAIM: ClaimLimits = ClaimLimits {
     max_jobs: 256,
     max_bytes: 1 << 20,
@@ -53,7 +55,7 @@ struct TaskContext {
 
 impl GroupTasks {
     /// Loads the groups and starts the tasks. Must be called before anything is published. Returns
-    /// `None` without a shared database.
+    /// `None` if there is no shared database.
     ///
     /// # Errors
     /// Fails with `storage` if the groups cannot be read.
@@ -106,9 +108,9 @@ impl GroupTasks {
             && peers.missing.is_empty()
             && !server.hub.groups.all().is_empty()
         {
-            // There are no peers, so any leased jobs probably belong to a crashed server. Shorten
-            // the leases to free those jobs sooner. If that server is in fact running, it still has
-            // time to renew them.
+            // There are no peers, so any leases (time-limited claims on jobs) probably belong to a
+            // crashed server. Shorten them to free those jobs sooner. If that server is in fact
+            // running, it still has time to renew them.
             let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
             drop(
                 engine
@@ -267,7 +269,8 @@ impl TaskContext {
         }
     }
 
-    /// Publishes staged dead letters. Returns `false` if any must be retried.
+    /// Publishes dead letters that were claimed from the staging queue. Returns `false` if any must
+    /// be retried.
     async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
         let (mut receipts, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
         for job in &jobs {
@@ -289,7 +292,7 @@ impl TaskContext {
             }
         }
 
-        // If the ack or nack fails, the leases expire instead.
+        // If the ack or nack fails, the jobs become due again when their leases expire.
         let is_complete = failed.is_empty();
         let _ = consumer.ack(corrupt).await;
         let _ = consumer.nack(failed, POLL_INTERVAL).await;

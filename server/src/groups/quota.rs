@@ -16,10 +16,11 @@ use hubbub_hub::quota::Tenant;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
 use std::time::Duration;
 
-/// Job sizes read per query. A query takes roughly 5 ms, which is a tenth of [`QUERY_PAUSE`].
+/// Maximum number of job sizes that one query reads. A query takes roughly 5 ms, which is a tenth
+/// of [`QUERY_PAUSE`].
 const PAGE_SIZE: usize = 5_000;
 const QUERY_PAUSE: Duration = Duration::from_millis(50);
-/// Jobs evicted per transaction, roughly 10 ms of work.
+/// Maximum number of jobs that one transaction evicts, which takes roughly 10 ms.
 const EVICTION_BATCH: usize = 256;
 
 impl TaskContext {
@@ -68,6 +69,7 @@ impl TaskContext {
         }
     }
 
+    /// Dead-letters the group's waiting jobs, up to and including `last`.
     async fn evict(&self, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
         loop {
             let (id, name, quotas) = (

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// The burst of failed logins that may be logged, as a number of seconds' worth of the log's rate
-/// limit.
+/// The burst size of the rate limiters below. They allow this many seconds' worth of log lines at
+/// once.
 const BURST_S: u32 = 60;
 
-/// The log's rate limiters, keyed by login method and by whether the attempt was throttled. They
-/// are separate so that a flood of one kind of failure cannot keep password guesses out of the log.
+/// The rate limiters for logging failed logins, keyed by login method and by whether the attempt
+/// was throttled. They are separate so that a flood of one kind of failure cannot keep password
+/// guesses out of the log.
 static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
 
 /// Login counters, labeled by `method` and `result`.
@@ -28,7 +29,8 @@ pub(crate) fn login_succeeded(method: &'static str) {
         .inc();
 }
 
-/// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
+/// Counts a failed login and logs it, subject to a rate limit. `method` is `password`, `token` or
+/// `certificate`.
 pub(crate) fn login_failed(
     client: &Client,
     method: &'static str,
@@ -56,8 +58,8 @@ pub(crate) fn login_failed(
     );
 }
 
-/// Logs a change that `client` made to an account, token, rule, ban or connection. Not
-/// rate-limited.
+/// Logs an access control change made by `client`, such as editing an account, token, rule or ban,
+/// or closing a connection. Not rate-limited.
 pub(crate) fn access_changed(client: &Client, object: &str, change: &str) {
     let account = client.account();
     log::info!(by = account.as_deref().unwrap_or("$operator"), addr:% = client.ip(), object, change; "access changed");

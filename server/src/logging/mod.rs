@@ -5,7 +5,7 @@
 //! redirects standard output to an in-process pipe:
 //!
 //! ```text
-//! log::info!(…) → femme → pipe → reader thread: one event, one line
+//! log::info!(…) → femme → pipe → reader thread (renders each event as one line)
 //!               → bounded queue → writer thread → real output
 //! ```
 //!
@@ -35,7 +35,8 @@ use std::time::Duration;
 const QUEUE_CAPACITY: usize = 1024;
 /// The maximum size of an event in femme's format. Longer events are truncated.
 const MAX_LINE_BYTES: usize = 16 << 10;
-/// The target size of one write when lines are queued. Matches the default capacity of a pipe.
+/// The number of bytes of queued lines to combine into one write. Matches the default capacity of a
+/// pipe.
 const BATCH_BYTES: usize = 64 << 10;
 /// How long [`finish`] waits for the remaining lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -90,8 +91,8 @@ pub fn finish() {
         return;
     };
     log::set_max_level(LevelFilter::Off);
-    // Standard output is the pipe's only write end. Replacing it stops the reader thread, which in
-    // turn stops the writer.
+    // Standard output is the pipe's only write end. Replacing it ends the reader thread, and the
+    // writer thread ends once the queue is empty.
     let closed = File::options()
         .write(true)
         .open("/dev/null")
@@ -223,7 +224,7 @@ fn write_lines(
     }
 }
 
-/// Writes `lines`, or counts them as dropped on failure. `is_mid_line` tracks whether the previous
+/// Writes `lines`. On failure, adds `count` to `dropped`. `is_mid_line` tracks whether the previous
 /// write may have ended in the middle of a line, in which case a newline is written first.
 fn write_or_drop(
     output: &mut impl Write,
@@ -325,8 +326,8 @@ mod tests {
         let (lines, queue) = mpsc::sync_channel(9);
         let output = MockOutput::default();
         use io::ErrorKind::{BrokenPipe, Interrupted, StorageFull, WouldBlock};
-        // Errors are popped from the end: the batch fails, the drop notice fails, and then writes
-        // succeed after two retries.
+        // Errors are popped from the end. Writing the first line fails, and so does writing the
+        // warning about dropped lines. The next write succeeds after two retries.
         *output.errors.lock() = vec![WouldBlock, Interrupted, BrokenPipe, StorageFull];
         let writer_output = output.clone();
         let writer =

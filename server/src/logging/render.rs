@@ -47,8 +47,8 @@ pub(super) enum Level {
 }
 
 impl Level {
-    /// For each level: femme's number, the name, the ANSI color and the journal prefix
-    /// (sd-daemon(3)).
+    /// Each level with its number in femme's output, its name, its ANSI color and its journal
+    /// prefix (see sd-daemon(3)).
     const TABLE: [(Level, u64, &'static str, &'static str, &'static str); 5] = [
         (Level::Trace, 10, "trace", "\x1b[2m", "<7>"),
         (Level::Debug, 20, "debug", "\x1b[34m", "<7>"),
@@ -72,7 +72,7 @@ impl Level {
 
 const RESET: &str = "\x1b[0m";
 const DIM: &str = "\x1b[2m";
-/// The keys of every JSON event. A field with one of these names gets a `_` suffix.
+/// The keys that every JSON event has. If a field has one of these names, `_` is appended to it.
 const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
 impl Event {

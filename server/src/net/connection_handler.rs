@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Bytes per read. With 4 KiB reads, fan-out was measured to cost 3.4 times as much.
+/// Bytes per read. In measurements, 4 KiB reads made fan-out 3.4 times as expensive.
 const READ_SIZE: usize = 64 << 10;
 /// An incomplete frame of up to this many bytes is copied to the start of the shared read buffer
 /// before the next read. A longer one accumulates in a per-connection buffer.
@@ -32,8 +32,8 @@ const UNCHARGED_INPUT: usize = MAX_CARRY_OVER + READ_SIZE;
 /// Bytes per read while receiving a large frame.
 const LARGE_READ_SIZE: usize = 256 << 10;
 /// After a frame of at least this many bytes, the next read uses a per-connection buffer, so that
-/// payloads can be retained without copying. Smaller payloads are always copied, so they would not
-/// benefit.
+/// payloads can be retained without copying. Smaller frames would not benefit, because their
+/// payloads are copied anyway.
 pub const LARGE_FRAME_THRESHOLD: usize = (LARGE_READ_SIZE + READ_SIZE) / MAX_PINNED_RATIO;
 
 /// Delay before a publisher's next read when a subscriber's outbox (output queue) is more than half
@@ -48,12 +48,12 @@ pub const PUBLISHER_PAUSE: Duration = Duration::from_millis(10);
 const LINGER: Duration = Duration::from_secs(2);
 /// Replaces [`LINGER`] while the server is draining.
 const DRAIN_LINGER: Duration = Duration::from_millis(500);
-/// Interval between keepalives to a half-closed client with pending replies. If the client no
-/// longer exists, the keepalive breaks the connection, which cancels its requests.
+/// Interval between keepalives sent to a half-closed client that is waiting for replies. If the
+/// client no longer exists, sending fails and its requests are canceled.
 const HALF_CLOSE_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// Removing up to this many subscriptions takes roughly 30 µs. A client with more waits for a time
-/// slice for long-running work before it is removed.
+/// Maximum number of subscriptions that a disconnect removes immediately, which takes roughly 30
+/// µs. If a client has more, the disconnect first waits in [`rt::acquire_time_slice`].
 const MAX_INLINE_UNSUBSCRIBES: usize = 16;
 
 /// The close reason recorded when a client closes its connection cleanly.
@@ -124,8 +124,8 @@ pub trait Protocol: Send + Sync {
         false
     }
 
-    /// Returns how long to wait for pending replies after a half-close, which is indistinguishable
-    /// from a full close until data is sent.
+    /// Returns how long to wait for pending replies after the client half-closes the connection. A
+    /// half-close looks the same as a full close until the server sends data.
     fn half_close_timeout(&self) -> Duration {
         Duration::MAX
     }
@@ -210,7 +210,7 @@ struct ConnectionHandler {
     deadline_timer: rt::LazyTimer,
 }
 
-/// Releases the client's slot, subscriptions and protocol state if the handler panics.
+/// Removes the client, its subscriptions and its protocol state if the handler panics.
 impl Drop for ConnectionHandler {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -353,8 +353,8 @@ impl ConnectionHandler {
         }
     }
 
-    /// Resolves to `true` on input, an error, pending work or closure by the hub, and to `false` at
-    /// the protocol's deadline.
+    /// Resolves to `false` when the protocol's deadline passes. Resolves to `true` if the stream is
+    /// readable or has failed, the protocol has work to do, or the hub has closed the connection.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let client = &self.client;
         client.waker.register(context.waker());
@@ -371,8 +371,8 @@ impl ConnectionHandler {
             .map(|()| false)
     }
 
-    /// Runs one turn. Returns the connection's status, whether to apply backpressure, and the flush
-    /// of the turn's output.
+    /// Runs one turn. Returns the connection's status, whether to apply backpressure, and a handle
+    /// to wait until the turn's output is flushed.
     fn run_turn(&mut self, wake_reason: WakeReason) -> (ReadStatus, bool, PendingFlush) {
         let mut turn = match wake_reason {
             // The task has already waited for a time slice, so the turn gets a full budget.

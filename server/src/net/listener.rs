@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// The listen backlog. With the usual 128, 10,000 simultaneous connects were measured to take 6 s
-/// instead of 1 s.
+/// The listen backlog. With the usual value of 128, accepting 10,000 simultaneous connections took
+/// 6 s instead of 1 s.
 const BACKLOG: i32 = 4096;
 /// Idle time before TCP keepalive starts. With two probes 15 s apart, an idle dead connection is
 /// detected within 90 s.
@@ -29,7 +29,7 @@ const KEEPALIVE_PROBES: u32 = 2;
 /// How long sent data may remain unacknowledged (`TCP_USER_TIMEOUT`). Matches the time that
 /// keepalive needs to detect a dead connection.
 const USER_TIMEOUT: Duration = Duration::from_secs(90);
-/// Connections accepted before yielding to other tasks, roughly a millisecond of work.
+/// Number of connections to accept before yielding to other tasks, roughly a millisecond of work.
 const ACCEPTS_PER_YIELD: u64 = 16;
 /// Delay after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -48,7 +48,7 @@ pub struct Port {
     pub default_protocol: ProtocolFactory,
 }
 
-/// Matches all bytes received from a client so far against a protocol.
+/// Checks whether the bytes received from a client so far belong to a particular protocol.
 pub type ProtocolDetector = Box<dyn Fn(&Arc<Client>, &[u8]) -> Detection + Send + Sync>;
 /// Creates the protocol of a new client.
 pub type ProtocolFactory =
@@ -83,7 +83,7 @@ impl Listener {
     /// Listens on an already bound socket.
     pub fn from_std(socket: TcpListener) -> io::Result<Listener> {
         let socket = socket2::Socket::from(socket);
-        // Accepted sockets inherit these options, which saves four system calls for each.
+        // Accepted sockets inherit these options, which saves four system calls per connection.
         socket.set_tcp_nodelay(true)?;
         let keepalive = TcpKeepalive::new()
             .with_time(KEEPALIVE_IDLE)
@@ -211,8 +211,8 @@ impl Listener {
     }
 }
 
-/// Evicts provisional connections (usually those not yet logged in) until a slot is free or none is
-/// left.
+/// Evicts provisional connections (usually those not yet logged in) until the server is below its
+/// client limit or there are no more to evict.
 async fn evict_if_full(writer: &Writer) {
     while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
         let Some(victim) = writer.hub.provisional.pop_victim() else {
@@ -229,7 +229,7 @@ async fn evict_if_full(writer: &Writer) {
             .close(&victim, CloseReason::Error(error), &mut turn);
         writer.finish_turn(turn).await;
 
-        // Shut the socket down now. Otherwise it would linger and keep its slot.
+        // Shut the socket down now. Otherwise it would linger and still count toward the limit.
         if let Some(stream) = victim.stream() {
             stream.shutdown(Shutdown::Both);
         }

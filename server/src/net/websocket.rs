@@ -1,8 +1,8 @@
 //! Sans-I/O WebSocket framing (RFC 6455).
 //!
-//! Frame headers, opcodes and close codes come from tungstenite. Its connection type is not used
-//! because it owns a read buffer per connection, preallocates a frame's declared length, and
-//! encodes a message once per recipient.
+//! Frame headers, opcodes and close codes come from tungstenite. Its connection type is not used,
+//! because that type owns a read buffer per connection, allocates a frame's declared length up
+//! front, and encodes a message separately for each recipient.
 
 use hubbub_hub::Client;
 use hubbub_shared::protocol::error::Code;
@@ -158,16 +158,16 @@ pub enum Decoded {
     Pending,
     /// A complete message, and whether it is text or binary. Text is valid UTF-8.
     Message(Data, Vec<u8>),
-    /// A ping and its payload. Decoding a ping leaves the decoder unchanged, so the same bytes may
-    /// be decoded again later.
+    /// A ping and its payload. Decoding a ping does not change the decoder's state, so the caller
+    /// may leave the bytes unconsumed and decode them again later.
     Ping(Vec<u8>),
     /// The close frame to send after the client closed the connection or violated the protocol.
     /// Later input is discarded.
     Close(Close),
 }
 
-/// Validates a client's frames and reassembles its messages. Buffers only the received bytes of the
-/// current message.
+/// Validates a client's frames and reassembles its messages. The buffer for a message grows only as
+/// its bytes arrive.
 #[derive(Debug, Default)]
 pub struct Decoder {
     partial: Option<PartialMessage>,
@@ -204,8 +204,8 @@ impl Decoder {
     /// Decodes at most one frame. Returns the result and the number of bytes consumed, or `None` if
     /// more input is needed.
     ///
-    /// A message larger than `max_size` bytes is rejected as soon as a frame header declares that
-    /// size.
+    /// A message larger than `max_size` bytes is rejected as soon as a frame header shows that it
+    /// will exceed the limit.
     pub fn next(&mut self, bytes: &[u8], max_size: usize) -> Option<(Decoded, usize)> {
         if bytes.is_empty() {
             return None;

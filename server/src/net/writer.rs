@@ -1,9 +1,9 @@
-//! The write half of all connections.
+//! Writes the queued output of all connections to their sockets.
 //!
-//! Output is queued in each recipient's *outbox* during a *turn*, one scheduling slice of a
-//! connection. It is written in *flush cycles*. A cycle collects the outboxes of all turns that ran
-//! since the previous cycle, so that messages from several publishers to one recipient are
-//! coalesced into a single write.
+//! A *turn* is one scheduling slice of a connection. Its output is queued in each recipient's
+//! *outbox*, and written later in a *flush cycle*. A cycle covers all turns that ran since the
+//! previous cycle, so messages from several publishers to one recipient are coalesced into a single
+//! write.
 //!
 //! Output normally goes through the priority queue. Large fan-outs go to a separate bulk queue,
 //! where they cannot delay short replies. If a stream would block, a dedicated task drains that
@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// Recipients written to before yielding, which bounds how long one fan-out delays other clients. A
-/// short write was measured at 8 µs.
+/// Number of recipients to flush before yielding, which bounds how long one fan-out delays other
+/// clients. Writing a small message was measured at 8 µs.
 const RECIPIENTS_PER_YIELD: usize = 128;
-/// Bytes written before yielding, roughly 2 ms of work.
+/// Number of bytes to write before yielding, roughly 2 ms of work.
 const BYTES_PER_YIELD: usize = 4 << 20;
 /// A turn's output always uses the priority queue if it has at most this many recipients and at
 /// most [`SMALL_OUTPUT_BYTES`]. Such output is typically a reply.
@@ -48,8 +48,8 @@ const MIN_TURN_BUDGET: usize = MAX_WORK / 16;
 /// Time after which the cycle budget resets even without a flush. This is needed because turns that
 /// produce no output never trigger a flush.
 const MAX_CYCLE_MS: i64 = 50;
-/// A chunk larger than this takes over 50 µs to write, so a draining task first waits for a time
-/// slice for long-running work.
+/// Writing a chunk larger than this takes over 50 µs. A task that drains an outbox therefore waits
+/// in [`rt::acquire_time_slice`] before such a write.
 const LARGE_CHUNK_BYTES: usize = 128 << 10;
 
 /// Flushes the outboxes of a hub's clients and peers.
@@ -114,7 +114,7 @@ impl Writer {
     /// Begins a turn for a client that has sent input.
     ///
     /// Under overload the turn has a reduced budget. Each client's first commands still run
-    /// immediately, and the rest wait for a time slice for long-running work.
+    /// immediately, and the rest wait in `rt::acquire_time_slice`.
     pub fn begin_turn(&self) -> TurnContext {
         let mut turn = TurnContext::new(Now::read());
         if self.is_overloaded() {
@@ -202,8 +202,8 @@ impl Writer {
 
     /// Runs the flush cycles of one queue forever.
     ///
-    /// The executor runs tasks in wake order, so a cycle starts after all tasks that were ready
-    /// when the first turn was submitted.
+    /// The executor runs tasks in the order in which they were woken. When a turn wakes this task,
+    /// all tasks that are already ready therefore run first, and their output joins the same cycle.
     async fn flush_loop(self: Arc<Self>, queue: usize) {
         let queue = &self.queues[queue];
         loop {

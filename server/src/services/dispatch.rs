@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// The built-in services. Tests add services that panic or never finish.
+/// The built-in services. Test builds add services that panic or never finish.
 const BUILTIN_TABLES: &[&[Builtin]] = &[
     BUILTINS,
     #[cfg(test)]
@@ -41,9 +41,10 @@ pub(super) struct Dispatcher {
     pub changed: Option<BTreeSet<Arc<str>>>,
     pub pending: PendingReplies,
     pub pool: Arc<WorkerPool>,
+    /// The total number of requests since startup.
     pub requests: u64,
-    /// Providers that disconnected while requests were still assigned to them, as pairs of client
-    /// or peer key and disconnect time.
+    /// Providers that disconnected while requests were still assigned to them. Each entry holds the
+    /// key of the client or peer, and the time at which it disconnected.
     pub lost_responders: Vec<(u64, Instant)>,
     /// Services that recently lost their last provider, oldest first.
     pub departed: VecDeque<Arc<str>>,
@@ -134,8 +135,8 @@ impl Dispatcher {
             next.and_then(|service| service.next_provider(&request.tried, may_forward))
         else {
             return match builtin {
-                // A request forwarded by a peer does not use this pool. It fails below, and the
-                // peer then runs it in its own pool.
+                // Only requests from local clients fall back to the pool. A request forwarded by a
+                // peer fails instead, and that peer then runs it in its own pool.
                 Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
                 _ => {
                     let message = format!(

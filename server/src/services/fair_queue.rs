@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
-/// The capacity of the queue. At a few milliseconds per job, a full queue drains in about a minute,
-/// which is the longest that any client of a legacy protocol waits.
+/// The capacity of the queue. At a few milliseconds per job, a full queue drains in about a minute.
+/// That matches the longest timeout of any legacy client.
 const MAX_WAITING: usize = 16_384;
 
 /// The unit of round-robin scheduling. Each caller has one flow for short jobs and one for long
@@ -42,7 +42,7 @@ impl<T> FairQueue<T> {
     /// Returns `true` if `flow` has fewer queued jobs than the queue has free slots.
     ///
     /// Under this rule, one caller can occupy at most half of the queue, and two concurrent callers
-    /// a third each. It takes about a dozen callers to fill the queue.
+    /// at most a third each. It takes about a dozen callers to fill the queue.
     pub(crate) fn has_capacity_for(&self, flow: Flow) -> bool {
         let queued = self.counts.get(&flow).copied().unwrap_or_default();
         queued < MAX_WAITING.saturating_sub(self.waiting.len())

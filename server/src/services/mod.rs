@@ -47,15 +47,15 @@ const REQUEST_OVERHEAD: u64 = 768;
 /// can reconnect and retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
-/// The share of a turn's work budget that completing or reassigning one pending reply consumes,
-/// roughly 2 µs.
+/// The cost of completing or reassigning one pending reply, which takes roughly 2 µs. It is charged
+/// to the work budget of the current turn (one scheduling slice of a task).
 const PENDING_REPLY_COST: usize = 512;
 
 /// The memory charged for each offered service, in bytes. The estimate assumes a long description.
 const SERVICE_BYTES: usize = 4 << 10;
 
-/// Number of removed service names retained, so that requests for them fail with `no-responders`
-/// rather than `no-such-service`.
+/// The maximum number of removed services whose names are retained, so that requests for them fail
+/// with `no-responders` rather than `no-such-service`.
 const MAX_DEPARTED: usize = 1_000;
 
 /// Pending replies identify their responder by a client or peer key. This reserved key stands for
@@ -129,8 +129,8 @@ impl Default for Services {
 }
 
 impl Services {
-    /// Registers a client as a provider of a service. If `alias` is set, requests to this client
-    /// use it as the service name.
+    /// Registers a client as a provider of a service. If `alias` is set, the requests that this
+    /// client receives carry the alias in place of the service name.
     pub fn offer(
         &self,
         client: &Arc<Client>,
@@ -193,8 +193,8 @@ impl Services {
         Ok(())
     }
 
-    /// Unregisters a client as a provider of a service. It may still respond to requests already
-    /// assigned to it.
+    /// Unregisters a client as a provider of a service. The client may still respond to requests
+    /// that are already assigned to it.
     pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), ProtocolError> {
         let name = validate_name(name)?;
         let mut dispatcher = self.dispatcher.lock();
@@ -243,7 +243,8 @@ impl Services {
             .unwrap_or_default()
     }
 
-    /// Returns `true` if a client is waiting for a reply or has an unanswered request assigned.
+    /// Returns `true` if a client is waiting for a reply, or has yet to respond to a request that
+    /// was assigned to it.
     pub fn is_busy(&self, client: &Client) -> bool {
         client.is_waiting() || self.dispatcher.lock().pending.has_assigned(client.key)
     }
@@ -382,8 +383,8 @@ impl Services {
         Ok(())
     }
 
-    /// Sets the check that is repeated before a request is redelivered, and before a provider's
-    /// reply is accepted.
+    /// Sets the permission check. It runs before a request is redelivered to another provider, and
+    /// before a provider's response is accepted.
     pub fn set_authorizer(&self, authorizer: Authorizer) {
         self.dispatcher.lock().authorizer = Some(authorizer);
     }
@@ -528,7 +529,7 @@ impl Services {
             let mut dispatcher = self.dispatcher.lock();
             let pending = dispatcher.pending.take_expired(turn.now.instant)?;
             dispatcher.record_completion(&pending, /* is_ok */ false, turn);
-            // Charge for merging the responses received so far.
+            // Charge the work budget for merging the responses received so far.
             let response_bytes = match &pending.kind {
                 PendingKind::ScatterGather(gather) => {
                     gather.responses.iter().flatten().map(String::len).sum()
@@ -578,8 +579,8 @@ impl Services {
         self.reassign_orphans(hub, turn);
     }
 
-    /// Reassigns the requests of disconnected clients and peers until the turn's budget is
-    /// exhausted.
+    /// Reassigns the requests that disconnected clients and peers were handling, until the turn's
+    /// budget is exhausted.
     fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
         while !turn.should_yield() {
             let mut dispatcher = self.dispatcher.lock();
@@ -621,8 +622,8 @@ impl Services {
         self.reassign_orphans(hub, turn);
     }
 
-    /// Returns up to `limit` services after `name` in alphabetical order. The details are `None`
-    /// for services offered only on other servers.
+    /// Returns up to `limit` services whose names sort after `name`, in alphabetical order. The
+    /// details are `None` for services offered only on other servers.
     pub fn list_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
         let dispatcher = self.dispatcher.lock();
         let row = |name: &Arc<str>, service: &Service| ServiceInfo {
@@ -651,7 +652,8 @@ impl Services {
         .collect()
     }
 
-    /// Returns the number of services, of pending requests, and of all requests so far.
+    /// Returns the number of services, the number of pending requests, and the total number of
+    /// requests since startup.
     pub fn counts(&self) -> (u64, u64, u64) {
         let dispatcher = self.dispatcher.lock();
         (

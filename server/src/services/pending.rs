@@ -21,7 +21,7 @@ use std::time::Instant;
 pub enum ReplyTo {
     /// A local client and the ID of its command.
     Client(Arc<Client>, Option<Box<str>>),
-    /// The peer that forwarded the request, and its ID for the request.
+    /// The peer that forwarded the request, and the ID that the peer assigned to the request.
     Server(Arc<dyn RemoteServer>, u64),
 }
 
@@ -186,8 +186,8 @@ impl PendingReplies {
         self.remove(id)
     }
 
-    /// Stops waiting for `server` in a scatter-gather. Removes and returns the entry if no other
-    /// server is outstanding.
+    /// Stops waiting for `server` in a scatter-gather query. Removes and returns the entry if no
+    /// other response is outstanding.
     pub(super) fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
         self.by_responder.remove(&(server, id));
         let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else {
@@ -262,8 +262,8 @@ impl PendingReplies {
         self.by_deadline.insert((pending.deadline, id));
     }
 
-    /// Redirects the reply for a retried request to its new connection and resets the deadline.
-    /// Returns `false` if no request with this idempotency key is pending.
+    /// Handles a retry of a pending request: redirects the reply to the caller's new connection and
+    /// resets the deadline. Returns `false` if no request with this idempotency key is pending.
     pub(super) fn reattach(
         &mut self,
         key: &str,
@@ -322,9 +322,9 @@ impl PendingReplies {
         }
     }
 
-    /// Grants an overdue scatter-gather more time if it is still waiting for the database. The new
-    /// deadline is [`DATABASE_TIMEOUT`] after its start. Peers that have not responded get no more
-    /// time and are marked as missing.
+    /// Grants an overdue scatter-gather query more time if it is still waiting for the database.
+    /// The new deadline is [`DATABASE_TIMEOUT`] after the query started. Peers that have not
+    /// responded get no more time and are marked as missing.
     ///
     /// Returns `true` if the deadline was extended.
     fn extend_for_database(&mut self, id: u64, now: Instant) -> bool {

@@ -21,8 +21,8 @@ const MAX_OUTCOMES: usize = 16;
 /// The scheduling priority of a pool's threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// For work that may take seconds. On a busy machine it gets a tenth of a normal thread's CPU
-    /// time.
+    /// For work that may take seconds. On a busy machine, these threads get a tenth of a normal
+    /// thread's CPU time.
     Low,
     /// For short work that clients await with a timeout.
     Normal,
@@ -30,7 +30,7 @@ pub enum Priority {
 
 /// The result of a request.
 pub struct Outcome {
-    /// The request's id in the table of pending replies.
+    /// The request's ID in the table of pending replies.
     pub request_id: u64,
     /// The response as JSON, or an error.
     pub response: Result<String, ProtocolError>,
@@ -90,7 +90,7 @@ struct Queue {
 }
 
 impl Default for WorkerPool {
-    /// Creates a pool with one thread of low priority.
+    /// Creates a pool with one low-priority thread.
     fn default() -> Self {
         WorkerPool::new(Priority::Low)
     }
@@ -116,7 +116,7 @@ impl WorkerPool {
         }
     }
 
-    /// Sets the maximum number of threads, at least one.
+    /// Sets the maximum number of threads. A value of 0 is treated as 1.
     pub fn set_max_threads(&self, threads: usize) {
         self.shared.queue.lock().max_threads = threads.max(1);
     }

@@ -72,7 +72,7 @@ pub enum Lookup {
     /// [`HistoryReply`]: hubbub_shared::protocol::reply::HistoryReply
     Last {
         channel: String,
-        /// The lower bound of the messages to return.
+        /// Only messages after this point are returned.
         since: Since,
         limit: usize,
         /// The retention to apply, unless the channel is durable.
@@ -81,10 +81,11 @@ pub enum Lookup {
     /// The next messages in the channels that match `patterns`. The result is a [`Page`].
     After {
         patterns: Vec<Pattern>,
-        /// Non-durable messages are read after this value of the hybrid logical clock (HLC) in
-        /// their IDs.
+        /// Non-durable messages are returned if the hybrid logical clock (HLC) timestamp in their
+        /// ID is greater than this value.
         hlc: u64,
-        /// Durable messages are read after this position in their global order.
+        /// Durable messages are returned if their position in the global order is greater than this
+        /// value.
         position: u64,
         /// Whether to fill in [`Page::evicted`].
         include_evicted: bool,
@@ -140,14 +141,15 @@ pub struct Page {
     /// The last ID covered by this page, or `None` if no messages follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<MessageId>,
-    /// Whether any of the channels exists on a server, even without messages.
+    /// Whether at least one of the requested channels exists on some server, even if it has no
+    /// messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_known: bool,
     /// The position of the newest durable message, or `None` if the database was not read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<u64>,
-    /// The channels that are missing messages because retention removed some after the start of the
-    /// page. Each is paired with the ID of its last removed message.
+    /// The channels that have a gap, because retention removed messages that come after the start
+    /// of the page. Each is paired with the ID of its last removed message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evicted: Vec<(String, MessageId)>,
 }
@@ -202,8 +204,8 @@ pub fn message_bytes(message: &Message) -> usize {
 /// disk.
 pub const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name that represents the database in a list of missing sources. The space prevents a
-/// collision with a server name.
+/// The name that represents the database in a list of sources that did not respond. Server names
+/// cannot contain spaces, so it cannot collide with one.
 pub const DATABASE_SOURCE: &str = "the database";
 
 /// Returns the error for a database read that failed or exceeded [`DATABASE_TIMEOUT`].
@@ -216,15 +218,15 @@ pub fn database_read_error() -> ProtocolError {
 
 /// The interface through which scatter-gather queries read stored messages from the database.
 pub trait Archive: Send + Sync {
-    /// Queues a lookup on behalf of `tenant`, the account or address whose quota it counts toward.
-    /// The result is passed to [`Services::on_archive_response`].
+    /// Queues a lookup that counts toward the quota of `tenant`, an account or IP address. The
+    /// result is passed to [`Services::on_archive_response`].
     fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup);
 }
 
 /// The targets of a scatter-gather query.
 #[derive(Default)]
 pub struct GatherTargets {
-    /// The linked peers.
+    /// The peers that this server is connected to.
     pub servers: Vec<Arc<dyn RemoteServer>>,
     /// The names of unreachable servers.
     pub missing: Vec<String>,
@@ -362,8 +364,8 @@ impl Services {
             .and_then(Service::offer)
     }
 
-    /// Returns up to `limit` services after `name` in alphabetical order, each with this server's
-    /// offer.
+    /// Returns up to `limit` services whose names sort after `name`, in alphabetical order. Each is
+    /// paired with this server's offer, if it has one.
     pub fn offers_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<Offer>)> {
         let dispatcher = self.dispatcher.lock();
         let next = dispatcher

@@ -72,10 +72,11 @@ impl Service {
             .saturating_record((elapsed.as_micros() as u64).max(1));
     }
 
-    /// Selects an untried provider: a local client in round-robin order, or else the nearest peer
-    /// if `may_forward`.
+    /// Selects a provider that is not in `tried`. Local clients are preferred, in round-robin
+    /// order. If there is none and `may_forward` is set, selects the peer with the lowest
+    /// round-trip time.
     ///
-    /// Requests from peers must not be forwarded again, which prevents routing loops.
+    /// `may_forward` is `false` for requests from peers, which prevents routing loops.
     pub(super) fn next_provider(&mut self, tried: &[u64], may_forward: bool) -> Option<Provider> {
         self.round_robin_index = self.round_robin_index.wrapping_add(1);
         let count = self.providers.len();

@@ -1,9 +1,13 @@
 //! The access control tables: accounts, tokens, rules, bans and the welcome message.
 //!
-//! Every transaction that modifies them holds the hub lock and appends the changed keys to the
-//! `acl_change` log. A cache catches up by rereading those rows. If the log does not continue from
-//! the cache's version, as after a long outage or a restore from backup, all rows are reloaded. A
-//! corrupt row fails the whole read, because skipping it could lose a deny rule or a ban.
+//! Every transaction that modifies them holds the hub-wide database lock and appends the changed
+//! keys to the `acl_change` log. A cache catches up by rereading those rows. If the log does not
+//! continue from the cache's version, as after a long outage or a restore from backup, all rows are
+//! reloaded. A corrupt row fails the whole read, because skipping it could lose a deny rule or a
+//! ban.
+//!
+//! In the schema, `who` is the grantee of a rule, `whom` is the target of a ban, and `can` holds
+//! the restrictions of a token.
 
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
 use crate::auth::{AccessControl, AclCache};
@@ -17,13 +21,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Entries retained in the change log, enough for a few minutes of disconnection from a busy hub.
+/// The number of entries retained in the change log. On a busy hub, that lets a server catch up
+/// after being disconnected for a few minutes.
 const LOG_LENGTH: i64 = 1_000;
-/// Maximum rows in an incremental cache update. An update of this size holds the cache's lock for a
-/// few milliseconds.
+/// The maximum number of rows in an incremental cache update. An update of this size holds the
+/// cache's lock for a few milliseconds.
 const MAX_KEYS: usize = 2_500;
 
-/// Maximum channel names listed in a notification to admins.
+/// The maximum number of channel names listed in one notification to admins.
 const MAX_LISTED_CHANNELS: usize = 20;
 
 /// The primary keys of the rows modified by a change.
@@ -145,8 +150,8 @@ pub(crate) fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
 
-/// Stores a direct message for each admin if `changes` delete an account that owns channels.
-/// Returns the recipients.
+/// If `changes` delete an account that owns channels, reports that to every admin in a stored
+/// direct message. Returns the recipients.
 pub(crate) fn notify_admins(
     sql: &mut dyn Sql,
     cache: &AclCache,

@@ -1,4 +1,4 @@
-//! History lookups for [`crate::services`], message import, and conversion of stored records to
+//! Reads stored history for [`crate::services`], imports messages, and converts stored records to
 //! client messages.
 
 use super::{Callback, Store};
@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Page limits in messages and bytes, roughly a millisecond of work.
+/// The maximum number of messages and bytes in a page. Reading a full page takes roughly a
+/// millisecond.
 const PAGE_MESSAGES: usize = 1_000;
 const PAGE_BYTES: usize = 512 << 10;
 /// Maximum size of a history reply, in bytes.
@@ -26,7 +27,7 @@ pub struct DatabaseArchive {
     pub store: Arc<Store>,
     /// Receives the lookup results.
     pub services: Arc<Services>,
-    /// This server's number in message IDs.
+    /// The number that identifies this server in message IDs.
     pub server: u16,
     /// Whether the last query failed. Only the first of consecutive failures is logged as an error.
     pub is_failing: Arc<AtomicBool>,
@@ -168,8 +169,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             limit,
             window,
         } => {
-            // `window` limits the history of a non-durable channel. Ignore it if another server has
-            // since made the channel durable.
+            // `window` holds the limits on a non-durable channel's history. Ignore it if another
+            // server has since made the channel durable.
             let window = match window {
                 Some(window) if channels::get(reader, channel)?.metadata.retention.is_none() => {
                     Some(window)
@@ -208,8 +209,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
 
             if let Some((window, retained)) = window.zip(retained) {
                 // The returned history must have no gaps, so drop everything up to the last lost
-                // message. Read the eviction mark after the page, so that it reflects every write
-                // that the page includes.
+                // message. Read `evicted_hlc` after the page, so that it reflects every write that
+                // the page includes.
                 let evicted_until = window
                     .evicted_hlc
                     .max(history::evicted_hlc(reader, channel)?);

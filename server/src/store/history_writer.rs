@@ -1,4 +1,5 @@
-//! Write-behind persistence of channel history and counters, run on the writer thread.
+//! Saves the history and counters of non-durable channels in the background (write-behind). Runs on
+//! the database writer thread.
 //!
 //! Flushes are rate-limited. If publishers outrun the database, each channel is flushed less often,
 //! and its older messages may be evicted from memory without ever being written.
@@ -18,10 +19,11 @@ use std::time::{Duration, Instant};
 /// history. Flushing more often would be costly at low traffic, because even a tiny commit writes
 /// several pages.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
-/// Number of flushes allowed at [`BURST_INTERVAL`] after an idle period.
+/// After an idle period, this many flushes may follow each other at the shorter [`BURST_INTERVAL`].
 const BURST_FLUSHES: u32 = 3;
 const BURST_INTERVAL: Duration = Duration::from_millis(200);
-/// The database may use its staging table if at most this many channels have changed.
+/// A flush may use SQLite's staging table, which makes small writes cheaper, if at most this many
+/// channels have changed.
 const MAX_STAGED_CHANNELS: usize = 256;
 /// Maximum time spent flushing before a pause.
 const TIME_SLICE: Duration = Duration::from_millis(20);
@@ -34,17 +36,17 @@ const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
 /// load, when most messages would soon be trimmed anyway.
 const PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// Maximum messages per transaction. Writing this many takes about 10 ms, during which other writes
-/// wait.
+/// The maximum number of messages in one transaction. Writing this many takes about 10 ms, during
+/// which other writes wait.
 const MAX_MESSAGES: usize = 2_000;
 /// Delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum time until flushed data is synced to survive a power failure. A sync can take tens of
-/// milliseconds.
+/// The maximum time between flushing data and syncing it to disk, after which it survives a power
+/// failure. A sync can take tens of milliseconds.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks for expired messages.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum messages deleted per cleanup pass.
+/// The maximum number of messages that one cleanup pass deletes.
 const MAX_DELETED: usize = 2_000;
 /// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
@@ -54,7 +56,8 @@ const MAX_ATTEMPTS: usize = 3;
 /// When to call [`HistoryWriter::tick`] next.
 pub(super) struct NextTick {
     pub at: Instant,
-    /// If a channel changes before `at`, tick at this time instead, provided that it is earlier.
+    /// An alternative time, which applies if a channel changes before `at`. The earlier of the two
+    /// times is then used.
     pub on_change: Option<Instant>,
 }
 
@@ -74,8 +77,9 @@ pub(super) struct HistoryWriter {
     last_flush: (Instant, u64),
     /// The earliest time for the next sweep.
     next_sweep: Instant,
-    /// Bytes flushed since the last sweep, or `None` if no sweep is needed. `Some(0)` means that
-    /// another write may have grown a channel or lowered its limit.
+    /// The bytes flushed since the last sweep, or `None` if no sweep is needed. `Some(0)` means
+    /// that nothing was flushed, but another kind of write may have grown a channel or lowered its
+    /// limit.
     unswept_bytes: Option<usize>,
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
@@ -371,7 +375,7 @@ impl HistoryWriter {
             && self.last_error == Some(ErrorKind::Full)
             && self.database.is_nearly_full()
         {
-            // A small write succeeding does not mean that space has been freed.
+            // The success of a small write does not prove that space has been freed.
             return;
         }
         let problem = result.as_ref().err().map(|error| error.message.clone());
@@ -523,7 +527,7 @@ mod tests {
             writer.flush_all().unwrap();
             channel.try_evict(true, &Default::default());
             hub.channels.history.mark_changed(&channel);
-            // Setting the metadata removes the evicted channel from the channel table.
+            // Setting the metadata removes the evicted channel from the hub's in-memory table.
             hub.channels
                 .set_metadata(&channel.name, Metadata::default(), 0, Now::read());
             writer.flush_all().unwrap();

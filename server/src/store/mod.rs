@@ -1,8 +1,8 @@
 //! Runs database work ([`hubbub_store`]) on one writer thread and one reader thread.
 //!
-//! The writer applies queued [`WriteOp`]s in a group commit and reports their results only
-//! afterward. Between commits, it saves the buffered messages of non-durable channels. Results
-//! return to the async executor as [`Callback`]s.
+//! The writer applies all queued [`WriteOp`]s in one transaction (a group commit) and reports their
+//! results only afterward. Between commits, it saves the buffered messages of non-durable channels.
+//! Results return to the async executor as [`Callback`]s.
 
 pub(crate) mod acl;
 mod archive;
@@ -37,7 +37,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Limits of one group commit, chosen to take on the order of 10 ms.
+/// The limits of one group commit, chosen so that it takes on the order of 10 ms.
 const MAX_OPS_PER_COMMIT: usize = 4_096;
 const MAX_BYTES_PER_COMMIT: usize = 8 << 20;
 /// Interval between attempts to reach an unavailable shared database.
@@ -76,7 +76,8 @@ pub trait WriteOp: Send {
     fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
         None
     }
-    /// Called on the executor with the result of the commit.
+    /// Called on the executor with the result of the commit. `turn` is the state of the executor's
+    /// current scheduling slice.
     fn finish(
         self: Box<Self>,
         result: Result<(), ProtocolError>,
@@ -85,8 +86,8 @@ pub trait WriteOp: Send {
     );
 }
 
-/// A hook that stores copies of durable messages in the same transaction. It runs on the writer
-/// thread.
+/// A hook that stores copies of durable messages in the transaction that stores the originals. It
+/// runs on the writer thread.
 pub trait CommitHook: Send + Sync {
     /// Called after `ops` are written and before they are committed. An error fails the
     /// transaction.
@@ -162,7 +163,7 @@ pub fn restore(
 pub struct Store {
     /// Whether the database is in memory and therefore lost on exit.
     pub is_in_memory: bool,
-    /// This server's number in the IDs of stored messages.
+    /// The number that identifies this server in the IDs of stored messages.
     pub server: u16,
     shared: Arc<Shared>,
     hub: Arc<Hub>,
@@ -290,7 +291,7 @@ impl Store {
         receiver.map(drop)
     }
 
-    /// Returns [`Hub::may_expire`] for the current time.
+    /// Returns `true` if data may currently be expired by age. See [`Hub::may_expire`].
     pub fn may_expire(&self) -> bool {
         self.hub.may_expire(hubbub_hub::Now::read())
     }

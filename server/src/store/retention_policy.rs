@@ -1,4 +1,4 @@
-//! Persists the retention options, so that omitting one on a later start never deletes data.
+//! Persists the retention options, so that omitting an option on a later start never deletes data.
 //!
 //! The options are stored in the `access` table under [`KEY_PREFIX`]. They are resolved once at
 //! startup, before the writer thread starts.
@@ -10,7 +10,8 @@ use hubbub_store::{ChannelRow, Database, Durability, Error, RetentionLimits, Sql
 use std::collections::HashMap;
 
 const KEY_PREFIX: &str = "policy/";
-/// Channels updated per transaction, roughly 10 ms of work.
+/// The maximum number of channels that one transaction updates. Updating this many takes roughly 10
+/// ms.
 const BATCH_SIZE: usize = 1_000;
 
 /// The configured retention options, combined with those stored by earlier starts.
@@ -49,8 +50,9 @@ impl RetentionPolicy {
         })
     }
 
-    /// Resolves one limit. If it was set explicitly, it is recorded for [`RetentionPolicy::save`].
-    /// Otherwise, `limit` holds the default and is raised to the stored value.
+    /// Determines the value of the limit `option`. If it was set explicitly, it is recorded for
+    /// [`RetentionPolicy::save`]. Otherwise, `limit` holds the default, and is raised to the stored
+    /// value if that is greater.
     pub fn resolve_limit(&mut self, option: &str, limit: &mut usize, is_explicit: bool) {
         let stored = self
             .stored
@@ -105,7 +107,7 @@ impl RetentionPolicy {
         applies.then(|| to_stored_retention(rule))
     }
 
-    /// Returns `true` if the first matching `--keep` rule replaces a channel's stored retention.
+    /// Returns `true` if the first matching `--keep` rule overrides a channel's stored retention.
     ///
     /// A rule may always extend retention. It may shorten retention only if the stored value came
     /// from a `--keep` pattern that is still configured. A value that was set by a command, or by a

@@ -1,4 +1,5 @@
-//! Transactions and queries as futures.
+//! Runs database transactions and queries on the store's threads, and returns their results as
+//! futures.
 
 use super::{Store, WriteOp};
 use futures::channel::oneshot;
@@ -43,8 +44,8 @@ impl Store {
         self.submit(Durability::Sync, channels, work, |_| false)
     }
 
-    /// Like [`Store::transact`], for an access control change. `writes_acl` receives the result of
-    /// `work` and returns the value for [`WriteOp::writes_acl`].
+    /// Like [`Store::transact`], but for a change to access control. `writes_acl` receives the
+    /// result of `work` and returns the value for [`WriteOp::writes_acl`].
     pub fn transact_acl<T, W>(
         &self,
         work: W,
@@ -57,8 +58,8 @@ impl Store {
         self.submit(Durability::Sync, Vec::new(), work, writes_acl)
     }
 
-    /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but
-    /// not a power failure.
+    /// Like [`Store::transact`], but without an fsync. The commit survives a crash of the server,
+    /// but not a power failure.
     pub fn transact_without_fsync<T, W>(
         &self,
         work: W,

@@ -34,6 +34,7 @@ macro_rules! pending {
 enum Entry {
     Account(Account),
     Token(Token),
+    /// Records when a token was last used. The time is the row's timestamp.
     Used,
     Rule(Access),
     Message {
@@ -192,8 +193,8 @@ fn account_created_before<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Op
         .filter(|account| account.created_ms < at_ms)
 }
 
-/// Plans the deletion of accounts that a record deletes or replaces with a new account of the same
-/// name.
+/// Plans to delete each account that a record either deletes, or replaces with a new account of the
+/// same name.
 fn plan_account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
@@ -252,8 +253,8 @@ fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     changes
 }
 
-/// Plans the tokens, rules and bans. An import never undoes a logout, or replaces a deny rule with
-/// an allow rule.
+/// Plans the changes to tokens, rules and bans. An import never undoes a logout, and never replaces
+/// a deny rule with an allow rule.
 fn plan_tokens_rules_and_bans(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {

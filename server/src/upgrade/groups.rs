@@ -11,10 +11,10 @@ use hubbub_store::repository::queue::QueueId;
 use hubbub_store::{Error, Sql, Transaction};
 use std::collections::HashMap;
 
-/// Jobs per query. Each may be as large as a megabyte.
+/// The maximum number of jobs read per query. Each job may be as large as a megabyte.
 const PAGE_ROWS: usize = 100;
 
-/// Merges the queues of each group into one, and sets the owners.
+/// Merges each group's per-server queues into one queue, and imports the group owners.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     for row in sql.query(
         "SELECT id, group_name, pattern, start_ms, seen, server FROM legacy_queue ORDER BY id",

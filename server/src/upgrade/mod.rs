@@ -1,5 +1,5 @@
-//! Imports data from earlier versions. A schema migration or `hubbubd migrate` has placed that data
-//! in the tables `access` and `legacy_*`.
+//! Imports data from earlier versions. The importers read the tables `access` and `legacy_*`, where
+//! a schema migration or `hubbubd migrate` has placed that data.
 //!
 //! Each importer consumes the rows that it converts, preserves their IDs, and merges them with
 //! existing data.

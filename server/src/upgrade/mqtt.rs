@@ -60,14 +60,17 @@ struct Session {
     name: String,
     #[serde(alias = "login")]
     principal: StoredPrincipal,
+    /// The time of the last disconnect, in Unix milliseconds, or `None` if the client was
+    /// connected.
     left_ms: Option<i64>,
     expiry_s: u32,
     filters: Vec<Filter>,
+    /// The QoS 2 packet ids that the client has not yet released.
     received: Vec<u16>,
     will: Option<Value>,
 }
 
-/// A principal, or the account name and token id that even older records store instead.
+/// A principal. The oldest records store an account name and a token id instead.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum StoredPrincipal {
@@ -145,7 +148,8 @@ pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
             )?;
         }
     }
-    // Discard the remaining rows, which hold NATS addresses.
+    // Discard the remaining `value/` rows, which hold addresses that earlier versions stored for
+    // the NATS protocol.
     take_rows(sql, "value/").map(drop)
 }
 
@@ -165,8 +169,8 @@ fn import_session(
         will,
     } = stored.value;
     let principal = json!(Principal::from(principal));
-    // Drop the will of a client that was still connected when its server stopped, because the
-    // client itself did not fail.
+    // Drop the will message of a client that was still connected when its server stopped, because
+    // the client itself did not fail.
     let will = will.filter(|_| left_ms.is_some()).map(|will| {
         let delay_s = will["delay_s"].as_u64().unwrap_or_default() as u32;
         (

@@ -1,4 +1,8 @@
-//! Handles the per-server SQLite files of earlier versions.
+//! Detects and migrates the SQLite files of earlier versions, in which each server had its own
+//! file.
+//!
+//! `data_dir` is a server's data directory, and `db_dir` is the directory of the file that all
+//! servers of its cluster now share.
 
 use crate::files::data_dir::{Flag, Location, Marker, SQLITE_FILE, has_own_database};
 use anyhow::{Context, bail};
@@ -49,18 +53,19 @@ pub(crate) fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Checks for per-server SQLite files before a server without `--data-dir` switches to the
-/// cluster's shared file in `db_dir`, so that their data is not silently left behind.
+/// Checks for per-server SQLite files, so that their data is not silently left behind. Called
+/// before a server that has no `--data-dir` switches to its cluster's shared file.
 ///
 /// If this server's own file is the only one, it is copied to `db_dir`.
 ///
 /// # Errors
+///
 /// Fails with instructions if there are other files to merge.
 pub(crate) fn adopt_per_server_file(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_cluster_file = has_own_database(db_dir)?;
-    // The first server of any cluster uses the base directory as its data directory. The file in
-    // that directory may be the default cluster's shared file rather than this server's own.
-    // `check_default_file` handles that case.
+    // The first server of any cluster uses the parent of all cluster directories as its data
+    // directory. The file in that directory may be the default cluster's shared file rather than
+    // this server's own. `check_default_file` handles that case.
     let is_default_cluster_dir =
         db_dir.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
     let has_own_file = data_dir != db_dir && !is_default_cluster_dir && has_own_database(data_dir)?;
@@ -106,14 +111,15 @@ pub(crate) fn adopt_per_server_file(db_dir: &Path, data_dir: &Path) -> anyhow::R
     }
 }
 
-/// Checks that a server without a name, whose cluster uses `db_dir`, does not leave its old data
-/// behind in the default directory `base`.
+/// Checks that an unnamed server, whose cluster uses `db_dir`, does not leave its old data behind
+/// in the default directory `base`.
 ///
 /// Earlier versions stored the first unnamed server's file in `base`, regardless of its cluster.
 /// The file's format does not reveal its cluster either, because a server of the default cluster
 /// may have upgraded it since.
 ///
 /// # Errors
+///
 /// Fails with instructions until the operator has assigned the file to a cluster.
 pub(crate) fn check_default_file(
     base: &Path,

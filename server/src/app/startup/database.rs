@@ -33,12 +33,12 @@ pub(crate) struct OpenDatabase {
     pub description: Option<String>,
 }
 
-/// Opens the configured database and records it in the data directory. `running` lists the other
-/// servers on this machine.
+/// Opens the configured database and records its location in the data directory's marker file.
+/// `running` lists the other servers on this machine.
 ///
 /// # Errors
 ///
-/// Fails with recovery instructions if the server would otherwise start without its previous data.
+/// Fails if the server's previous data is missing or unusable. The error explains how to recover.
 pub(super) fn open(
     config: &Config,
     data_dir: &Path,
@@ -165,8 +165,8 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
     Ok(location)
 }
 
-/// Imports data from earlier versions, checks that no accounts were lost, and records the database
-/// in the marker of `db_dir`.
+/// Imports data from earlier versions, checks that no accounts were lost, and records the
+/// database's location in the marker file in `db_dir`.
 fn prepare(
     mut database: Box<dyn Database>,
     db_dir: &Path,
@@ -214,8 +214,8 @@ fn import_attachments(database: &mut dyn Database, directory: &Path) {
     }
 }
 
-/// Returns the SQLite file that the server would use without `--store`, if it exists, and whether
-/// it has accounts or rules.
+/// Returns the path of the SQLite file that the server would use without `--store`, together with
+/// whether that file has accounts or rules. Returns `None` if there is no such file.
 fn ignored_sqlite_file(
     config: &Config,
     data_dir: &Path,
@@ -263,7 +263,7 @@ pub(crate) fn load_retention(
         policy.resolve_limit(option, limit, config.explicit.contains(&option));
     }
     if matches!(config.store, StoreConfig::Memory) {
-        // Reserve the rest of the in-memory database for durable state.
+        // Limit history to a quarter of the in-memory database, leaving the rest for other data.
         let budget = &mut config.limits.history_disk_bytes;
         *budget = (*budget).min(config.limits.max_memory / MEMORY_DIVISOR / 4);
     }

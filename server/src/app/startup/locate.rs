@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 pub(super) struct SqliteDir {
     /// The canonical path.
     pub directory: PathBuf,
-    /// Whether another server has created the file, so that it must exist.
+    /// Whether the file is known to have been created by another server. If so, a missing file is
+    /// an error.
     pub must_exist: bool,
 }
 

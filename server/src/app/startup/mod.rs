@@ -39,7 +39,8 @@ pub(crate) struct BoundServer {
     pub services: Arc<Services>,
     /// The main client listener.
     pub listener: Listener,
-    /// Dedicated and legacy listeners, each with its protocol name.
+    /// The listeners on protocol-specific ports, including legacy ones, each with its protocol
+    /// name.
     pub extra_listeners: Vec<(&'static str, Listener)>,
     pub peer_port: PeerPort,
     pub runtime_dir: RuntimeDir,
@@ -161,7 +162,7 @@ pub(crate) fn start(
         );
     }
 
-    // Create the operator token last. Otherwise a start that fails could overwrite the token of a
+    // Create the operator token last. Otherwise a failed startup could overwrite the token of a
     // running server that uses the same directory.
     let token = OperatorToken::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;

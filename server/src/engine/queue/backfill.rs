@@ -14,7 +14,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
 use std::sync::Arc;
 
-/// Messages per transaction, roughly a few milliseconds of work.
+/// Maximum number of messages copied in one transaction, which then takes a few milliseconds.
 const PAGE_SIZE: usize = 1_000;
 
 impl Engine {
@@ -65,6 +65,7 @@ impl Engine {
             Ok(())
         });
         write.await?;
+        // Wake the group's consumers on all servers.
         self.hints.broadcast(Hint::Queue(queue));
         Ok(())
     }
@@ -77,8 +78,8 @@ impl Engine {
         tenant: u64,
     ) -> Result<usize, ProtocolError> {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
-        // Determine the end before starting. Otherwise jobs that fail again would be retried in an
-        // endless loop.
+        // Find the newest dead letter first, and stop there. Otherwise jobs that fail again would
+        // be retried in an endless loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
         let until = newest.first().map_or(0, |letter| letter.envelope.id.hlc);
         let mut retried = 0;

@@ -66,8 +66,9 @@ impl Failure {
     /// Returns `true` if this group has already dead-lettered the job.
     ///
     /// Each time a job is dead-lettered, its previous `channel` header gains another `original-`
-    /// prefix. These headers therefore list the channels that the job has passed through. Headers
-    /// beyond the first ordinary channel are ignored, because the publisher set them.
+    /// prefix. These headers therefore list the channels that the job has passed through, newest
+    /// first. The search stops at the first channel that is not a dead-letter channel, because any
+    /// older headers were set by the publisher.
     pub fn is_cycle(&self, channel: &str, job_headers: &Headers<'_>) -> bool {
         let earlier = (0..).map_while(|depth| {
             job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth)))
@@ -152,7 +153,7 @@ impl GroupJob {
         }
     }
 
-    /// Enqueues `jobs` for each of `groups`, skipping jobs that are already in a group's queue.
+    /// Enqueues `jobs` in each of `group_queues`, skipping jobs that are already there.
     pub fn enqueue(
         transaction: &mut dyn Transaction,
         group_queues: &[QueueId],

@@ -15,8 +15,8 @@ use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
 use std::time::{Duration, Instant};
 
-/// Delay after another server has claimed the due jobs first. This is roughly the duration of that
-/// server's transaction.
+/// How long to wait after another server has claimed the due jobs first. This is roughly the
+/// duration of that server's transaction.
 const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of one attempt to claim jobs.
@@ -113,7 +113,7 @@ impl Queue {
             .await
     }
 
-    /// Wakes the consumers on all servers.
+    /// Wakes the consumers on all servers with a hint (a best-effort notification).
     fn wake_consumers(&self) {
         self.engine
             .hints

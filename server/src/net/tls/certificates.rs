@@ -135,12 +135,12 @@ impl TlsFiles {
     }
 }
 
-/// Returns the files of the server's self-signed certificate. The first call creates the
-/// certificate for `names` and `public_host`.
+/// Returns the files of the server's self-signed certificate. If the certificate does not exist
+/// yet, it is created for the host names in `names` and for `public_host`.
 ///
-/// An existing certificate that lacks `public_host` is reissued for the same key. The earlier
-/// certificates follow it in the chain. A client that trusts one of their fingerprints can then
-/// verify that the key is unchanged.
+/// If an existing certificate is not valid for `public_host`, it is reissued with the same key. The
+/// earlier certificates follow the new one in the chain, so a client that has pinned an earlier
+/// fingerprint can verify that the key is unchanged.
 pub(crate) fn self_signed(
     data_dir: &Path,
     server: &str,

@@ -157,8 +157,7 @@ impl MaybeTlsStream {
                 bytes_sent: 0,
             };
             let _ = self.session.set(Some(Box::new(Mutex::new(session))));
-            // Defer the handshake to the next read, which first waits for a time slice for
-            // long-running work.
+            // Defer the handshake to the next read, so that it is throttled by `poll_readable`.
             return Err(ErrorKind::WouldBlock.into());
         }
 
@@ -258,8 +257,8 @@ impl Stream for MaybeTlsStream {
 /// One client's TLS session.
 struct Session {
     tls: ServerConnection,
-    /// The pending wait for a time slice for long-running work. Each handshake step waits for one,
-    /// because a handshake costs up to a millisecond and thousands may start simultaneously.
+    /// The pending call to [`rt::acquire_time_slice`]. Each handshake step waits there, because a
+    /// handshake costs up to a millisecond and thousands may start simultaneously.
     time_slice_wait: Option<BoxFuture<'static, ()>>,
     /// Set when the input ends: `Ok` after `close_notify`, otherwise the error.
     read_closed: Option<Result<(), ErrorKind>>,
@@ -345,7 +344,8 @@ impl Session {
 
     fn write(&mut self, tcp: &Tcp, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.tls.is_handshaking() {
-            // Only a close message is written this early, and the client could not decrypt it.
+            // The only output this early is the reason for closing the connection, and the client
+            // could not decrypt it.
             return Err(ErrorKind::BrokenPipe.into());
         }
 
