@@ -1,5 +1,5 @@
-//! Input history, persisted in a file that only its owner can read. Lines that contain a secret are
-//! never saved.
+//! The input history, persisted in a file that only its owner can read. Lines that contain a secret
+//! are never saved.
 
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, replace};

@@ -29,7 +29,7 @@ pub(crate) enum Incoming {
     Event(Event),
     /// A request to a service that this session provides.
     Request(ServiceRequest),
-    /// The hub rejected a resubscription after a reconnect.
+    /// The subscription to this pattern has ended, because the hub rejected it after a reconnect.
     Unsubscribed(Pattern),
     /// The connection is permanently closed. Always the last item.
     Closed,
@@ -55,6 +55,7 @@ pub(crate) struct Inbox {
     /// it.
     round_robin: (usize, usize),
     services: Vec<(String, Requests)>,
+    /// The requests that are awaiting `/respond`, oldest first.
     requests: VecDeque<IncomingRequest>,
     /// A `Reconnected` event, and the number of subscriptions that are still replaying missed
     /// messages. The event is held back until those messages have been yielded.
@@ -157,7 +158,8 @@ impl Inbox {
             return Poll::Pending;
         }
 
-        // `Closed` is yielded only after all buffered messages and requests.
+        // Do not read further events while `Reconnected` is held back. If the event stream has
+        // ended, `Closed` is yielded only after all buffered messages and requests.
         let event = if self.pending_reconnect.is_none() {
             self.events.poll_next_unpin(cx)
         } else {
@@ -233,6 +235,8 @@ impl Inbox {
     }
 
     /// Polls the subscriptions round-robin, reading up to [`MAX_BURST`] messages from each.
+    /// `closed` is `true` if the connection has closed, in which case all subscriptions are
+    /// expected to end.
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
         let mut empty_polls = 0;
         while empty_polls < self.subscriptions.len() {
@@ -274,6 +278,8 @@ impl Inbox {
             .is_none_or(|first| first == index)
     }
 
+    /// Converts a delivery from the subscription at `index`. Returns `None` if it should not be
+    /// yielded.
     fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
         match delivery {
             // The library delivers a message or gap to every matching subscription, so keep only

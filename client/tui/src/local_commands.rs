@@ -1,5 +1,5 @@
-//! The table of commands that the terminal implements itself. Parsing, help and completion are
-//! derived from it.
+//! The table of commands that the terminal client implements itself instead of sending them to the
+//! hub. Parsing, help and completion are derived from this table.
 
 use crate::full::input::completion::ArgType;
 
@@ -12,7 +12,7 @@ pub(crate) enum LocalOp {
     Query,
     /// Switches to a conversation.
     Go,
-    /// Toggles muting.
+    /// Mutes or unmutes a conversation.
     Mute,
     /// Sets or clears the away status.
     Away,
@@ -83,8 +83,8 @@ impl LocalCommand {
             .find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
     }
 
-    /// Returns `true` if the command has a required argument, which its synopsis shows without
-    /// brackets.
+    /// Returns `true` if the command has a required argument. In the synopsis, a required argument
+    /// is an uppercase word without brackets.
     pub(crate) fn requires_args(&self) -> bool {
         self.usage.starts_with(|c: char| c.is_ascii_uppercase())
     }

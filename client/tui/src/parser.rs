@@ -58,7 +58,7 @@ pub(crate) enum Action {
         channel: String,
         text: String,
     },
-    /// Subscribes to the patterns. The last one without wildcards becomes the target.
+    /// Subscribes to the patterns. The last one without wildcards becomes the [`Target`].
     Join {
         patterns: Vec<Pattern>,
         group: Option<String>,
@@ -136,14 +136,15 @@ pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action
         InputMode::Interactive => line.starts_with('/'),
         InputMode::Script => {
             let (spec, ..) = text::split_command(line);
-            // `hello` is a JSON-only command, and far more likely to be meant as text.
+            // JSON-only commands do not count, because a word such as `hello` is far more likely to
+            // be message text.
             line.trim_start().starts_with('/')
                 || spec.is_some_and(|spec| spec.encodings != Encodings::JsonOnly)
         }
     };
     if !is_command {
         return match (context.mode, context.target) {
-            // Without a target to send it to, the line must be a mistyped command.
+            // There is no target to send text to, so the line must be a mistyped command.
             (InputMode::Script, None) => Err(CommandSpec::unknown_command_error(word)),
             _ => send_to_target(line, context),
         };
@@ -174,7 +175,8 @@ pub(crate) fn needs_password_prompt(line: &str) -> Option<&str> {
     (is_bare_login && !is_token(name)).then_some(name)
 }
 
-/// Returns `true` if `word` looks like an account token or the operator token (64 hex digits).
+/// Returns `true` if `word` looks like an account token (`tk_…`) or the operator token (64 hex
+/// digits).
 fn is_token(word: &str) -> bool {
     word.starts_with("tk_") || word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -190,6 +192,8 @@ fn unknown_command(word: &str) -> ProtocolError {
         .iter()
         .flat_map(|local| std::iter::once(local.name).chain(local.aliases.iter().copied()));
     let word = word.trim_start_matches('/');
+    // If `word` starts a two-word command, use the hub's error message, which lists the valid
+    // forms.
     if two_word_aliases(word).next().is_some() {
         return CommandSpec::unknown_command_error(word);
     }
@@ -256,7 +260,8 @@ fn local_action(
         )));
     }
     Ok(match local.op {
-        // As in XEP-0245, the `/me` prefix stays in the text, so it works in every encoding.
+        // As in XEP-0245, the `/me` prefix is sent as part of the message text, so it needs no
+        // protocol support.
         LocalOp::Me => return send_to_target(&format!("/me {rest}"), context),
         LocalOp::Query => {
             let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
@@ -373,8 +378,8 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
     }
 }
 
-/// Returns `true` for `welcome scope=server TEXT`, the only form of `welcome` that requires
-/// operator access.
+/// Returns `true` if `command` sets the server's welcome text (`welcome scope=server TEXT`). This
+/// is the only form of `welcome` that requires operator access.
 fn sets_server_welcome(command: &Command<'_>) -> bool {
     let arg = |name| command.value(name);
     command.spec.op == Op::Welcome

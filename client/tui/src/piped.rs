@@ -1,5 +1,5 @@
-//! The non-interactive front end, which executes commands from standard input sequentially, one per
-//! line.
+//! The non-interactive front end. It reads one command per line from standard input and executes
+//! them sequentially.
 //!
 //! Replies and messages go to standard output and errors to standard error. If several lines fail,
 //! the process exits with the most severe of their exit codes.
@@ -89,8 +89,7 @@ impl Script {
     /// Waits for the hub to process all commands, then prints the remaining messages.
     async fn finish(&mut self) -> Result<(), Failure> {
         match self.session.flush().await {
-            // The script asked the server to drain or shut down, so a closed connection is
-            // expected.
+            // This script sent a drain or shutdown command, so a closed connection is expected.
             Err(_) if self.session.is_draining() => {}
             result => result?,
         }

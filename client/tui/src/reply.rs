@@ -1,4 +1,4 @@
-//! Renders JSON replies as the hub's text encoding would.
+//! Converts the hub's JSON replies to the text that it would send to a text-protocol client.
 
 use crate::parser::HubCommand;
 use hubbub_client::reply::{Done, HelpReply, PublishedReply, Reply};
@@ -129,8 +129,10 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
     })
 }
 
-/// Removes the JSON-only commands, which cannot be typed, from a command list.
+/// Removes the commands that exist only in the JSON protocol from a command list, because users
+/// cannot type them.
 pub(crate) fn without_json_only(mut help: HelpReply) -> HelpReply {
+    // A reply with one entry answers `help COMMAND`, and is left unchanged.
     if help.commands.len() > 1 {
         let json_only = |name: &str| {
             CommandSpec::find(name).is_some_and(|spec| spec.encodings == Encodings::JsonOnly)

@@ -1,4 +1,5 @@
-//! The connection state and command execution shared by all front ends.
+//! The connection state and command execution shared by the full-screen, line-based and
+//! non-interactive front ends.
 //!
 //! A session does not access the terminal. It returns its output as bytes.
 
@@ -42,8 +43,9 @@ const FULL_SCREEN_HELP: &str = "commands start with /, other lines are sent to t
 /// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// Inactivity after which an interactive connection is considered dead. It is short enough for
-/// users to notice an outage within 15 s, and long enough for a busy hub to answer a ping.
+/// Time without any data from the hub after which an interactive connection is considered dead. It
+/// is short enough for users to notice an outage within 15 s, and long enough for a busy hub to
+/// answer a ping.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection to the hub, with its subscriptions and its target (the channel or user that
@@ -57,6 +59,7 @@ pub(crate) struct Session {
     full_screen: bool,
     pub inbox: Inbox,
     target: Option<Target>,
+    /// Whether publish confirmations are suppressed.
     quiet: bool,
     draining: bool,
     /// Patterns for which the subscription was denied. They are retried after a login.
@@ -279,6 +282,7 @@ impl Session {
 
     /// Logs in, then retries the subscriptions that were denied.
     fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
+        // If a password is given, the `token` argument holds the account name.
         let (token, password) = (
             command.text("token").to_owned(),
             command.text("password").to_owned(),
@@ -350,7 +354,8 @@ impl Session {
         async move {
             let mut outcome = Outcome::default();
             let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
-            // Subscribe to each pattern separately, so that it can be unsubscribed separately.
+            // Subscribe to one pattern at a time, so that each can later be unsubscribed on its
+            // own.
             for pattern in new_patterns {
                 let single = [pattern.as_str()];
                 let subscribed = match &group {
@@ -485,7 +490,8 @@ impl Session {
         })
     }
 
-    /// Applies the state changes in `outcome`. The caller displays its `lines` and `failures`.
+    /// Applies the state changes in `outcome`. The caller must then display `outcome.lines` and
+    /// `outcome.failures`.
     pub(crate) fn apply(&mut self, outcome: &mut Outcome) {
         for change in outcome.changes.drain(..) {
             match change {
@@ -502,7 +508,8 @@ impl Session {
         self.ensure_target();
     }
 
-    /// Falls back to the most recently joined channel if the target is unset or no longer joined.
+    /// Makes the most recently joined channel the target, if there is no target or it is a channel
+    /// that is no longer joined.
     fn ensure_target(&mut self) {
         let is_valid = match &self.target {
             Some(Target::Channel(name)) => self.inbox.is_joined(name),
@@ -543,8 +550,8 @@ impl Session {
             }
             match (&incoming, &identity) {
                 // Do not print the user's own messages. The hub must still send them, because the
-                // library detects gaps from their sequence numbers. `origin` identifies the server
-                // that a message was published on.
+                // library needs every sequence number to detect gaps. `origin` identifies the
+                // server that a message was published on.
                 (Incoming::Message(m), Some(identity))
                     if m.from == identity.name && m.origin == identity.origin => {}
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
@@ -627,7 +634,7 @@ fn ok_line(format: OutputFormat, summary: String) -> Vec<u8> {
     lines
 }
 
-/// Returns `name`, followed by the account in parentheses if it differs.
+/// Returns `name`, followed by the account in parentheses if the account has a different name.
 pub(crate) fn display_name(name: &str, account: Option<&str>) -> String {
     match account.filter(|account| !account.eq_ignore_ascii_case(name)) {
         Some(account) => format!("{name} ({account})"),
@@ -635,7 +642,7 @@ pub(crate) fn display_name(name: &str, account: Option<&str>) -> String {
     }
 }
 
-/// Converts `error`, adding a `/login` hint if the command requires a login.
+/// Converts `error`, adding a suggestion to use `/login` if the command requires a login.
 fn to_failure(error: Error) -> Failure {
     let mut failure = Failure::from(error);
     if failure.denial == Some(DenialReason::LoginRequired) {
@@ -644,6 +651,7 @@ fn to_failure(error: Error) -> Failure {
     failure
 }
 
+/// Returns a future that fails immediately with `error`.
 fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
     async {
         Outcome {
@@ -654,6 +662,7 @@ fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
     .boxed_local()
 }
 
+/// Boxes `future`, converting its error into a failed [`Outcome`].
 fn catch_errors(
     future: impl std::future::Future<Output = Result<Outcome, Error>> + 'static,
 ) -> LocalBoxFuture<'static, Outcome> {

@@ -38,7 +38,8 @@ use std::time::{Duration, Instant};
 const QUEUE_CAPACITY: usize = 1_000_000;
 /// Interval between calls to [`App::tick`].
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// Time spent on incoming messages before checking for input again: about a quarter of a frame.
+/// Maximum time spent on incoming messages before checking for input again: about a quarter of a
+/// frame.
 const INCOMING_BUDGET: Duration = Duration::from_millis(3);
 /// Time allowed for a graceful shutdown after a signal.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
@@ -57,7 +58,7 @@ struct CompletedLine {
     /// Whether the client was disconnected when the line started.
     offline: bool,
     line: String,
-    /// The recipient of text when the line was entered.
+    /// The channel or user that was the recipient of message text when the line was entered.
     target: Option<Target>,
     /// The conversation in which the line was entered.
     source: ConversationKind,
@@ -204,8 +205,8 @@ fn identity(session: &Session) -> Identity {
     }
 }
 
-/// Returns all channels to join at startup (from the previous session, the configuration and the
-/// command line), and separately those from the command line.
+/// Returns two lists: all channels to join at startup, and the subset given on the command line.
+/// The others come from the previous session and the configuration file.
 fn startup_channels(
     config: &Config,
     cli_channels: &[String],
@@ -247,9 +248,9 @@ struct EventLoop {
     running_lines: FuturesUnordered<LineFuture>,
     queued_queries: VecDeque<Query>,
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
-    /// Whether a line is running that blocks all later lines.
+    /// Whether an exclusive line is running. Later lines must wait until it completes.
     exclusive_running: bool,
-    /// The text of the line that blocks later lines. It is reported if the user quits before it
+    /// The text of the running exclusive line. It is reported if the user quits before it
     /// completes.
     exclusive_line: Option<String>,
     /// Whether the state saved by the previous session has been restored.
@@ -261,6 +262,8 @@ struct EventLoop {
 }
 
 impl EventLoop {
+    /// Starts joining the startup `channels`. This runs like an exclusive input line with empty
+    /// text.
     fn join(&mut self, channels: Vec<Pattern>) {
         let (line, target, source) = (String::new(), None, ConversationKind::Hub);
         self.exclusive_running = true;
@@ -343,7 +346,7 @@ impl EventLoop {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         self.app.set_now(now());
-        // The identity can only have changed if there is a connection event.
+        // The identity changes only together with a connection event.
         if matches!(incoming, Incoming::Event(_)) {
             self.app.set_identity(identity(&self.session));
         }
@@ -486,8 +489,8 @@ impl EventLoop {
             Execution::Concurrent(outcome) => (false, outcome),
         };
 
-        // `/query` switches conversations immediately, whereas `/join` waits for the hub's
-        // confirmation.
+        // `/query NAME` switches to the direct conversation immediately, whereas `/join` waits for
+        // the hub's confirmation.
         let new_target = self
             .session
             .target()
@@ -572,7 +575,7 @@ impl EventLoop {
             .retain(|pattern| !inbox.is_joined(pattern.as_str()));
         self.app.restore(&self.saved);
         let labels = std::mem::take(&mut self.initial_labels);
-        // Do not override a conversation that the user has already selected.
+        // Index 0 is the initial conversation. Stay in any other, because the user has selected it.
         if self.app.active_index == 0 {
             self.app.activate_initial(&labels);
         }

@@ -1,4 +1,4 @@
-//! Exclusive access to the terminal device.
+//! Manages the terminal's modes and writes frames to it.
 //!
 //! The terminal is switched to raw mode and the alternate screen on startup, and restored on exit,
 //! even after a signal or panic.
@@ -107,8 +107,8 @@ impl Screen {
         )
     }
 
-    /// Enables mouse capture if configured, or disables it so that the terminal's own selection
-    /// works.
+    /// Turns mouse capture on or off. It is turned on only if the configuration allows it. While it
+    /// is off, the terminal's own text selection works.
     pub(super) fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
         if on && self.options.mouse {
             execute!(self.terminal.backend_mut(), EnableMouseCapture)
@@ -122,8 +122,8 @@ impl Screen {
         self.needs_full_redraw = true;
     }
 
-    /// Restores the terminal and stops the process, then re-enters full-screen mode when it is
-    /// continued.
+    /// Restores the terminal and suspends the process. Re-enters full-screen mode when the process
+    /// is resumed.
     pub(super) fn suspend(&mut self) -> io::Result<()> {
         restore_terminal();
         let pid = rustix::process::getpid();

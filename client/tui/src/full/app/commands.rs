@@ -17,7 +17,7 @@ pub(crate) struct LineResult {
     pub output: String,
     /// Error messages.
     pub failures: Vec<String>,
-    /// Whether the line may have taken effect despite the failure, because no reply arrived.
+    /// Whether the line may have taken effect even though it failed, as after a timeout.
     pub in_doubt: bool,
     /// The recipient and text of a sent direct message.
     pub sent_direct: Option<(String, String)>,
@@ -66,6 +66,8 @@ impl App {
         }
     }
 
+    /// Submits `line`: runs it here if it is a local command, and otherwise emits an effect that
+    /// executes it. Prompts first if it is a `/login` without a password.
     pub(super) fn send(&mut self, line: String) {
         if let Some(name) = needs_password_prompt(&line) {
             self.active_mut().draft.take();
@@ -82,6 +84,8 @@ impl App {
         self.active_mut().draft.take();
         self.record_history(&line);
         self.active_mut().scroll_to_newest();
+        // `/part` is the IRC name for unsubscribing. The conversation with anonymous senders has no
+        // subscription, so it is simply closed.
         let is_part_without_args =
             hub_op(&line) == Some(Op::Unsubscribe) && !line.trim().contains(' ');
         if is_part_without_args && self.active().kind == ConversationKind::Anonymous {
@@ -110,8 +114,9 @@ impl App {
         });
     }
 
-    /// Fills in implied arguments: the pattern for a bare `/part`, and the server for `/msg NAME`
-    /// if that user has a conversation.
+    /// Fills in omitted arguments. `/part` without arguments gets the active conversation's
+    /// pattern. `/msg NAME` becomes `/msg NAME@SERVER` if an open conversation records that user's
+    /// server.
     fn expand_arguments(&self, line: String) -> String {
         let Some((word, rest)) = split_slash_command(&line) else {
             return line;
@@ -173,7 +178,7 @@ impl App {
         result: LineResult,
     ) {
         let source_index = self.conversations.iter().position(|c| c.kind == *source);
-        // Fall back to the hub conversation if the source was closed.
+        // If the source was closed, use the conversation for hub notices, which is at index 0.
         let index = source_index.unwrap_or(0);
         let now = self.now;
 
@@ -182,6 +187,7 @@ impl App {
                 self.invalidate_topics();
             }
             if matches!(op, Op::Who | Op::Subscribe | Op::Name) {
+                // Refresh the member list on the next tick.
                 self.conversations[index].members_polled_at = 0;
             }
         }
@@ -230,7 +236,7 @@ impl App {
         }
     }
 
-    /// Runs a full-screen command with the arguments `rest`.
+    /// Runs a command that only the full-screen interface implements, with the arguments `rest`.
     pub(crate) fn run_local(&mut self, op: LocalOp, rest: &str) {
         match op {
             // The parser turns these into other actions.

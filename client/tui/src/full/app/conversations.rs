@@ -8,8 +8,8 @@ use crate::parser::Target;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 
-/// Maximum number of direct conversations. At the limit, a new sender evicts an idle conversation.
-/// If there is none, the message goes to the hub conversation.
+/// Maximum number of direct conversations. At the limit, a message from a new sender evicts an idle
+/// conversation. If no conversation is idle, the message is displayed among the hub's notices.
 const MAX_DIRECT_CONVERSATIONS: usize = 500;
 /// Size limit of all scrollbacks together: several days of traffic for a busy team.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
@@ -40,8 +40,8 @@ impl App {
             }
             Target::User(name) => {
                 let index = self.open_direct(name);
-                // Look up the server of a bare name again, because another user may have taken the
-                // name.
+                // If the name has no `@SERVER` suffix, look up the server again, because the name
+                // may now belong to a different user.
                 if split_user(name).1.is_none() {
                     self.conversations[index].server = None;
                     self.send_query(Query::UserServer(name.clone()));
@@ -52,8 +52,8 @@ impl App {
         }
     }
 
-    /// Returns the index of the conversation for a channel: an exact match, or else the first
-    /// matching pattern.
+    /// Returns the index of the conversation for channel `name`. If the channel has no conversation
+    /// of its own, returns the first one whose pattern matches it.
     pub(crate) fn find_channel(&self, name: &str) -> Option<usize> {
         let is_exact = |conversation: &Conversation| match &conversation.kind {
             ConversationKind::Channel(pattern) => pattern.as_str() == name,
@@ -79,8 +79,8 @@ impl App {
 
     /// Returns the index of the direct conversation for `NAME` or `NAME@SERVER`.
     ///
-    /// A qualified name matches a conversation on that server, or else one whose server is unknown.
-    /// A bare name matches regardless of the server.
+    /// `NAME@SERVER` matches the conversation with that user on that server, or else one whose
+    /// server is unknown. A bare `NAME` matches regardless of the server.
     pub(super) fn find_direct(&self, name: &str) -> Option<usize> {
         let (bare, server) = split_user(name);
         let is_named = |c: &Conversation, name: &str| {
@@ -121,7 +121,8 @@ impl App {
         index
     }
 
-    /// Returns the conversation for an incoming direct message, or `None` if the limit is reached.
+    /// Finds or creates the conversation for an incoming direct message. Returns `None` if
+    /// [`MAX_DIRECT_CONVERSATIONS`] is reached.
     ///
     /// A conversation with a draft is never reassigned to another server, so that the draft cannot
     /// reach the wrong user.
@@ -131,7 +132,8 @@ impl App {
         server: Option<&str>,
     ) -> Option<usize> {
         // Scripts get a new generated name on every connection, so all such senders share one
-        // conversation. The exception is a sender that the user has written to, which has its own.
+        // conversation. A sender gets a separate conversation only after the user has written to
+        // it.
         if is_anonymous(name) && self.find_direct(name).is_none() {
             return Some(self.open_anonymous());
         }
@@ -177,7 +179,8 @@ impl App {
         Some(index)
     }
 
-    /// Returns the index of the anonymous conversation, creating it if necessary.
+    /// Returns the index of the conversation shared by all anonymous senders, creating it if
+    /// necessary.
     fn open_anonymous(&mut self) -> usize {
         let existing = self
             .conversations
@@ -189,7 +192,7 @@ impl App {
     /// Restores the anonymous messages saved by the previous session.
     pub(crate) fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
         for saved in messages {
-            // The file may have been edited.
+            // Skip invalid JSON, which can occur if the state file was edited by hand.
             let Ok(data) = RawValue::from_string(saved.data.clone()) else {
                 continue;
             };
@@ -202,7 +205,8 @@ impl App {
     }
 
     /// Returns `true` if another direct conversation can be added. At the limit, evicts the idle
-    /// conversation that has been inactive the longest.
+    /// conversation whose last entry is oldest. A conversation is idle if it is not pinned and has
+    /// no unread messages and no draft.
     fn reserve_direct_slot(&mut self) -> bool {
         let is_direct = |c: &Conversation| matches!(c.kind, ConversationKind::Direct(_));
         if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
@@ -264,8 +268,8 @@ impl App {
         }
     }
 
-    /// Synchronizes the channel conversations with the subscribed `patterns`. Returns the index of
-    /// the last one added, if any.
+    /// Adds and removes channel conversations to match the subscribed `patterns`. Returns the index
+    /// of the last conversation added, if any.
     pub(crate) fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
         let is_unsubscribed = |c: &Conversation| match &c.kind {
             ConversationKind::Channel(pattern) => !patterns.contains(pattern),
@@ -345,7 +349,8 @@ impl App {
         }
     }
 
-    /// Enforces [`MAX_TOTAL_BYTES`] by repeatedly halving the largest inactive scrollback.
+    /// Enforces [`MAX_TOTAL_BYTES`] by repeatedly halving the largest scrollback, except that of
+    /// the active conversation.
     pub(super) fn enforce_memory_limit(&mut self) {
         let size = |c: &Conversation| c.scrollback.bytes();
         let now = self.now;

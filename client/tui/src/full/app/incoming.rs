@@ -14,8 +14,8 @@ use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::protocol::event::Direct;
 use serde_json::value::RawValue;
 
-/// How long after the last input the user is presumed to be watching, unless the terminal reports
-/// that it lost focus.
+/// How long after the last input the user is presumed to be watching the screen, unless the
+/// terminal reports that it lost focus.
 const ATTENTION_WINDOW_MS: i64 = 10_000;
 
 /// The importance of a message, which determines whether it rings the bell.
@@ -76,7 +76,8 @@ impl App {
         }
     }
 
-    /// Converts a channel message for display, marking own messages and mentions.
+    /// Converts a channel message for display, recording whether the user sent it or is mentioned
+    /// in it.
     pub(super) fn prepare_message(&self, message: Message) -> ChatMessage {
         let own = self.is_own(&message);
         let message = ChatMessage::from_message(message);
@@ -93,7 +94,8 @@ impl App {
         }
     }
 
-    /// Returns `true` if the payload contains the user's name or a highlight word.
+    /// Returns `true` if the payload contains the user's name or a word from the `highlight`
+    /// setting.
     fn is_mention(&self, raw: &str) -> bool {
         mention::mentions_any(raw, std::slice::from_ref(&self.identity.name))
             || (!self.config.highlight.is_empty()
@@ -101,7 +103,7 @@ impl App {
     }
 
     fn handle_gap(&mut self, gap: &Gap) {
-        // Fall back to the hub conversation, at index 0.
+        // If the channel has no conversation, use the one for hub notices, which is at index 0.
         let index = self.find_channel(&gap.channel).unwrap_or(0);
         let now = self.now;
         if index == 0 {
@@ -183,7 +185,7 @@ impl App {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Direct(direct) => return self.handle_direct(direct),
-            // The subscription reports the same gap.
+            // Ignored here, because the same gap also arrives as `Incoming::Gap`.
             Event::Gap(_) => return,
             Event::Rejected(error) => {
                 let now = self.now;
@@ -196,7 +198,8 @@ impl App {
                 self.connection.lost_at = Some(self.connection.lost_at.unwrap_or(self.now));
                 self.cancel_queries();
             }
-            // The notice may be about a server leaving, so refresh the server list.
+            // The notice may announce that a server is leaving the cluster, so refresh the server
+            // list on the next tick.
             Event::Notice(ref notice) => {
                 self.poll_times.servers = 0;
                 if notice.code == "access" {
@@ -251,7 +254,8 @@ impl App {
         }
     }
 
-    /// Updates the client's identity, retaining the previous origin for [`Self::is_own`].
+    /// Updates the client's identity. Retains the previous origin (the ID of the connected server)
+    /// for [`Self::is_own`].
     pub(crate) fn set_identity(&mut self, identity: Identity) {
         if identity.origin != self.identity.origin {
             self.previous_origin = std::mem::take(&mut self.identity.origin);
@@ -267,6 +271,8 @@ impl App {
             && (message.origin == self.identity.origin || message.origin == self.previous_origin)
     }
 
+    /// Rings the bell for a message in conversation `index`, unless the conversation is muted, the
+    /// user is watching it or the bell policy excludes `urgency`.
     fn notify(&mut self, index: usize, urgency: Urgency) {
         if self.conversations[index].muted {
             return;

@@ -80,7 +80,7 @@ impl App {
         }
     }
 
-    /// Records user activity, which implies focus and clears the away status.
+    /// Records user activity. Also marks the terminal as focused and clears the away status.
     fn record_activity(&mut self) {
         self.last_input_at = self.now;
         if !self.focused {
@@ -277,7 +277,7 @@ impl App {
             .max(1)
     }
 
-    /// Scrolls up by `up` rows, or down if negative.
+    /// Scrolls up by `rows_up` rows, or down if it is negative.
     pub(super) fn scroll(&mut self, rows_up: isize) {
         let (width, height) = (
             self.last_frame.messages.width,
@@ -307,6 +307,8 @@ impl App {
         self.active_mut().scroll = position;
     }
 
+    /// Moves the cursor to the end of the line. If the key is End and there are unseen messages,
+    /// scrolls to the newest message instead.
     fn handle_line_end_key(&mut self, key: &KeyEvent) {
         let has_unseen = !self.active().scroll.is_following() || self.active().skipped > 0;
         if key.code == KeyCode::End && has_unseen {
@@ -320,8 +322,8 @@ impl App {
         self.active_mut().draft.editor_mut().move_cursor(to);
     }
 
-    /// Moves the cursor up or down one line. At the edge of the draft, recalls an input history
-    /// entry instead.
+    /// Moves the cursor up or down one line. If the draft has no more lines in that direction,
+    /// recalls an input history entry instead.
     fn move_or_recall(&mut self, up: bool) {
         if self.active().draft.is_at_edge(up) {
             self.recall_history(up);
@@ -460,6 +462,7 @@ impl App {
         }
     }
 
+    /// Starts a range selection at the cursor, or cancels the current one.
     fn toggle_selection_mark(&mut self) {
         if let Mode::Copy(selection) = &mut self.mode {
             selection.mark = if selection.mark.is_some() {

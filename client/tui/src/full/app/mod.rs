@@ -25,7 +25,7 @@ pub(super) use commands::LineResult;
 pub(super) use queries::{NameCache, Query, QueryResult};
 use ratatui::layout::Rect;
 
-/// Capacity of the input history.
+/// Maximum number of lines in the input history.
 const MAX_HISTORY_LINES: usize = 1_000;
 /// How long a flash (a temporary message) stays in the status line.
 const FLASH_DURATION_MS: i64 = 4_000;
@@ -70,8 +70,8 @@ pub(super) struct Identity {
     pub account: Option<String>,
     /// The name of the connected server.
     pub server: String,
-    /// The ID with which that server labels the messages published on it. It changes when the
-    /// server restarts.
+    /// The ID that the connected server attaches to every message published through it. It changes
+    /// when the server restarts.
     pub origin: String,
 }
 
@@ -168,7 +168,8 @@ pub(super) struct App {
     /// The [`Identity::origin`] of the previously connected server.
     previous_origin: String,
     pub connection: ConnectionStatus,
-    /// All conversations in list order. Index 0 is always the hub conversation.
+    /// All conversations in list order. Index 0 is always the hub conversation, which displays the
+    /// hub's notices.
     pub conversations: Vec<Conversation>,
     /// The index of the displayed conversation.
     pub active_index: usize,
@@ -186,18 +187,21 @@ pub(super) struct App {
     pub last_frame: FrameLayout,
     /// Whether the connection is permanently closed.
     pub closed: bool,
-    /// When the running command started, if later input lines have to wait for it.
+    /// When the command that is blocking later input lines started, or `None` if there is no such
+    /// command.
     pub sending_since: Option<i64>,
     /// Converts a timestamp to local time. Replaced in tests.
     pub clock: fn(i64) -> chrono::NaiveDateTime,
     now: i64,
     last_input_at: i64,
+    /// When Ctrl-C was last pressed. Cleared by other keys.
     interrupted_at: Option<i64>,
     last_bell_at: i64,
     /// The index of the conversation that received the last channel message, cached to speed up the
     /// next lookup.
     last_channel_index: usize,
     focused: bool,
+    /// Whether mouse capture is currently disabled for copy mode.
     mouse_released: bool,
     poll_times: queries::PollTimes,
     effects: Vec<Effect>,
@@ -209,7 +213,7 @@ pub(super) struct Away {
     /// The away message. The hub has no away status, so this is stored as the user's welcome text,
     /// which other users see in `/whois`.
     pub text: String,
-    /// The welcome text to restore on return. `None` until the hub has replied.
+    /// The welcome text to restore when the user returns. `None` until the hub has reported it.
     pub previous_welcome: Option<String>,
 }
 
@@ -254,9 +258,10 @@ impl App {
         }
     }
 
-    /// Switches to the conversation that a command selected or created. The command was typed in
-    /// `source`. If the user has since left that conversation or started typing, stays in the
-    /// current one.
+    /// Switches to the conversation that a command selected (`target`) or created (`created`).
+    ///
+    /// Does not switch if the user has since started typing or has left `source`, the conversation
+    /// in which the command was typed.
     pub(super) fn switch_after_command(
         &mut self,
         source: &ConversationKind,
@@ -362,8 +367,8 @@ impl App {
         self.conversations[0].push_notice(self.now, text);
     }
 
-    /// Activates the first existing conversation among `labels`. Text typed during startup is moved
-    /// there from the hub conversation, which cannot send messages.
+    /// Activates the first existing conversation among `labels`. Moves any text typed during
+    /// startup into that conversation, because messages cannot be sent from the hub conversation.
     pub(super) fn activate_initial(&mut self, labels: &[String]) {
         let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
         let Some(index) = labels

@@ -1,5 +1,7 @@
-//! Issues background queries and applies their results. The queries fetch the latency, servers,
-//! channel members, topics, history and names for completion, and set the away status.
+//! Issues background queries and applies their results.
+//!
+//! The queries measure latency, set the away status, and fetch the server list, channel members,
+//! topics, history and the names used for tab completion.
 
 use super::{App, Away};
 use crate::full::input::completion::ArgType;
@@ -51,7 +53,8 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    /// Returns `true` for the queries issued once per joined channel, which can be numerous.
+    /// Returns `true` for history and topic queries. They can be numerous, because they are issued
+    /// for every joined channel.
     pub(crate) fn is_low_priority(&self) -> bool {
         matches!(self, Query::History(_) | Query::Topic(_))
     }
@@ -63,7 +66,7 @@ pub(crate) enum QueryResult {
     /// The round-trip time in microseconds.
     Ping(u64),
     Servers(Vec<String>),
-    /// A user's name and server, which is `None` if the user is not connected.
+    /// A user's name and server. The server is `None` if the user is not connected.
     UserServer(String, Option<String>),
     Members(String, Vec<Member>),
     Topic(String, TopicReply),
@@ -80,13 +83,14 @@ pub(crate) enum QueryResult {
     NoData(Query),
 }
 
-/// Names fetched from the hub for completion.
+/// Names fetched from the hub for tab completion.
 #[derive(Debug, Default)]
 pub(crate) struct NameCache {
     pub channels: Vec<String>,
     pub users: Vec<String>,
     pub services: Vec<String>,
-    /// The line and cursor offset of a completion that is waiting for names.
+    /// The draft line and cursor offset at which Tab was pressed, if that completion is still
+    /// waiting for names.
     pub(super) pending_completion: Option<(String, usize)>,
     /// When the channel, user and service lists were last requested.
     requested_at: [i64; 3],
@@ -167,7 +171,7 @@ impl App {
         }
     }
 
-    /// Marks all topics as stale.
+    /// Marks all topics as stale, so that they are fetched again.
     pub(super) fn invalidate_topics(&mut self) {
         for conversation in &mut self.conversations {
             conversation.topic_polled_at = 0;
@@ -274,7 +278,8 @@ impl App {
         });
     }
 
-    /// Requests the names that complete `arg_type`, unless the cached list is still fresh.
+    /// Requests the completion candidates for an argument of `arg_type`, unless the cached list is
+    /// still fresh.
     pub(super) fn fetch_names(&mut self, arg_type: ArgType) {
         let (slot, query) = match arg_type {
             ArgType::Channel => (0, Query::Channels),

@@ -1,4 +1,5 @@
-//! Tab completion, the conversation switcher, history search and scrollback search.
+//! Handles tab completion, the conversation switcher (a fuzzy finder), and searches of the input
+//! history and the scrollback.
 
 use super::{App, Mode};
 use crate::full::input::completion::{
@@ -120,8 +121,8 @@ impl App {
         )
     }
 
-    /// Returns user names for completion: recent senders, direct conversations, channel members,
-    /// then all connected clients.
+    /// Returns user names for completion, in this order: recent senders, users with a direct
+    /// conversation, channel members and all other connected clients.
     fn user_names(&self) -> Vec<String> {
         let active = self.active();
         let senders = active
@@ -148,7 +149,8 @@ impl App {
         unique(names)
     }
 
-    /// Opens the switcher, listing conversations with mentions and unread messages first.
+    /// Opens the switcher. Conversations with mentions are listed first, followed by those with
+    /// other unread messages.
     pub(super) fn open_switcher(&mut self) {
         self.mode = Mode::Switcher(Picker::new(self.switcher_names()));
     }
@@ -260,6 +262,7 @@ impl App {
     }
 }
 
+/// Removes duplicates, preserving the order.
 fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut seen = std::collections::HashSet::new();
     names.filter(|name| seen.insert(name.clone())).collect()

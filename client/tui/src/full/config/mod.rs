@@ -41,13 +41,13 @@ pub(super) struct Config {
     /// Whether to capture the mouse for scrolling and clicking. The terminal's own selection then
     /// requires Shift.
     pub mouse: bool,
-    /// Maximum number of entries per conversation, from 100 to 1,000,000. Each takes a few hundred
-    /// bytes.
+    /// Maximum number of scrollback entries per conversation, from 100 to 1,000,000. Each entry
+    /// takes a few hundred bytes.
     pub scrollback: usize,
     /// Number of messages to fetch when joining a channel, from 0 to 1,000.
     pub history_limit: u32,
-    /// Sending a message with more lines than this requires confirmation. From 0 (always confirm)
-    /// to 1,000.
+    /// Maximum number of lines that a message can have without requiring confirmation, from 0
+    /// (always confirm) to 1,000.
     pub paste_lines: usize,
     /// The `strftime` format of timestamps, at most 12 columns wide. Empty to hide them.
     pub time_format: String,
@@ -104,7 +104,7 @@ type Value<'a> = &'a Spanned<DeValue<'a>>;
 /// Validates a value and stores it in the configuration.
 type Setter = fn(&mut Config, Value<'_>) -> Result<(), ConfigError>;
 
-/// All top-level keys, including the `[keys]` table.
+/// All top-level keys, including the `[keys]` table. The `people` key controls the member list.
 const OPTIONS: &[(&str, Setter)] = &[
     ("name", |config, value| {
         values::name(value).map(|name| config.name = name)

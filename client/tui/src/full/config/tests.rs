@@ -10,7 +10,8 @@ use proptest::prelude::*;
 fn empty_file_and_example_yield_defaults() {
     assert_eq!(parse(""), Ok(Config::default()));
     assert_eq!(parse(EXAMPLE), Ok(Config::default()));
-    // Commented-out settings have no space after the `#`, unlike prose.
+    // In the example, a commented-out setting has no space after the `#`, whereas an explanatory
+    // comment does.
     let is_setting = |line: &str| line.starts_with('#') && !line.starts_with("# ");
     let uncomment = |text: &str| {
         if is_setting(text) {

@@ -1,8 +1,8 @@
 //! Color themes: a style for each interface element and a color for each user name.
 //!
 //! The terminal's default foreground and background are left unchanged. Interface elements use only
-//! the 16 ANSI colors, which users can customize. Names use a readable subset of the 256-color
-//! palette.
+//! the 16 ANSI colors, which users can customize. User names are colored from the 256-color
+//! palette, restricted to the colors that are easy to read.
 
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use ratatui::style::{Color, Modifier, Style};
@@ -33,7 +33,7 @@ pub(crate) const CHOICES: &[(&str, ThemeChoice)] = &[
 enum NamePalette {
     /// No colors; names are bold.
     Plain,
-    /// The eight basic colors, extended with modifiers.
+    /// The eight basic colors, combined with bold or underline to provide more variants.
     Basic(&'static [(Color, Modifier)]),
     /// Indices into the 256-color palette.
     Indexed(&'static [u8]),
@@ -44,14 +44,14 @@ enum NamePalette {
 pub(crate) struct Theme {
     /// Message text.
     pub text: Style,
-    /// Secondary text, such as hints and counts.
+    /// Secondary text, such as usage tips and counts.
     pub dim: Style,
     /// Timestamps.
     pub time: Style,
     /// The user's own name.
     pub own: Style,
     pub notice: Style,
-    /// Markers for missing messages.
+    /// Markers for missing messages. Also used for messages of priority 4 (high).
     pub gap: Style,
     pub error: Style,
     /// Messages that mention the user.
@@ -255,8 +255,8 @@ fn palette_index(name: &str, length: usize) -> usize {
     let step =
         |hash: u64, byte: u8| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(PRIME);
     let hash = name.bytes().fold(BASIS, step);
-    // Fold in the high half, because FNV's low bits do not depend on the high bits of the input
-    // bytes.
+    // XOR the high 32 bits into the low ones, because FNV's low bits do not depend on the high bits
+    // of the input bytes.
     ((hash ^ (hash >> 32)) % length as u64) as usize
 }
 

@@ -20,11 +20,12 @@ use unicode_width::UnicodeWidthStr;
 const MAX_TIME_COLUMNS: usize = 12;
 /// Maximum size of the timestamp format string.
 const MAX_TIME_FORMAT_BYTES: usize = 64;
-/// Maximum number of highlight words, because every message is searched for each of them.
+/// Maximum number of words in the `highlight` setting. It is limited because every message is
+/// searched for each word.
 const MAX_HIGHLIGHT_WORDS: usize = 100;
 /// Maximum length of a highlight word.
 const MAX_WORD_CHARS: usize = 100;
-/// Maximum number of channels in `join`.
+/// Maximum number of channels in the `join` setting.
 const MAX_JOIN_CHANNELS: usize = 1000;
 /// The valid range of `away-after`.
 const AWAY_AFTER_RANGE: RangeInclusive<Duration> =

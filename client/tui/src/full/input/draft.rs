@@ -119,8 +119,8 @@ impl Draft {
             .move_cursor(CursorMove::Jump(to_u16(row), to_u16(column)));
     }
 
-    /// Returns `true` if the cursor is on the first line. If `first` is `false`, checks for the
-    /// last line instead.
+    /// Returns `true` if the cursor is on the first line (when `first` is `true`) or on the last
+    /// line (when it is `false`).
     pub(crate) fn is_at_edge(&self, first: bool) -> bool {
         let row = self.editor.cursor().0;
         if first {
@@ -169,7 +169,8 @@ impl Draft {
         self.browsing = Some((next, stashed));
     }
 
-    /// Returns the number of rows needed at a width of `columns`, at most `max_rows`.
+    /// Returns the number of rows needed to display the draft at a width of `columns`, capped at
+    /// `max_rows`.
     pub(crate) fn height(&self, columns: usize, max_rows: usize) -> usize {
         // Reserve a column for the cursor after the last character.
         let columns = columns.saturating_sub(1);

@@ -63,13 +63,14 @@ fn score(query: &[char], item: &str) -> Option<i32> {
         .collect();
     let chars: Vec<char> = chars.into_iter().map(fold_case).collect();
 
-    // `ends[i]` is the best score for the query so far with its last character matched at `i`.
+    // `scores[i]` is the best score for the query characters processed so far, given that the last
+    // of them is matched at index `i`.
     let mut scores: Vec<Option<i32>> = Vec::new();
     for (query_index, expected) in query.iter().enumerate() {
         let mut next_scores = vec![None; chars.len()];
         let mut best_distant = None;
         for index in 0..chars.len() {
-            // All earlier matches that are further back than the maximum gap have the same penalty.
+            // All earlier matches at a distance of `MAX_GAP_PENALTY` or more have the same penalty.
             // Only the best of them matters, so keep a running maximum instead of rescanning them.
             if let Some(from) = index
                 .checked_sub(points::MAX_GAP_PENALTY + 1)
@@ -98,8 +99,11 @@ fn score(query: &[char], item: &str) -> Option<i32> {
     best.map(|best| best + exact_bonus)
 }
 
-/// Returns the best score with which the previous query character can be matched before `index`.
-/// The score includes the gap penalty, or the bonus for a consecutive match.
+/// Returns the best score with which the previous query character can be matched before `index`,
+/// including the gap penalty or the bonus for a consecutive match.
+///
+/// `best_distant` is the best of the `scores` that are far enough back to incur the maximum
+/// penalty.
 fn best_predecessor(
     scores: &[Option<i32>],
     best_distant: Option<i32>,
@@ -118,7 +122,7 @@ fn best_predecessor(
 
 /// Returns the bonus for a match at `index`.
 fn position_bonus(chars: &[char], index: usize) -> i32 {
-    // Skip leading sigils such as `#` and `@` when locating the start.
+    // The item starts after any leading punctuation, such as `#` or `@`.
     if chars[..index].iter().all(|c| !c.is_alphanumeric()) {
         return points::START;
     }
@@ -227,8 +231,8 @@ impl Picker {
         self.matches.is_empty()
     }
 
-    /// Returns up to `height` matches around the selection, each as its unfiltered index, its text
-    /// and whether it is selected.
+    /// Returns up to `height` matches around the selection. Each is a tuple of its index in the
+    /// unfiltered list, its text and whether it is selected.
     pub(crate) fn rows(&self, height: usize) -> impl Iterator<Item = (usize, &str, bool)> {
         // Center the selection, except near either end of the list.
         let last = self.matches.len().saturating_sub(height);

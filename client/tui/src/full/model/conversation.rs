@@ -1,4 +1,4 @@
-//! A conversation: its scrollback, unread counts and draft.
+//! The state of one conversation, including its scrollback, unread counts and draft.
 
 use super::entry::{ChatMessage, EntryKind};
 use super::scroll_position::ScrollPosition;
@@ -7,12 +7,13 @@ use crate::full::input::draft::Draft;
 use crate::parser::Target;
 use hubbub_shared::names::Pattern;
 
-/// The name of the hub conversation. It is not a valid channel or user name.
+/// The name of the conversation that displays the hub's notices. It cannot collide with a channel
+/// or user name.
 pub(crate) const HUB_NAME: &str = "(hub)";
 /// The name of the conversation shared by all anonymous senders.
 const ANONYMOUS_NAME: &str = "(anonymous)";
 
-/// What a conversation is with: the hub, a channel or other users.
+/// The other party of a conversation: the hub, a channel or other users.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ConversationKind {
     /// The hub itself: notices, service requests and command output.
@@ -135,8 +136,8 @@ impl Conversation {
         match &self.kind {
             ConversationKind::Hub | ConversationKind::Anonymous => None,
             ConversationKind::Channel(_) => self.channel().map(Target::Channel),
-            // Include the other user's server if it is known. The hub would look for a bare name on
-            // the server that we are connected to first, and might find a different user there.
+            // Include the other user's server if it is known. Given only a name, the hub searches
+            // our own server first, and might find a different user there.
             ConversationKind::Direct(name) => Some(Target::User(match &self.server {
                 Some(server) if !name.contains('@') => format!("{name}@{server}"),
                 _ => name.clone(),
@@ -193,7 +194,8 @@ impl Conversation {
         self.scroll_to_newest();
     }
 
-    /// Updates `skipped` after a frame that displayed `visible` entries.
+    /// Records a frame that displayed `visible` entries. New messages that did not fit are added to
+    /// `skipped`.
     pub(crate) fn record_frame(&mut self, visible: usize) {
         let undrawn = std::mem::take(&mut self.undrawn);
         if self.scroll.is_following() {

@@ -11,11 +11,12 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// Minimum size of a JSON payload whose highlighted text is cached, because formatting it costs
-/// more than drawing it.
+/// Minimum size of a JSON payload whose highlighted text is cached. From this size on, formatting
+/// the payload costs more than drawing it.
 const JSON_CACHE_MIN_BYTES: usize = 2 << 10;
 
-/// Maximum displayed size of a title, and of all tags and links together.
+/// Maximum displayed size of a message's prefix (its title) and of its suffix (all its tags and
+/// links).
 const MAX_AFFIX_BYTES: usize = 2 << 10;
 
 /// Approximate size of an entry in bytes, excluding its strings.
@@ -27,10 +28,12 @@ pub(crate) struct Entry {
     /// Unique within the scrollback and increasing in insertion order. This can differ from display
     /// order, because fetched history is inserted before existing entries.
     pub id: u64,
-    /// Unix milliseconds: the hub's time for a message, otherwise the local time.
+    /// The time in Unix milliseconds, taken from the hub's clock for a message and from the local
+    /// clock otherwise.
     pub timestamp: i64,
     pub kind: EntryKind,
-    /// Whether the entry is expanded rather than folded.
+    /// Whether the entry is displayed in full. If not, JSON is folded to one line and long text is
+    /// truncated.
     pub expanded: bool,
 }
 
@@ -42,7 +45,7 @@ pub(crate) enum EntryKind {
     Error(Box<str>),
     /// Multi-line command output.
     Reply(Box<str>),
-    /// A description of missing messages.
+    /// A marker that describes missed messages.
     Gap(Box<str>),
 }
 
@@ -112,7 +115,7 @@ impl Entry {
     }
 }
 
-/// The prefix that marks a message as an action (XEP-0245).
+/// The prefix that marks a message as an IRC-style action, such as `/me waves` (XEP-0245).
 pub(crate) const ACTION_PREFIX: &str = "/me ";
 
 impl ChatMessage {

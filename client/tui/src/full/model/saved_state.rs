@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const MAX_LIST_LEN: usize = 1000;
 /// Maximum total size of the names in one list.
 const MAX_LIST_BYTES: usize = 256 * MAX_LIST_LEN;
-/// Maximum number of server entries. The least recently used are dropped.
+/// Maximum number of server entries. The least recently used entries are dropped first.
 pub(crate) const MAX_SERVERS: usize = 100;
 /// Maximum file size, enforced by dropping the least recently used entries. A single entry is at
 /// most half this size.
@@ -64,7 +64,7 @@ pub(crate) struct StateStore {
     server: String,
     /// The most recently saved state, used to skip redundant writes.
     saved: SavedState,
-    /// Whether the current series of failures has been reported.
+    /// Whether a failure has been reported since the last successful save.
     failure_reported: bool,
 }
 
@@ -129,7 +129,7 @@ impl StateStore {
 
 const FILE_NAME: &str = "terminal.json";
 
-/// The contents of the state file, ordered from least to most recently used.
+/// The contents of the state file. Its entries are ordered from least to most recently used.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 struct StateFile {
     #[serde(default)]
@@ -142,10 +142,12 @@ struct ServerEntry {
     server: String,
     #[serde(default)]
     channels: Vec<String>,
+    /// The stored form of [`SavedState::users`].
     #[serde(default)]
     people: Vec<String>,
     #[serde(default)]
     muted: Vec<String>,
+    /// The stored form of [`SavedState::active`].
     #[serde(default)]
     current: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -226,7 +228,7 @@ fn is_valid_label(label: &str) -> bool {
 impl StateFile {
     /// Returns `None` if `text` is not a valid state file.
     fn parse(text: &[u8]) -> Option<StateFile> {
-        // serde would also deserialize a struct from an array.
+        // Require an object, because serde would also deserialize a struct from an array.
         let is_object = text.trim_ascii_start().starts_with(b"{");
         serde_json::from_slice(text).ok().filter(|_| is_object)
     }

@@ -14,7 +14,7 @@ pub(crate) enum ScrollPosition {
     Anchored {
         /// The entry's ID.
         id: u64,
-        /// The number of the entry's rows that are below the viewport.
+        /// How many rows of that entry are hidden below the viewport.
         rows_below: usize,
     },
 }
@@ -72,8 +72,8 @@ impl ScrollPosition {
         visible
     }
 
-    /// Returns the position `up` rows higher (lower if negative), clamped so that the viewport
-    /// stays filled.
+    /// Returns the position after scrolling up by `rows_up` rows, or down if it is negative. The
+    /// result is clamped so that the viewport stays filled.
     pub(crate) fn scrolled(
         self,
         rows_up: isize,
@@ -118,7 +118,8 @@ impl ScrollPosition {
         }
     }
 
-    /// Returns a position that shows entry `id` with about a third of the viewport below it.
+    /// Returns a position in which entry `id` is visible, about a third of the way up from the
+    /// bottom of the viewport.
     pub(crate) fn showing(
         id: u64,
         scrollback: &Scrollback,
@@ -160,6 +161,7 @@ impl ScrollPosition {
     }
 }
 
+/// Lays out the entry at `index` and returns its rows.
 fn layout_entry_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -> Vec<Row> {
     let previous = index
         .checked_sub(1)

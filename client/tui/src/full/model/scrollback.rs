@@ -1,9 +1,11 @@
-//! A conversation's entries, bounded in number and size by evicting the oldest.
+//! The scrollback buffer of a conversation. It limits the number and total size of its entries by
+//! evicting the oldest.
 
 use super::entry::{ChatMessage, Entry, EntryKind};
 use std::collections::{HashMap, HashSet, VecDeque};
 
-/// Size limit of one scrollback: about ten thousand typical messages, or a few of the largest.
+/// Size limit of one scrollback: about ten thousand typical messages, or a few messages of the
+/// maximum size.
 const MAX_BYTES: usize = 8 << 20;
 
 /// The entries of one conversation, oldest first.
@@ -18,8 +20,8 @@ pub(crate) struct Scrollback {
     max_fetched_seq: HashMap<Box<str>, u64>,
 }
 
-/// Capacity of `max_fetched_seq`, well above any cluster size. On overflow the map is cleared, so a
-/// fetched message may be displayed twice.
+/// Maximum number of origins in `max_fetched_seq`, well above any cluster size. On overflow the map
+/// is cleared, so a fetched message may be displayed twice.
 const MAX_ORIGINS: usize = 256;
 
 impl Scrollback {
@@ -127,8 +129,8 @@ impl Scrollback {
                 .iter()
                 .rposition(is_earlier)
                 .map_or(0, |before| before + 1);
-            // Within one origin, order by sequence number, because several messages can share a
-            // millisecond.
+            // Order messages from the same origin by sequence number, because several can have the
+            // same timestamp.
             let has_later_seq =
                 |e: &Entry| self::origin_seq(e).is_some_and(|(o, s)| *o == key.0 && *s > key.1);
             let index = self

@@ -12,7 +12,8 @@ pub(crate) fn mentions_any(raw: &str, words: &[String]) -> bool {
         .rev()
         .find(|&pos| raw.is_char_boundary(pos))
         .unwrap_or(0);
-    // Truncate long payloads, dropping a trailing backslash that would escape the closing quote.
+    // Truncate a long payload and add a closing quote. Drop trailing backslashes, which could
+    // escape that quote.
     let truncated;
     let raw = if end < raw.len() {
         truncated = format!("{}\"", raw[..end].trim_end_matches('\\'));
@@ -42,8 +43,8 @@ fn contains_word(text: &str, word: &str) -> bool {
     while let Some(pos) = find_ignore_case(text, word, from) {
         let end = pos + word.len();
         let is_word_char = |c: char| c.is_alphanumeric() || c == '_' || c == '-';
-        // A dot before the word makes it part of a longer name, but a dot after it may end a
-        // sentence.
+        // A dot before the word makes it part of a longer name. A dot after the word is allowed,
+        // because it may end a sentence.
         let before = text[..pos].chars().next_back();
         let after = text[end..].chars().next();
         if !before.is_some_and(|c| is_word_char(c) || c == '.') && !after.is_some_and(is_word_char)

@@ -20,7 +20,7 @@ pub(crate) const MAX_MARKS: usize = 4;
 #[cfg(test)]
 pub(crate) const MAX_CELL_BYTES: usize = 4 * (1 + MAX_MARKS);
 
-/// Marks truncated text.
+/// The character that ends truncated text.
 const ELLIPSIS: char = '…';
 
 /// The reason why a character must be replaced.
@@ -32,7 +32,8 @@ pub(crate) enum Unprintable {
     /// A control or bidirectional formatting character, or one whose width varies between
     /// terminals.
     Control,
-    /// An invisible character, or a combining mark that has no base or exceeds the limit.
+    /// An invisible character, or a combining mark that has no base character or exceeds
+    /// [`MAX_MARKS`].
     Hidden,
 }
 
@@ -43,7 +44,8 @@ enum CharClass {
     Visible(u16),
     /// A combining mark, which has no width of its own.
     Mark,
-    /// ZWJ and ZWNJ, which shape the letters of some scripts.
+    /// The zero-width joiner or non-joiner (ZWJ, ZWNJ), which controls how letters connect in some
+    /// scripts.
     Joiner,
     Unprintable(Unprintable),
 }
@@ -79,9 +81,9 @@ fn is_noncharacter(ch: char) -> bool {
     matches!(ch, '\u{fdd0}'..='\u{fdef}') || u32::from(ch) & 0xfffe == 0xfffe
 }
 
-/// Returns `true` for default-ignorable code points, except those that [`classify`] handles
-/// separately. They have no glyph, and terminals render the fillers among them 0, 1 or 2 columns
-/// wide.
+/// Returns `true` for Unicode's default-ignorable code points, except those that [`classify`]
+/// handles separately. They have no glyph, and terminals disagree on whether some of them (the
+/// Hangul fillers) are 0, 1 or 2 columns wide.
 fn is_ignorable(ch: char) -> bool {
     matches!(ch,
         '\u{ad}' | '\u{34f}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}' | '\u{180b}'..='\u{180f}'
@@ -210,8 +212,8 @@ fn char_width(ch: char) -> u16 {
     }
 }
 
-/// Iterates over the terminal cells of sanitized `text`: each visible character with its marks, and
-/// its width of 1 or 2.
+/// Iterates over the terminal cells of sanitized `text`. Each item is a visible character with its
+/// combining marks, paired with its width of 1 or 2 columns.
 ///
 /// A line feed is a separate item of width 0. Unsanitized text does not cause a panic, but its
 /// widths may differ from the terminal's.
@@ -230,7 +232,7 @@ impl<'a> Iterator for Cells<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        // Fast path: an ASCII character followed by another cannot have marks.
+        // Fast path: an ASCII character has no combining marks if the next character is ASCII too.
         let (len, width) = match *self.rest.as_bytes() {
             [] => return None,
             [b'\n', ..] => (1, 0),
@@ -329,7 +331,8 @@ mod tests {
             format!("e{}x", "\u{301}".repeat(MAX_MARKS))
         );
         assert_eq!(sanitize("\u{301}\u{302}a\n\u{303}b"), "a\nb");
-        // Conjoining jamo: the vowel and final share the cell of the wide initial consonant.
+        // A decomposed Hangul syllable: the vowel and the final consonant share the cell of the
+        // wide initial consonant.
         assert_eq!(
             cells("\u{1112}\u{1161}\u{11ab}").collect::<Vec<_>>(),
             [("\u{1112}\u{1161}\u{11ab}", 2)]
@@ -376,7 +379,7 @@ mod tests {
 
     #[test]
     fn every_cell_is_one_or_two_columns_wide() {
-        // The other planes are unassigned or for private use.
+        // The omitted ranges are unassigned or for private use.
         for ch in ('\0'..'\u{34000}').chain('\u{dffff}'..'\u{f0010}') {
             for text in [format!("{ch}"), format!("x{ch}")] {
                 let sanitized = sanitize(&text);

@@ -7,8 +7,8 @@ use super::sanitize::{Cells, cells};
 use hubbub_shared::encoding::escape::is_printable_ascii;
 use std::ops::Range;
 
-/// Maximum row width for the ASCII fast path. The fast path scans up to one row width for every
-/// row, so an unbounded width could make wrapping quadratic.
+/// Maximum row width for the ASCII fast path. That path scans a full row's worth of bytes even if
+/// the row ends earlier, so an unbounded width could make wrapping quadratic.
 const MAX_FAST_PATH_WIDTH: usize = 1024;
 
 /// Wraps sanitized `text` and returns the byte range of each row.
@@ -71,7 +71,8 @@ fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Opt
     let bytes = &text.as_bytes()[start..];
     let (row, following) = bytes.split_at_checked(width.min(MAX_FAST_PATH_WIDTH + 1))?;
     let (&overflow, following) = following.split_first()?;
-    // The first character that does not fit may be followed by combining marks.
+    // `overflow` is the first byte that does not fit. Use the general path if non-ASCII text
+    // follows it, because that may be a combining mark.
     if width > MAX_FAST_PATH_WIDTH
         || !is_printable_ascii(row)
         || !is_printable_ascii(&[overflow])

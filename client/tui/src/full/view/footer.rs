@@ -1,4 +1,4 @@
-//! The status line and the input box.
+//! Draws the status line and the input box.
 
 use super::layout::{Segment, draw_segments, pad_or_truncate};
 use super::sidebars::unread_badge;
@@ -103,7 +103,7 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
         };
         segments.push((servers, plain));
     }
-    // Show the indicator only for noticeable delays.
+    // Show "sending" only if the command has been running for at least a second.
     if app
         .sending_since
         .is_some_and(|since| app.now() - since >= 1_000)
@@ -127,8 +127,8 @@ fn format_latency(micros: u64) -> String {
     }
 }
 
-/// Lists the other conversations with unread messages. They may not be visible in the conversation
-/// list, which can be hidden or scrolled.
+/// Lists the other conversations with unread messages. The status line repeats them because the
+/// conversation list can be hidden or scrolled.
 fn unread_summary(app: &App) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
     let unread = app

@@ -18,7 +18,8 @@ use std::ops::Range;
 const MAX_FOLDED_ROWS: usize = 12;
 /// Maximum height of an expanded entry. Copying an entry still yields its full text.
 const MAX_EXPANDED_ROWS: usize = 1_000;
-/// Maximum amount of text laid out for a folded entry. This is more than its rows can display.
+/// Maximum amount of text laid out for a folded entry. This is more than [`MAX_FOLDED_ROWS`] can
+/// display.
 const MAX_FOLDED_BYTES: usize = 16 << 10;
 /// Maximum amount of text laid out for an expanded entry.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;
@@ -41,7 +42,7 @@ pub(crate) struct LayoutOptions<'a> {
     pub clock: fn(i64) -> NaiveDateTime,
     /// The search text to highlight.
     pub search: Option<&'a str>,
-    /// The name of the key that expands entries, for hints.
+    /// The name of the key that expands entries, which is displayed below truncated ones.
     pub expand_key: String,
 }
 
@@ -172,6 +173,8 @@ fn push_message(
     push_rows(&label, &body, text_style, entry, options, rows);
 }
 
+/// Appends the rows of a notice, an error or command output, with `marker` in place of a sender
+/// name.
 fn push_block(
     (marker, marker_style): (&str, Style),
     text: &str,
@@ -274,6 +277,7 @@ fn floor_boundary(text: &str, max_bytes: usize) -> usize {
         .unwrap_or(0)
 }
 
+/// Wraps `body` and appends its rows, followed by a note if it was truncated.
 fn push_rows(
     label: &SenderLabel,
     body: &Body,
@@ -401,8 +405,8 @@ fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> 
     ranges
 }
 
-/// Appends `range` of `text` as segments, layering the styles of `spans` and then of search matches
-/// over `base_style`.
+/// Appends `range` of `text` as segments. Each starts with `base_style`, overlaid with the style of
+/// its span, and then with `match_style` if it is a search match.
 fn push_segments(
     text: &str,
     range: Range<usize>,

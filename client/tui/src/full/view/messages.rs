@@ -1,4 +1,4 @@
-//! The title bar and the message pane.
+//! Draws the title bar and the message pane.
 
 use super::layout::{Row, draw_segments, horizontal_rule, pad_or_truncate};
 use crate::full::app::{App, Mode};
@@ -52,7 +52,7 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
         return Vec::new();
     }
     let height = usize::from(area.height);
-    // Clamp the scroll position, because a larger screen may now reach the newest entry.
+    // Clamp the scroll position, because after a resize the viewport may reach the newest entry.
     if matches!(app.mode, Mode::Typing) && !app.active().scroll.is_following() {
         let options = app.layout_options(usize::from(area.width));
         let position = app
@@ -62,7 +62,8 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
         app.active_mut().scroll = position;
     }
 
-    // Count the messages that this frame skips before building the indicator that reports them.
+    // Count the messages that scrolled past without being drawn. This must be done first, because
+    // the indicator below reports their number.
     let visible = app.active().scroll.visible_rows(
         &app.active().scrollback,
         &app.layout_options(usize::from(area.width)),
@@ -152,7 +153,8 @@ fn insert_unread_separator(
     else {
         return;
     };
-    // IDs cannot be compared, because history is inserted above entries with lower IDs.
+    // Search by position instead of comparing IDs, because fetched history has higher IDs than the
+    // newer entries below it.
     let newest_first = conversation.scrollback.iter().rev();
     let Some(first_unread) = newest_first
         .take_while(|entry| entry.id != last_read)

@@ -1,4 +1,5 @@
-//! Popups: the completion menu, pickers, key help and send confirmation.
+//! Draws the popups: the completion menu, the conversation switcher, the history search, the key
+//! help and the send confirmation.
 
 use super::layout::{Segment, draw_segments, pad_or_truncate};
 use crate::full::app::{App, Mode, SendConfirmation};
@@ -13,15 +14,15 @@ use ratatui::style::{Modifier, Style};
 
 /// Maximum number of visible list items.
 const MAX_ROWS: usize = 10;
-/// Maximum width of the help, for readability.
+/// Maximum width of the help popup, for readability.
 const HELP_COLUMNS: u16 = 84;
 /// Width of the key column in the help.
 const HELP_KEY_COLUMNS: usize = 24;
 /// Minimum width for placing descriptions beside their keys.
 const HELP_TWO_COLUMN_WIDTH: usize = 60;
 
-/// Draws the open popup, if any, and returns the cursor position if it has a text input. Lists end
-/// just above row `bottom`.
+/// Draws the open popup, if any. Returns the cursor position if the popup has a text input. List
+/// popups are placed just above row `bottom`.
 pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
     match &app.mode {
         Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,

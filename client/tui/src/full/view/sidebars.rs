@@ -1,4 +1,4 @@
-//! The conversation list on the left and the member list on the right.
+//! Draws the conversation list on the left and the member list on the right.
 
 use super::layout::{draw_segments, pad_or_truncate};
 use crate::full::app::App;
@@ -105,8 +105,8 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let columns = usize::from(area.width);
 
     let count = match members.len() {
-        // A joined channel always has at least one member, so an empty list has not been loaded
-        // yet.
+        // A joined channel always has at least one member, so an empty list means that the members
+        // have not been loaded yet.
         0 => String::new(),
         1 => " 1 member".to_owned(),
         n => format!(" {n} members"),
@@ -121,7 +121,7 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         };
         let name = truncate(&format!(" {}", sanitize_line(&member.name)), columns).into_owned();
         let mut row = vec![(name.clone(), style)];
-        // Show the server of remote members if it fits.
+        // For a member on another server, show that server's name if it fits.
         let server = format!(" {}", sanitize_line(&member.server));
         if member.server != app.identity.server && width(&name) + width(&server) <= columns {
             row.push((server, app.theme.dim));

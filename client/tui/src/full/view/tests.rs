@@ -198,6 +198,7 @@ enum Step {
     Reconnect,
     Gap(u64),
     Resize(u16, u16),
+    /// Leaves every channel except `ops`.
     Part,
     Join,
 }

@@ -62,7 +62,7 @@ fn draft_never_reaches_other_user_with_same_name() {
         conversation_names(&app),
         ["(hub)", "ops", "dev", "eve", "Eve@gamma"]
     );
-    // A conversation with a draft is not reassigned, even if its server is dead.
+    // A conversation with a draft stays bound to its server, even if that server is dead.
     set_live_servers(&mut app, &["alpha", "gamma", "delta"]);
     receive_direct(&mut app, "eve", "delta-1234ab", "me too");
     press(&mut app, "enter");
@@ -165,7 +165,7 @@ fn message_to_disconnected_user_is_not_rerouted() {
         "still there?",
         "the draft is restored"
     );
-    // A bare name is resolved again.
+    // Opening the conversation without `@SERVER` looks up the user's server again.
     app.activate_target(&Target::User("eve".into()));
     assert!(
         app.take_effects()
@@ -185,7 +185,7 @@ fn flood_of_senders_does_not_evict_opened_conversation() {
     for n in 0..600 {
         receive_direct(&mut app, &format!("p{n}"), "beta-1234ab", "buy");
     }
-    // The hub conversation and two channels, plus the limit on direct conversations.
+    // Three conversations (the hub and two channels), plus the maximum of 500 direct conversations.
     assert_eq!(app.conversations.len(), 3 + 500);
     let boss = app.find_direct("boss@beta").unwrap();
     assert_eq!(app.conversations[boss].draft.text(), "unfinished draft");

@@ -31,6 +31,7 @@ pub(crate) fn new_app(config: &str) -> App {
     let identity = Identity {
         name: "bob".into(),
         server: "alpha".into(),
+        // An origin identifies one run of a server: its name plus six hex digits.
         origin: "alpha-0000aa".into(),
         account: None,
     };
@@ -44,6 +45,7 @@ pub(crate) fn new_app(config: &str) -> App {
     app
 }
 
+/// Sets the joined channels to exactly `channels`, leaving any others.
 pub(crate) fn join(app: &mut App, channels: &[&str]) {
     let patterns: Vec<Pattern> = channels
         .iter()
@@ -215,6 +217,7 @@ fn unread_counts_reset_on_activation() {
     assert_eq!(app.flash.as_ref().unwrap().0, "no unread messages");
 }
 
+/// A message counts as skipped if it scrolled past without ever being drawn.
 #[test]
 fn skipped_messages_are_counted_until_end_is_pressed() {
     let mut app = app_in_ops();
@@ -415,6 +418,8 @@ fn away_status_is_set_when_idle_and_cleared_on_input() {
         app.take_effects()
             .contains(&Effect::Query(Query::SetAway(text.clone())))
     );
+    // The away message is stored in the user's welcome text, so the previous text must be restored
+    // afterward.
     app.handle_query_result(QueryResult::AwaySet {
         text,
         previous_welcome: "hi, I am bob".into(),

@@ -1,4 +1,4 @@
-//! Tab completion for commands, their arguments and names in message text.
+//! Tab completion for commands, command arguments, and user and channel names in message text.
 
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use hubbub_shared::encoding::text;
@@ -235,8 +235,8 @@ fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
     command.arg_type(words.filter(|word| !command.is_flag(word)).count())
 }
 
-/// Returns the type of name that completes the word at the cursor, so that the caller can fetch the
-/// names first.
+/// Returns the kind of name that the word at the cursor can be completed to, so that the caller can
+/// fetch such names from the hub first.
 ///
 /// Never returns [`ArgType::Text`]: a word in free text is a channel if it starts with `#`,
 /// otherwise a user.
@@ -355,8 +355,8 @@ fn name_candidates(
         .collect()
 }
 
-/// Returns the matching commands. Commands whose name starts with `prefix` come first, then those
-/// with such an alias, then those that contain `prefix` elsewhere in their name.
+/// Returns the matching commands: first those whose name starts with `prefix`, then those with an
+/// alias that starts with it, then those whose name contains it elsewhere.
 fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
     let matching_alias = |command: &CommandInfo<'_>| {
         let matching = command
@@ -496,8 +496,8 @@ impl CompletionMenu {
         self.selected()
     }
 
-    /// Returns the line with the selected candidate inserted and the cursor offset after it, or the
-    /// original line and cursor if nothing is selected.
+    /// Returns the line with the selected candidate inserted, and the cursor offset just past the
+    /// candidate. Returns the original line and cursor if nothing is selected.
     pub(crate) fn apply(&self) -> (String, usize) {
         let Completion { start, end, .. } = self.completion;
         match (

@@ -90,6 +90,7 @@ fn lower(c: char) -> Option<char> {
     (lowercase != c && single_char(lowercase.to_uppercase()) == Some(c)).then_some(lowercase)
 }
 
+/// Returns the uppercase form of a lowercase letter, if the case mapping is one-to-one.
 fn upper(c: char) -> Option<char> {
     let uppercase = single_char(c.to_uppercase())?;
     (uppercase != c && single_char(uppercase.to_lowercase()) == Some(c)).then_some(uppercase)
@@ -162,7 +163,8 @@ pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
     }
 }
 
-/// Splits a leading modifier such as `ctrl-` from the non-empty remainder.
+/// Splits `text` into a leading modifier, such as `ctrl-`, and the remainder. Returns `None` if
+/// there is no modifier or nothing follows it.
 fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
     MODIFIERS.iter().find_map(|(name, modifier)| {
         let front = text

@@ -141,8 +141,8 @@ impl Keymap {
             .collect()
     }
 
-    /// Returns the help rows for `context`, omitting unbound actions. The nine conversation
-    /// shortcuts share one row unless any of them was rebound.
+    /// Returns the help rows for `context`, omitting unbound actions. The nine shortcuts that
+    /// switch conversations (Alt-1 to Alt-9) share one row unless any of them was rebound.
     pub(crate) fn help(&self, context: KeyContext) -> Vec<HelpLine> {
         let is_numbered = |binding: &Binding| matches!(binding.action, KeyAction::Conversation(_));
         let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| {

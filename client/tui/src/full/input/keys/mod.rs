@@ -15,8 +15,9 @@ pub(crate) use keymap::{HelpLine, Keymap, KeymapError};
 /// An action that can be bound to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum KeyAction {
-    // Anywhere
+    // In all modes
     Help,
+    /// Opens the switcher, which finds a conversation by name.
     Switcher,
     /// Switches to the conversation at this 1-based position in the list.
     Conversation(u8),
@@ -38,7 +39,7 @@ pub(crate) enum KeyAction {
     Redraw,
     Suspend,
     Interrupt,
-    // Typing
+    // In the input box
     Send,
     NewLine,
     Complete,
@@ -60,21 +61,22 @@ pub(crate) enum KeyAction {
     DeleteToStart,
     DeleteToEnd,
     Undo,
+    /// Dismisses the message in the status line.
     Cancel,
-    // List
+    // In a popup list
     ListUp,
     ListDown,
     ListAccept,
     ListErase,
     ListEraseAll,
     ListClose,
-    // Search
+    // In the scrollback search
     SearchOlder,
     SearchNewer,
     SearchErase,
     SearchEraseAll,
     SearchClose,
-    // Copy
+    // In copy mode, where the user selects messages to copy
     CopyUp,
     CopyDown,
     CopyTop,
@@ -121,7 +123,7 @@ impl KeyContext {
         }
     }
 
-    /// Returns `true` if character keys type text in this context. They can then be bound only
+    /// Returns `true` if character keys type text in this context. If so, they can be bound only
     /// together with Ctrl or Alt.
     pub(crate) fn accepts_text(self) -> bool {
         self != KeyContext::Copy
@@ -173,6 +175,9 @@ const fn conversation(number: u8, name: &'static str, keys: &'static [&'static s
 }
 
 /// All actions, in the order in which the help lists them.
+///
+/// The third column is the name used in configuration files. There, `people` means the member list
+/// and `take` means accepting the selection.
 #[rustfmt::skip] // one binding per line
 pub(crate) const BINDINGS: &[Binding] = {
     use KeyContext::{Anywhere, Copy, List, Search, Typing};

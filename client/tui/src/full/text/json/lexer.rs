@@ -1,4 +1,4 @@
-//! A JSON tokenizer, and conversion of string tokens for display.
+//! A JSON tokenizer, and functions that prepare string tokens for display.
 
 use super::Highlight;
 use crate::full::text::sanitize::{Unprintable, sanitize_with, truncate, width};
@@ -106,7 +106,8 @@ fn string_len(bytes: &[u8]) -> usize {
             return pos + 1;
         }
         // Skip the backslash and the byte that it escapes. In invalid JSON, that byte may start a
-        // multi-byte character. Leave it in that case, so that `pos` stays on a character boundary.
+        // multi-byte character. In that case skip only the backslash, so that `pos` stays on a
+        // character boundary.
         pos += 1 + usize::from(bytes.get(pos + 1).is_some_and(u8::is_ascii));
     }
     bytes.len()
@@ -123,7 +124,7 @@ fn escape(ch: char, out: &mut String) {
     }
 }
 
-/// Renders a string token in at most `max_columns`, and returns whether it was truncated.
+/// Renders a string token in at most `max_columns`. Returns the text and whether it was truncated.
 ///
 /// Escapes of printable characters are decoded, because many encoders escape all non-ASCII text.
 /// Invisible characters are dropped.

@@ -1,8 +1,8 @@
 //! Formats JSON payloads with syntax highlighting, either folded to one line or expanded over many.
 //!
-//! Member order and number spelling are preserved, and the output is sanitized. Formatting takes
-//! linear time, and recursion is bounded at any nesting depth. Callers should cache the result for
-//! large payloads.
+//! Member order is preserved, numbers appear exactly as written, and the output is sanitized.
+//! Formatting takes linear time, and the recursion depth is bounded however deeply the input is
+//! nested. Callers should cache the result for large payloads.
 
 mod lexer;
 
@@ -17,7 +17,8 @@ pub(crate) const MAX_FOLDED_COLUMNS: usize = 200;
 /// Maximum number of lines in an expanded payload, excluding the final "… N more lines".
 pub(crate) const MAX_EXPANDED_LINES: usize = 500;
 
-/// Nesting depth beyond which an abbreviated payload shows only member counts.
+/// Nesting depth beyond which an abbreviated payload shows only member counts. A folded payload is
+/// abbreviated if it would exceed [`MAX_FOLDED_COLUMNS`].
 const MAX_FOLDED_DEPTH: usize = 4;
 
 /// Maximum width of a key in an abbreviated payload.
@@ -97,8 +98,8 @@ pub(crate) fn folded(raw: &str) -> HighlightedText {
 
 /// Pretty-prints `raw` with two-space indentation.
 ///
-/// The result is equivalent JSON, unless it exceeds [`MAX_EXPANDED_LINES`]. It is then truncated,
-/// and a final line gives the number of omitted lines. Invalid JSON is treated as plain text.
+/// The result is equivalent JSON. If it would exceed [`MAX_EXPANDED_LINES`], it is truncated and a
+/// final line gives the number of omitted lines. Invalid JSON is treated as plain text.
 pub(crate) fn expanded(raw: &str) -> HighlightedText {
     let mut out = HighlightedText::default();
     let mut lines = 1;
@@ -159,6 +160,7 @@ pub(crate) fn expanded(raw: &str) -> HighlightedText {
     out
 }
 
+/// Classifies the string that `lexer` has just consumed as a key or a value.
 fn string_highlight(lexer: &Lexer<'_>) -> Highlight {
     match lexer.peek() {
         Some(TokenKind::Colon) => Highlight::Key,
@@ -280,8 +282,8 @@ impl<'a> FoldWriter<'a> {
         }
     }
 
-    /// Writes the leading members of the container whose contents start at `pos`, followed by a
-    /// count of the rest. Returns its end offset.
+    /// Writes as many members as fit of the object or array whose contents start at `pos`, followed
+    /// by the number of omitted members. Returns the offset just past the closing bracket.
     fn write_container(&mut self, open: &str, mut pos: usize, limit: usize, depth: usize) -> usize {
         let close = if open == "{" { "}" } else { "]" };
         self.write(open, Highlight::Punctuation);
