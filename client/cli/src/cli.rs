@@ -182,8 +182,8 @@ Examples:
     LegacyAlias(LegacyCommand),
 }
 
-/// Subcommands of the hidden `list` command. As in the text protocol, `list clients` is an alias of
-/// `clients`, and so on.
+/// Subcommands of the hidden `list` command. `list clients` is an alias of `clients`, and so on, to
+/// match the commands of the hub's text protocol.
 #[derive(Debug, Subcommand)]
 pub(crate) enum List {
     Clients(lists::ClientsArgs),
@@ -194,15 +194,16 @@ pub(crate) enum List {
     Schedules(schedules::SchedulesArgs),
 }
 
-/// Subcommands of the hidden `get` and `set` commands, which mirror those of the text protocol.
+/// Subcommands of the hidden `get` and `set` commands, which mirror the commands of the hub's text
+/// protocol.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Property {
     Name(properties::NameArgs),
     Welcome(properties::WelcomeArgs),
 }
 
-/// The headings in `--help`, as (first command, heading). Each group extends to the start of the
-/// next.
+/// The headings in the command list of `--help`, as (first command under the heading, heading). A
+/// heading covers all commands up to the next heading.
 const HELP_HEADINGS: [(&str, &str); 5] = [
     ("pub", "Messaging"),
     ("clients", "Inspection"),
@@ -211,8 +212,8 @@ const HELP_HEADINGS: [(&str, &str); 5] = [
     ("ping", "Operations"),
 ];
 
-/// Commands that share a row so that `--help` fits on one screen, as (names, description). The
-/// commands in a row must be adjacent in [`Command`].
+/// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
+/// that share a row must be adjacent in [`Command`].
 const COMBINED_ROWS: [(&str, &str); 11] = [
     ("create, delete", "Create or delete a channel"),
     (
@@ -275,7 +276,8 @@ fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
     command.hide(is_hidden)
 }
 
-/// Runs the parsed command, adding a hint to permission errors.
+/// Runs the parsed command. If permission is denied, adds advice to the error, such as how to log
+/// in.
 pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
     let globals = cli.globals.clone();
     dispatch(&globals, cli)
@@ -358,8 +360,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
 
 /// Parses the process arguments.
 ///
-/// For `--help` and `--version`, prints the output and returns a silent [`Failure`] with exit code 0.
-/// Usage errors are condensed to one line.
+/// For `--help` and `--version`, prints the requested text and returns a silent [`Failure`] whose
+/// exit code is 0. Usage errors are condensed to one line.
 pub(crate) fn parse() -> Result<Cli, Failure> {
     parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error
         .kind()
@@ -386,6 +388,7 @@ fn parse_from(
 
     let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
+    // Without `--server` or `HUBBUB_SERVER`, prefer the server saved by `hubbub login`.
     if matches.value_source("server") == Some(ValueSource::DefaultValue) {
         cli.globals.server = credentials::default_server().unwrap_or(cli.globals.server);
     }

@@ -1,4 +1,4 @@
-//! Progress bars and status lines on standard error, shown only if that is a terminal.
+//! Progress bars and status lines. They are drawn on standard error, and only if it is a terminal.
 //!
 //! Each bar is erased when it is dropped.
 
@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 /// The interval between updates of a bar that is driven by a timer.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_REDRAWS_PER_SECOND: u8 = 10;
-/// The length of a bar that shows a fraction.
+/// The number of steps in a [`fraction_bar`].
 const FRACTION_STEPS: u64 = 1000;
 
-/// Returns a bar of length `len`, followed by the indicatif template `details`.
+/// Returns a bar with `len` steps. `details` is an indicatif template for the text after the bar.
 pub(crate) fn bar(len: u64, details: &str) -> ProgressBar {
     let template = format!("{{prefix}}[{{bar:24}}] {{percent:>3}} %  {details}");
     with_template(Some(len), &template)
@@ -85,7 +85,7 @@ impl Progress {
         }
     }
 
-    /// Updates the counter, with a bar if the completed `fraction` is known.
+    /// Updates the message count. If the completed `fraction` is known, also shows a bar.
     pub(crate) fn tick(&mut self, messages: u64, fraction: Option<f64>) {
         let elapsed = self.started.elapsed();
         if !self.enabled || elapsed < Self::INITIAL_DELAY {
@@ -94,6 +94,7 @@ impl Progress {
 
         let rate = messages as f64 / elapsed.as_secs_f64();
         let text = format!("{messages} messages, {rate:.0}/s");
+        // Discard the current bar if it is of the wrong kind.
         self.bar
             .take_if(|bar| bar.length().is_some() != fraction.is_some());
         match fraction {
@@ -121,8 +122,9 @@ fn with_template(len: Option<u64>, template: &str) -> ProgressBar {
 
 /// A terminal that keeps the cursor at the start of the first bar between redraws.
 ///
-/// indicatif expects to find the cursor at the end of the last bar, and counts rows from there. The
-/// echo of Ctrl-C, or a resize that rewraps the bars, invalidates that count and leaves stale rows.
+/// By default, indicatif leaves the cursor at the end of the last bar, and moves up a counted
+/// number of rows to redraw. That count becomes wrong if the terminal echoes Ctrl-C or rewraps the
+/// bars after a resize, which leaves stale rows on the screen.
 #[derive(Debug)]
 struct Terminal {
     term: Term,
@@ -135,7 +137,8 @@ impl TermLike for Terminal {
         let column = self
             .columns
             .fetch_add(measure_text_width(text), Ordering::Relaxed);
-        // End a full row explicitly. A resize would join rows that the terminal has wrapped.
+        // End a full row with an explicit line break. If the terminal wrapped the row instead, a
+        // resize would join it with the next one.
         if column > 0 && column.is_multiple_of(self.width().into()) && !text.is_empty() {
             TermLike::write_str(&self.term, "\r\n")?;
         }
@@ -150,7 +153,8 @@ impl TermLike for Terminal {
         self.term.flush()
     }
 
-    /// Erases all bars, so the cursor need not move between their rows.
+    /// Erases all bars instead of one line. This is why `move_cursor_up` and `move_cursor_down` can
+    /// do nothing.
     fn clear_line(&self) -> io::Result<()> {
         self.term.clear_to_end_of_screen()
     }

@@ -1,7 +1,7 @@
 //! Separates options from free text on the command line.
 //!
 //! In `hubbub pub ops '-5 degrees'`, `-5` is not an option. By itself, clap would either reject
-//! such text or treat options that follow it as more text.
+//! such text or treat the options that follow it as more text.
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, Command};
@@ -18,7 +18,7 @@ pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
 /// All options are placed first, followed by `--` and the positional arguments. For example,
 /// `pub ops -5 --json` becomes `pub --json -- ops -5`.
 ///
-/// Only subcommands that accept free text are affected. They are recognized by a positional
+/// This applies only to subcommands that accept free text, meaning those that have a positional
 /// argument with `allow_hyphen_values`.
 pub(crate) fn reorder(
     mut root: Command,
@@ -70,8 +70,8 @@ pub(crate) fn reorder(
 ///
 /// - `--name` is an option even if it is undefined, so that clap reports typos.
 /// - `-x` is an option only if it is defined.
-/// - A word with whitespace before its first `=` is text.
-/// - Once the text has started, `-new` is text even if `-n` is an option.
+/// - A word that contains whitespace is text, unless the whitespace comes after an `=`.
+/// - Once the text has started, a word such as `-new` is text even if `-n` is an option.
 fn classify_option(command: &Command, word: &str, text_has_started: bool) -> Option<bool> {
     let (name, value) = word
         .split_once('=')

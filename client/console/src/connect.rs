@@ -54,8 +54,8 @@ pub struct Globals {
     /// reply
     #[arg(long, short = 't', global = true, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
-    /// Server data directory containing the operator token [default: detected if you run the server
-    /// on this machine]
+    /// Server data directory, which contains the operator token [default: detected automatically if
+    /// you run the server on this machine]
     #[arg(
         long,
         env = "HUBBUB_DATA_DIR",
@@ -182,6 +182,8 @@ impl Globals {
             options = options.token(token);
         }
 
+        // If the client has no credentials and the hub restricts anonymous clients, use the
+        // operator token, provided that the current user runs the server.
         let globals = self.clone();
         Ok(options.fallback_token(move |local, peer| {
             // `--data-dir` applies only to servers on this machine.
@@ -213,7 +215,8 @@ impl Globals {
         Ok(credentials::find(&with_default_ports(&self.server))?.map(|login| login.token))
     }
 
-    /// Appends a hint to a permission error. Returns other failures unchanged.
+    /// If `failure` is a permission error, appends advice such as how to log in. Returns other
+    /// failures unchanged.
     pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
         let Some(reason) = failure.denial else {
             return failure;
@@ -256,8 +259,8 @@ impl Globals {
         failure
     }
 
-    /// Converts a connection error to a failure. If the connection was refused, lists the servers
-    /// running on this machine.
+    /// Converts a connection error to a failure. If the connection was refused, the message lists
+    /// the servers running on this machine.
     pub fn connect_failure(&self, error: Error) -> Failure {
         let refused = matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
         let mut failure = Failure::from(error);
@@ -281,7 +284,8 @@ impl Globals {
         failure
     }
 
-    /// Returns the addresses in `servers`, or else in `--server`, with default ports added.
+    /// Splits the comma-separated `servers` into addresses and adds default ports. If `servers` is
+    /// `None`, uses the value of `--server`.
     pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
         let addresses = with_default_ports(servers.unwrap_or(&self.server));
         addresses
@@ -386,11 +390,12 @@ impl Globals {
             .transpose()
     }
 
-    /// Returns the operator token from `--data-dir`. Without that option, looks for the token of
-    /// the connected server on this machine.
+    /// Returns the operator token from `--data-dir`. Without that option, returns the token of the
+    /// connected server if the current user runs it on this machine.
     ///
-    /// This search cannot leak one server's token to another process. Returns `None` if `--token`
-    /// is set, because the client is then already logged in.
+    /// The lookup verifies which process owns the other end of the connection, so it never sends a
+    /// server's token to a different process. Returns `None` if `--token` is set, because the
+    /// client is then already logged in.
     pub fn operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(None);
@@ -437,7 +442,7 @@ impl Globals {
     }
 }
 
-/// Adds the default port to each address in a comma-separated list that lacks one.
+/// Adds the default port to each address that lacks one. `servers` is a comma-separated list.
 fn with_default_ports(servers: &str) -> String {
     let normalize = |addr: &str| {
         if addr.is_empty() {
@@ -511,8 +516,9 @@ fn xdg_dir(variable: &str, base_dir: fn(&Xdg) -> Option<PathBuf>) -> Option<Path
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    // Without `HOME`, etcetera consults the user database, and fails for a user who is not in it
-    // even if `variable` is set.
+    // If `HOME` is unset, the `etcetera` crate looks the user up in the system's user database.
+    // That fails for an unlisted user even if `variable` is set, so read `variable` directly
+    // instead.
     let base = match absolute("HOME") {
         Some(_) => base_dir(&Xdg::new().ok()?),
         None => absolute(variable),

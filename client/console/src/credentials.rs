@@ -1,7 +1,7 @@
 //! Credentials saved by `hubbub login`.
 //!
-//! An account name and a token are stored for each server, in a file in the configuration directory
-//! that only its owner can read.
+//! An account name and a token are stored for each server. The file is in the configuration
+//! directory, and only its owner can read it.
 
 use crate::connect::config_dir;
 use crate::exit::Failure;
@@ -42,7 +42,8 @@ pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
         .cloned())
 }
 
-/// Saves `login` for the comma-separated `servers`, or removes their logins if it is `None`.
+/// Saves `login` for each of the comma-separated `servers`. If `login` is `None`, removes their
+/// saved logins.
 pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
     let no_config_dir =
         || Failure::usage("cannot save the login: neither XDG_CONFIG_HOME nor HOME is set");

@@ -1,4 +1,4 @@
-//! Exit codes, and the mapping from errors to them.
+//! The exit codes of `hubbub`, and the conversion of errors to exit codes and messages.
 
 use hubbub_client::Error;
 use hubbub_client::legacy::persistent;
@@ -38,7 +38,7 @@ pub struct Failure {
     pub exit: Exit,
     /// The text for standard error, possibly several lines. Nothing is printed if it is empty.
     pub message: String,
-    /// The cause, if the hub denied permission and specified one.
+    /// The reason that the hub gave for denying permission, if any.
     pub denial: Option<DenialReason>,
 }
 

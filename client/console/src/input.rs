@@ -1,7 +1,7 @@
-//! Reading of standard input.
+//! Reads standard input, either line by line or all at once.
 //!
-//! Lines are read on a dedicated thread, so that blocking reads do not stall the executor, and are
-//! delivered in one batch per read.
+//! Lines are read on a dedicated thread, so that blocking reads do not stall the executor. The
+//! lines from each read are delivered as one batch.
 
 use crate::exit::Failure;
 use async_channel::{Receiver, Sender};
@@ -18,15 +18,16 @@ const MAX_QUEUED_BATCHES: usize = 8;
 /// The lines completed by one read, without their terminators.
 pub type LineBatch = Result<Vec<String>, Failure>;
 
-/// Spawns a thread that reads lines from standard input until EOF, an error, or the receiver is
-/// dropped.
+/// Spawns a thread that reads lines from standard input. The thread stops at EOF, on an error, or
+/// when the receiver is dropped.
 pub fn stdin_lines() -> Receiver<LineBatch> {
     let (sender, receiver) = async_channel::bounded(MAX_QUEUED_BATCHES);
     std::thread::spawn(move || read_lines(std::io::stdin().lock(), &sender));
     receiver
 }
 
-/// Reads all of standard input as text ([`lossy::decode`]). Fails only on an I/O error.
+/// Reads all of standard input as text. Invalid UTF-8 is accepted (see [`lossy::decode`]), so only
+/// an I/O error causes a failure.
 pub fn read_stdin() -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let result = std::io::stdin().read_to_end(&mut bytes);

@@ -1,4 +1,5 @@
-//! Trust on first use for server certificates that no trusted CA has signed.
+//! Implements trust on first use (TOFU) for server certificates that are not signed by a trusted
+//! CA.
 //!
 //! Like `ssh`, the client asks the user to confirm a fingerprint once and then saves it.
 

@@ -35,7 +35,8 @@ pub fn runtime_dir() -> PathBuf {
 /// The maximum number of bytes read from a pid file. A process ID has at most ten digits.
 const MAX_PID_FILE_BYTES: u64 = 64;
 
-/// The default name of the pid file in a server's data directory. Must match the server.
+/// The default name of the pid file in a server's data directory. Must match the name that the
+/// server uses.
 const PID_FILE: &str = "hubbubd.pid";
 
 /// Returns the data directory of the server at the other end of a connection, if the current user
@@ -52,7 +53,8 @@ pub fn data_dir_of_connected_server(
     let registered = run_files(runtime_dir)
         .into_iter()
         .map(|run_file| (run_file.data_dir, run_file.pid_file));
-    // A server started by a service manager may use a different runtime directory.
+    // A server started by a service manager may have registered in a different runtime directory,
+    // so also try the default data directories.
     let default_dirs = default_dir.into_iter().chain([SERVICE_DATA_DIR.into()]);
     let mut servers = registered.chain(default_dirs.map(|dir| (dir.clone(), dir.join(PID_FILE))));
     servers
@@ -107,8 +109,8 @@ fn parse_proc_addr(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// Reads the run files in `runtime_dir`. They may be stale: check with
-/// [`LiveServer::from_run_file`].
+/// Reads the run files in `runtime_dir`. A file may belong to a server that has exited; use
+/// [`LiveServer::from_run_file`] to check.
 pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
     // If other users could write to the directory, they could make this client read arbitrary
     // files.
@@ -132,8 +134,8 @@ pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
     entries.filter_map(read_entry).collect()
 }
 
-/// A server that was running when checked, as proven by the lock on its pid file. The kernel
-/// releases the lock when the process exits.
+/// A server that was running when this value was created. A server holds a lock on its pid file,
+/// and the kernel releases that lock when the process exits.
 pub struct LiveServer {
     pid: u32,
     pid_file: File,

@@ -1,4 +1,4 @@
-//! Buffered standard output, and diagnostics on standard error.
+//! Writes results to buffered standard output, and notices and errors to standard error.
 
 use crate::exit::Failure;
 use crate::style::Style;
@@ -98,7 +98,8 @@ pub fn push_json(raw: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns a payload as a child process receives it: strings unquoted, other JSON compacted.
+/// Returns a payload in the form that is passed to an `--exec` command: a JSON string is unquoted,
+/// and other JSON is compacted.
 pub fn raw_payload(data: &RawValue) -> String {
     let mut out = Vec::new();
     push_payload(data, OutputFormat::Raw, &mut out);

@@ -24,7 +24,7 @@ pub fn open_private(path: &Path) -> io::Result<File> {
 }
 
 /// Replaces a file atomically, without the cost of syncing it. On some file systems, a power
-/// failure can leave it empty.
+/// failure can leave the file empty.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with(path, content, |_| Ok(()))
 }

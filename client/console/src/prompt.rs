@@ -25,8 +25,8 @@ pub fn read_secret(label: &str) -> Result<String, Failure> {
     read(label, true)
 }
 
-/// Prompts for a new password, with confirmation on a terminal. `qualifier`, such as `for ann`, is
-/// appended to the prompt.
+/// Prompts for a new password. On a terminal, the user must type it twice. `qualifier`, such as
+/// `for ann`, is inserted into the prompt.
 pub fn read_new_password(qualifier: &str) -> Result<String, Failure> {
     let qualifier = if qualifier.is_empty() {
         String::new()

@@ -16,7 +16,7 @@ pub fn pluralize(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// Formats the confirmation of a publish.
+/// Formats the line that confirms that a message was published.
 pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
     let receivers = pluralize(reply.subscribers, "subscriber");
     format!(

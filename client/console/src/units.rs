@@ -55,7 +55,8 @@ pub fn parse_positive<T: FromStr>(text: &str) -> Result<T, String> {
         .map_err(|_| "must be a positive integer, such as 4".to_owned())
 }
 
-/// Parses a positive count with optional underscores and suffix: `5000`, `100_000`, `10k`, `2M`.
+/// Parses a positive count, which may contain underscores and end in `k` or `M`: `5000`, `100_000`,
+/// `10k`, `2M`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let (digits, unit) = match text.strip_suffix(['k', 'K']) {
         Some(digits) => (digits, 1_000),

@@ -16,7 +16,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use std::io::IsTerminal;
 
-/// The connection state by which `clients` filters.
+/// The connection state by which `hubbub clients` filters its list.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum State {
     Open,
@@ -24,7 +24,7 @@ enum State {
     All,
 }
 
-/// The servers whose clients are listed.
+/// Whether to list the clients of one server or of the whole cluster.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Scope {
     Server,
@@ -278,8 +278,8 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
         _ => None,
     };
     if let Some((action, group, channel)) = change {
-        // The operator login allows changing other users' groups. Ignore a failed login, because
-        // owners can always change their own.
+        // Logging in with the server's operator token allows changing other users' groups. Ignore a
+        // failed login, because users can always change their own groups.
         let client = globals.connect(OnDisconnect::Exit).await?;
         let _ = globals.login_as_operator(&client).await;
         let command = json!({ "action": action, "group": group, "channel": channel });
@@ -424,7 +424,8 @@ fn warn_missing_servers(servers: &[String]) {
     }
 }
 
-/// Reports an empty list on a terminal. Scripts just get no output.
+/// Prints `empty_notice` if the list is empty and standard output is a terminal. Scripts get no
+/// output.
 fn report_empty(empty: bool, empty_notice: &str) -> Result<(), Failure> {
     if empty && std::io::stdout().is_terminal() {
         print_notice(empty_notice);

@@ -1,5 +1,5 @@
-//! `hubbub login` and `hubbub logout`, which manage the token that later commands use
-//! automatically.
+//! `hubbub login` and `hubbub logout`, which save and remove the token that other commands use to
+//! authenticate.
 
 use clap::Args;
 use hubbub_client::reply::TokenReply;
@@ -63,8 +63,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
 
     let from_password = !args.with_token;
     let saved = match &previous {
-        // Keep an existing password login that is still valid. Replacing it would revoke its token,
-        // and with it all tokens that were created using that token.
+        // If an earlier password login saved a token that is still valid, keep that token.
+        // Replacing it would revoke it, along with all tokens that were created using it.
         Some(previous)
             if from_password
                 && previous.from_password
@@ -90,11 +90,12 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     let _ = client.close().await;
 
     // Revoke the previously saved token, unless it is still saved or was just used to log in. In
-    // the latter case, the new token was created with it and would be revoked too.
+    // the latter case, the new token was created using the previous one and would be revoked with
+    // it.
     if let Some(previous) = previous
         .filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
     {
-        // The previous token is no longer needed, and may already be invalid.
+        // Ignore errors, because the previous token may already be invalid.
         let _ = revoke_token(&globals, &previous).await;
     }
 
@@ -147,6 +148,7 @@ pub(crate) async fn create_machine_token(
 ) -> Result<String, Failure> {
     let host = rustix::system::uname();
     let label = format!("hubbub on {}", host.nodename().to_string_lossy());
+    // `of` is the account that the token authenticates as.
     let params = json!({ "action": "create", "of": account, "label": label });
     match (
         client.command::<TokenReply>("token", params).await,

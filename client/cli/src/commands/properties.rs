@@ -1,5 +1,6 @@
 //! Commands that show or change a single client, channel or server: `whois`, `stats`, `create`,
-//! `delete`, `topic`, `welcome` and `get`/`set name`. Also `reverse`.
+//! `delete`, `topic`, `welcome`, `get name` and `set name`. The `reverse` command is also defined
+//! here.
 
 use crate::text_args::free_text;
 use clap::{Args, ValueEnum};
@@ -122,7 +123,8 @@ pub(crate) struct CreateArgs {
 /// Runs `hubbub create`.
 pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
     let confirmation = format!("created {}\n", escape_text(&args.channel));
-    // `keep=` follows the syntax of the text protocol's `create` command.
+    // A leading `keep=TIME` sets the retention, as in the `create` command of the hub's text
+    // protocol.
     let keep = args
         .topic
         .first()

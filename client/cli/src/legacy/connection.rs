@@ -115,7 +115,8 @@ pub(super) async fn select_address(
 /// Resolves `HOST:PORT` to all of its addresses.
 pub(super) async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
     let host_port = at.to_owned();
-    // Use the standard library's resolver, whose error message contains only the cause.
+    // Use the standard library's resolver instead of async-std's, because its error message
+    // contains only the cause.
     let lookup = async_std::task::spawn_blocking(move || host_port.to_socket_addrs());
     with_timeout(timeout, async { Ok(lookup.await?.collect()) })
         .await

@@ -16,8 +16,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The latency from which a request counts as stalled by a TCP delayed ACK. This is the minimum ACK
-/// delay on Linux.
+/// A request that takes at least this long is counted as stalled by a delayed TCP ACK. This is the
+/// minimum ACK delay on Linux.
 const STALL_THRESHOLD: Duration = Duration::from_millis(40);
 /// The maximum `--size`, in bytes.
 const MAX_SIZE: u64 = 1 << 20;

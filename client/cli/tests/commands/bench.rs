@@ -34,6 +34,7 @@ fn every_message_is_accounted_for() {
         assert_eq!(report["subscribers"]["messages"], 3003, "{report}");
         assert_eq!(report["subscribers"]["bytes"], 3003 * 16, "{report}");
         assert_eq!(report["end_to_end_us"]["count"], 3003, "{report}");
+        // `others` counts the messages from clients outside the benchmark.
         for field in ["lost", "gaps", "repeated", "others"] {
             assert_eq!(report[field], 0, "{report}");
         }

@@ -1,5 +1,5 @@
-//! Smoke tests of the `hubbub` binary. They also make `cargo test --workspace` build it for the
-//! end-to-end tests.
+//! Smoke tests of the `hubbub` binary. Because of these tests, `cargo test --workspace` builds the
+//! binary, which the end-to-end tests also need.
 
 use std::process::Command;
 

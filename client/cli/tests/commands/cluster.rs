@@ -103,7 +103,7 @@ fn pub_command_follows_redirects_but_servers_command_does_not() {
 fn subscriber_reports_failover_and_gaps() {
     run(async {
         let (mut alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
-        // A capacity of 0 prevents redirects, so the client starts on alpha.
+        // Beta advertises no capacity, so alpha does not redirect the client to it.
         alpha.set_peers(&[beta.addr()], 0);
         let mut sub = hubbub(alpha.addr(), "--name bob --timeout 20s sub ops --count 2")
             .stdout(Stdio::piped())

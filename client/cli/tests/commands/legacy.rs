@@ -250,6 +250,7 @@ fn busy_command_verifies_responses_and_reports_legacy_baseline() {
                 .is_some_and(|us| us > 0.0),
             "{report}"
         );
+        // `old` holds the published results of the protocol's original server.
         assert_eq!(report["old"][0]["seconds"], 24.059);
     }
     let table = expect_success(server, "blob busy --clients 2");
@@ -343,6 +344,7 @@ fn points_load_test_compares_with_blocking_server() {
         svg.display()
     );
     let report: serde_json::Value = serde_json::from_str(&expect_success(server, &args)).unwrap();
+    // `door` is the JSON key of the server under test.
     for side in ["door", "blocking"] {
         let side = &report[side];
         assert_eq!(

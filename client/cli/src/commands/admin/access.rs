@@ -37,6 +37,7 @@ pub(crate) struct AccessArgs {
 pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     if let [who, permission, subject] = args.check.as_slice() {
+        // On the wire, `who` is the account name and `right` is the permission to check.
         let params = json!({ "who": who, "right": permission, "subject": subject });
         let reply: Box<RawValue> = client.command("access", params).await?;
         let decision: DecisionReply = parse_reply(&reply)?;
@@ -139,6 +140,7 @@ fn token_table(list: &[TokenInfo]) -> Table {
         ("EXPIRES", Align::Left),
     ]);
     for token in list {
+        // `can` lists the permissions to which the token is restricted.
         let scope: Vec<String> = token
             .can
             .iter()

@@ -167,6 +167,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         ("action", Some("add".into())),
         ("name", Some(args.account.clone())),
         ("role", args.admin.then(|| "admin".into())),
+        // `can` lists the permissions to grant.
         ("can", join_rules(&args.can)),
         ("password", password),
     ]);
@@ -217,7 +218,8 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         .await
 }
 
-/// Changes the user's own password. The hub requires a login with the current password for this.
+/// Changes the user's own password. The hub allows this only on a connection that logged in with
+/// the current password.
 async fn change_password(globals: &Globals) -> Result<(), Failure> {
     let saved = credentials::find(&globals.addresses(None).join(","))?;
     let name = match (&globals.name, &saved) {
@@ -319,6 +321,7 @@ pub(crate) struct DeleteTokenArgs {
 pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
     let args = match command {
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
+            // `of` identifies the token to delete.
             let params =
                 command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
             // The argument may be the secret token itself, which must not be printed.
@@ -339,6 +342,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
 
     let params = command_params([
         ("action", Some("create".into())),
+        // Here, `of` is the account that the token authenticates as.
         ("of", Some(args.account)),
         ("label", args.label),
         ("can", join_rules(&args.can)),
@@ -396,7 +400,7 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
 }
 
 /// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
-/// string, which is never shown because the hub rejects the command.
+/// string; the hub then rejects the command, so the message is never shown.
 fn confirmation_message(who: &str, subject: &str, access: Option<Access>) -> String {
     subject
         .parse()

@@ -41,7 +41,8 @@ pub(crate) enum MqttCommand {
 /// Runs `hubbub mqtt`.
 pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
-    // Ignore a failure: the hub rejects the command if the user lacks permission.
+    // Ignore a failed operator login, because the user may have permission without it. If not, the
+    // hub rejects the command.
     let _ = globals.login_as_operator(&client).await;
     match command {
         MqttCommand::Retained { pattern } => list_retained(globals, client, pattern).await,

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 /// The default of `--timeout` for benchmarks.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of clients per role. A larger value is likely a typo.
+/// The maximum number of clients in each role, such as publishers or subscribers. A larger value is
+/// likely a typo.
 pub(crate) const MAX_CLIENTS: u64 = 10_000;
 
 /// Parses the value of `--size`.
@@ -29,7 +30,8 @@ pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
     })
 }
 
-/// Connects a benchmark client. With `--name`, the role and number are appended to the name.
+/// Connects a benchmark client. With `--name`, appends the client's role and number to that name,
+/// as in `bob-pub1`.
 pub(crate) async fn connect(globals: &Globals, role: &str, number: u64) -> Result<Client, Failure> {
     let name = globals
         .name

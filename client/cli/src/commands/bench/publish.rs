@@ -30,8 +30,8 @@ const MESSAGES_PER_CHECK: u64 = 256;
 /// With --subs, measures the latency from the publishers to each subscriber and counts lost
 /// messages. With --rate, messages are scheduled at even intervals, and latency is measured from
 /// the scheduled time, even if a message is sent late. Without --rate, publishers send as fast as
-/// possible, up to --window messages ahead of the slowest subscriber, so the latency is that of a
-/// full window.
+/// possible, up to --window messages ahead of the slowest subscriber, so the latency includes the
+/// time spent queued behind those messages.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -204,11 +204,11 @@ async fn publish(
 
 /// Returns the maximum number of messages in flight to a subscriber.
 fn window_size(args: &PubArgs) -> u64 {
-    /// Enough messages to keep both sides busy.
+    /// Enough messages to keep both the publishers and the subscribers busy.
     const MAX_MESSAGES: u64 = 1_000;
     /// Half of the hub's default queue limit per client.
     const MAX_BYTES: u64 = 4 << 20;
-    /// The approximate overhead per message.
+    /// The approximate size of a message without its payload.
     const ENVELOPE_BYTES: u64 = 256;
     args.window
         .unwrap_or_else(|| (MAX_BYTES / (args.size as u64 + ENVELOPE_BYTES)).clamp(1, MAX_MESSAGES))
@@ -216,8 +216,9 @@ fn window_size(args: &PubArgs) -> u64 {
 
 /// Waits until the flow-control window allows publisher `index` to send message `number`.
 ///
-/// Returns the new limit, below which message numbers may be sent without waiting. `limit` is the
-/// result of the previous call. Fails if the hub reports an error or a subscriber stalls.
+/// Returns the new limit: the publisher may send all messages numbered below it without waiting.
+/// `limit` is the result of the previous call. Fails if the hub reports an error or a subscriber
+/// stalls.
 async fn wait_for_window(
     bench: &Benchmark,
     index: u64,
@@ -272,6 +273,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
 /// The results of one subscriber.
 struct SubscriberStats {
     tally: Tally,
+    /// The total number of messages that gap notices reported as missed.
     gaps: u64,
     /// The arrival time of the last message, relative to the start of the benchmark.
     last_arrival: Duration,
@@ -307,8 +309,8 @@ async fn receive(
                 }
             }
             Item::Gap(missed) => gaps += missed,
-            // Give up only at the second idle timeout, because the first one may have started
-            // counting before the publishers finished.
+            // Give up only at the second idle timeout, because the first idle period may have begun
+            // before the publishers finished.
             Item::Idle if bench.is_publishing_done.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {
@@ -388,6 +390,7 @@ fn build_report(
         counts.push(("lost", lost));
         counts.push(("gaps", total(|r| r.gaps)));
         counts.push(("repeated", repeated));
+        // The `others` counter holds the messages from clients outside the benchmark.
         counts.push(("others", total(|r| r.tally.unrelated)));
         if lost > 0 || repeated > 0 {
             let expected = format_count(args.msgs * args.subs);
@@ -398,6 +401,7 @@ fn build_report(
             );
         }
     }
+    // `due` refers to the scheduled send time, and `sending` to the actual one.
     let measured_from = if args.rate.is_some() {
         "due"
     } else {

@@ -94,6 +94,7 @@ pub(crate) struct RoleTotals {
     pub messages: u64,
     /// The total payload size.
     pub bytes: u64,
+    /// The time over which the messages were sent or received.
     pub time: Duration,
 }
 
@@ -102,15 +103,16 @@ pub(crate) struct RoleTotals {
 pub(crate) struct Report {
     /// The name of the subcommand, such as `pub`.
     pub kind: &'static str,
-    /// The channels or the service.
+    /// The channel names or the service name.
     pub target: String,
     pub roles: Vec<RoleTotals>,
-    /// The latency histograms, each with the label from which its JSON key is derived.
+    /// The latency histograms, each with a label. The label also determines the JSON key:
+    /// `end to end` becomes `end_to_end_us`.
     pub latencies: Vec<(&'static str, Latencies)>,
     /// The point from which latency is measured: `"due"` for a message's scheduled send time, or
     /// `"sending"` for its actual send time.
     pub measured_from: &'static str,
-    /// The target rate of the first role, in messages per second.
+    /// The value of `--rate`, in messages per second. It applies to the first entry of `roles`.
     pub rate: Option<u64>,
     /// Additional counters, with their JSON keys.
     pub counts: Vec<(&'static str, u64)>,

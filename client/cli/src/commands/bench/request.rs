@@ -1,4 +1,5 @@
-//! `hubbub bench request`: runs callers of a service and, with `--serve`, an echo provider.
+//! `hubbub bench request`: runs clients that call a service. With `--serve`, also provides that
+//! service, which echoes each request.
 
 use super::common::{
     DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
@@ -20,8 +21,8 @@ use std::time::{Duration, Instant};
 
 /// The number of failures after which the benchmark is aborted.
 const MAX_FAILURES: u64 = 100;
-/// The maximum number of requests in flight with `--serve`, equal to the library's queue limit per
-/// provider.
+/// The maximum number of requests in flight with `--serve`. The client library queues no more than
+/// this for a service provider.
 const MAX_SERVE_IN_FLIGHT: u64 = 1_000;
 
 /// Benchmark requests to a service
@@ -219,6 +220,7 @@ fn build_report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> R
             time,
         }],
         latencies: vec![("answered", merged)],
+        // `due` refers to the scheduled send time, and `sending` to the actual one.
         measured_from: if args.rate.is_some() {
             "due"
         } else {

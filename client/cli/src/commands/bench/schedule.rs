@@ -1,4 +1,4 @@
-//! Pacing of messages, and their distribution among clients.
+//! Computes when each benchmark message is sent, and how many messages each client sends.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ impl Schedule {
         Schedule { start, rate }
     }
 
-    /// Returns the send time of the zero-based message `number`, or `None` if there is no rate.
+    /// Returns the send time of message `number`, counting from 0, or `None` if there is no rate.
     pub(super) fn send_time(&self, number: u64) -> Option<Instant> {
         let rate = u128::from(self.rate?.max(1));
         let nanos = u128::from(number) * 1_000_000_000 / rate;

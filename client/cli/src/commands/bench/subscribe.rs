@@ -1,4 +1,4 @@
-//! `hubbub bench sub`: runs subscribers for messages from external publishers.
+//! `hubbub bench sub`: runs subscribers that count the messages published by other processes.
 
 use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, spawn, with_progress};
 use super::receiver::{Item, Receiver};
@@ -42,6 +42,7 @@ pub(super) struct SubArgs {
 struct SubscriberStats {
     messages: u64,
     bytes: u64,
+    /// The total number of messages that gap notices reported as missed.
     gaps: u64,
     first_arrival: Option<Instant>,
     last_arrival: Option<Instant>,

@@ -6,7 +6,7 @@ use super::stamp::Stamp;
 #[derive(Debug)]
 pub(super) struct Tally {
     publishers: Vec<Publisher>,
-    /// The index of the most recent publisher, which likely also sent the next message.
+    /// The index of the publisher that sent the previous message. It likely sent the next one too.
     last_publisher: usize,
     /// The number of messages received in order.
     pub received: u64,
@@ -26,7 +26,7 @@ struct Publisher {
 }
 
 impl Tally {
-    /// Creates a tally from the name and message total of each publisher.
+    /// Creates a tally from each publisher's name and the number of messages that it will send.
     pub(super) fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
         let publishers = publishers.into_iter();
         let publishers = publishers

@@ -1,6 +1,6 @@
 //! Flow control that limits how far publishers can get ahead of the slowest subscriber.
 //!
-//! Without it, publishing at full speed would only overflow the queues.
+//! Without it, publishing at full speed would merely overflow the subscribers' queues in the hub.
 
 use event_listener::Event;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,8 @@ impl Window {
         }
     }
 
-    /// Records that `subscriber` has reached `position` in the messages of `publisher`.
+    /// Records that `position` is the number of the next message that `subscriber` expects from
+    /// `publisher`.
     pub(super) fn advance(&self, subscriber: usize, publisher: usize, position: u64) {
         let previous = self.positions[subscriber][publisher].swap(position, Ordering::Release);
         // A blocked publisher is a whole window ahead, so it does not need to wake for every

@@ -19,11 +19,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The interval between periodic saves. If the process is killed, the messages processed since the
-/// last save are repeated.
+/// The interval between periodic saves. If the process is killed, the next invocation receives the
+/// messages since the last save again.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
-/// The minimum interval between writes of the backup copy, which is synced to disk. After a power
-/// failure, the messages processed since the last backup may be repeated.
+/// The minimum interval between writes of a backup copy of the file. Only the backup is synced to
+/// disk, so after a power failure, the messages since the last backup may be received again.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of (channel, origin) pairs in the file. The least recently active pairs are
 /// evicted, and duplicates and gaps are no longer detected for them.
@@ -67,8 +67,8 @@ pub(crate) struct Checkpoint {
     clock: u64,
     /// The messages being processed, oldest first, as (message, is completed).
     in_flight: VecDeque<(Message, bool)>,
-    /// The number of messages removed from the front of `in_flight`. This is also the ticket of the
-    /// first remaining message.
+    /// The number of messages removed from the front of `in_flight`. Messages are identified by
+    /// consecutive *tickets*, so this is also the ticket of the first remaining message.
     committed: u64,
     is_dirty: bool,
     saved_at: Option<Instant>,
@@ -77,7 +77,7 @@ pub(crate) struct Checkpoint {
     is_error_reported: bool,
 }
 
-/// How a message relates to those that the previous invocation processed.
+/// How a message relates to the messages that the previous invocation processed.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Continuity {
     InOrder,
@@ -180,8 +180,9 @@ impl Checkpoint {
             return Continuity::InOrder;
         }
         let key = (message.channel.clone(), message.origin.clone());
-        // Restoring the database from a backup causes sequence numbers to be reused. A durable
-        // message beyond the saved cursor is therefore new, whatever its sequence number.
+        // Restoring the hub's database from a backup causes sequence numbers to be reused. A
+        // message in a durable channel that comes after the saved cursor is therefore new, whatever
+        // its sequence number.
         let durable_id = message.id.filter(|id| id.position().is_some());
         let is_beyond_cursor = self
             .resumed_at
@@ -233,6 +234,7 @@ impl Checkpoint {
         }
     }
 
+    /// Advances the checkpoint past a processed message.
     fn commit(&mut self, message: Message) {
         self.committed += 1;
         self.clock += 1;

@@ -15,7 +15,8 @@ use std::future::Future;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// The default timeout for connecting and for each reply, long enough for a server upgrade.
+/// The default timeout for connecting and for each reply. It is long enough to outlast a server
+/// restart during an upgrade.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a single connection attempt, equal to the library's default.
 const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,8 +26,8 @@ const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// How long to retry before printing a notice when standard error is not a terminal. The delay
-/// keeps quick restarts out of log files.
+/// How long to retry before printing a notice, if standard error is not a terminal. Because of this
+/// delay, a quick restart of the hub adds nothing to log files.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// A client connection that tolerates temporary outages.
@@ -49,7 +50,7 @@ impl RetryingConnection {
         let options = options
             .connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT))
             .command_timeout(timeout);
-        // Leave time to fail over to another server if this one hangs.
+        // Detect a hung server well before the timeout, to leave time to fail over to another one.
         let options = options.idle_timeout((timeout / 3).max(MIN_IDLE_TIMEOUT));
 
         let started = Instant::now();

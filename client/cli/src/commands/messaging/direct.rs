@@ -1,4 +1,4 @@
-//! `hubbub msg` and `hubbub request`, which send to a single client or service.
+//! `hubbub msg` and `hubbub request`, which send a message to one client or a request to a service.
 
 use crate::commands::messaging::connection::{DEFAULT_TIMEOUT, RetryingConnection};
 use crate::commands::messaging::publish::{invalid_json, parse_payload};
@@ -95,7 +95,8 @@ pub(crate) async fn request(globals: &Globals, args: RequestArgs) -> Result<(), 
     Ok(())
 }
 
-/// Joins `words` with spaces. For `-`, reads standard input instead and strips the final newline.
+/// Joins `words` with spaces. If the only word is `-`, reads standard input instead and strips the
+/// final newline.
 fn text_or_stdin(words: &[String]) -> Result<String, Failure> {
     if words != ["-"] {
         return Ok(words.join(" "));

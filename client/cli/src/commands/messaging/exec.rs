@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The maximum length of an environment variable's value. Linux rejects values of 128 KiB or more.
 /// Larger payloads are available only on standard input.
 const MAX_ENV_VALUE_BYTES: usize = 64 << 10;
-/// The number of trailing bytes of standard error retained to find its last line.
+/// How many bytes from the end of standard error are retained, in order to extract its last line.
 const STDERR_TAIL_BYTES: usize = 8 << 10;
 
 /// A shell command with its input and limits.

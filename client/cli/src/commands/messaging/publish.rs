@@ -84,7 +84,8 @@ pub(crate) struct PubArgs {
     #[arg(long = "in", value_name = "DURATION", value_parser = parse_delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
-    /// With --at or --in, replace your scheduled message with this key in the channel
+    /// With --at or --in, tag the message with a key; it replaces any message that you scheduled in
+    /// this channel with the same key
     #[arg(long, value_name = "KEY", requires = "later")]
     schedule_key: Option<String>,
     /// Expand {{…}} placeholders in TEXT and header values
@@ -582,8 +583,8 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Passes a successful `outcome` through. For an error, first flushes the messages sent so far,
-    /// and appends their number to the error message.
+    /// Returns a successful `outcome` unchanged. If it is an error, first flushes the messages sent
+    /// so far, and then adds to the error message how many were published.
     async fn flush_on_error<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
         match outcome {
             Ok(value) => Ok(value),
@@ -622,7 +623,8 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// Appends to `failure` how many messages are known to have been accepted.
+    /// Extends the message of `failure` with the number of messages that the hub is known to have
+    /// accepted.
     fn with_accepted_count(&mut self, mut failure: Failure) -> Failure {
         self.progress.clear();
         if self.sent > 0 {

@@ -53,8 +53,8 @@ pub(crate) struct ScheduleRequest<'a> {
 }
 
 impl<'a> ScheduleRequest<'a> {
-    /// Creates a request. If `key` is set, the message replaces any that the same sender has
-    /// scheduled in this channel with this key.
+    /// Creates a request. If `key` is set, the new message replaces any message that the same
+    /// sender has scheduled in this channel with the same key.
     pub(crate) fn new(
         when: &ScheduleTime,
         channel: &'a str,
@@ -140,7 +140,7 @@ pub(crate) struct SchedulesArgs {
     /// Cancel the message with this ID
     #[arg(long, value_name = "ID", conflicts_with = "pattern")]
     cancel: Option<String>,
-    /// Cancel your message with this key in the channel PATTERN
+    /// Cancel the message that you scheduled with this key; PATTERN names its channel
     #[arg(long, value_name = "KEY", requires = "pattern")]
     cancel_key: Option<String>,
 }
@@ -151,8 +151,8 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
         return cancel(globals, &id).await;
     }
     if let Some(key) = args.cancel_key {
-        // Keys are scoped to the user who scheduled the message. Do not log in as the server's
-        // operator, because that would look up the operator's key instead.
+        // Each user has separate keys. Do not log in as the server's operator, because the hub
+        // would then search the operator's keys instead.
         let params = json!({ "channel": args.pattern, "key": key });
         let confirmation = format!("canceled {}\n", escape_text(&key));
         let client = globals.connect(OnDisconnect::Exit).await?;
@@ -201,8 +201,8 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
 }
 
 async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
-    // The operator login allows canceling other users' messages. Ignore a failed login, because
-    // users can always cancel their own.
+    // Logging in with the server's operator token allows canceling other users' messages. Ignore a
+    // failed login, because users can always cancel their own messages.
     let client = globals.connect(OnDisconnect::Exit).await?;
     let _ = globals.login_as_operator(&client).await;
     let confirmation = format!("canceled {}\n", escape_text(id));

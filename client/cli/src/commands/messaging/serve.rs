@@ -22,8 +22,8 @@ use serde_json::value::RawValue;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-/// The time that in-flight requests get to finish after the first signal. It is slightly shorter
-/// than the time that service managers wait before they kill a process.
+/// How long in-flight requests may keep running after the first SIGINT or SIGTERM. This is slightly
+/// less than service managers wait before they kill a process.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
 /// Provide a service that runs a shell command
@@ -77,7 +77,7 @@ pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failur
 
     let processors = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let parallel = args.parallel.unwrap_or(processors).get();
-    // By default, run a command for as long as the hub lets a request wait.
+    // By default, a command may run for as long as the hub's maximum request timeout.
     let timeout = globals.timeout.unwrap_or(MAX_REQUEST_TIMEOUT);
     let mut running = FuturesUnordered::new();
     loop {

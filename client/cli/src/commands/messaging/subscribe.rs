@@ -31,11 +31,11 @@ use std::time::{Duration, Instant};
 
 /// The maximum connect timeout, equal to the library's default.
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval at which a running job is reported as in progress, which renews its lease and
-/// prevents redelivery. This is a third of the ack timeout.
+/// The interval at which a running job is reported as in progress. Each report restarts the job's
+/// ack timeout, which prevents redelivery. The interval is a third of that timeout.
 const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// The redelivery delay after the first failure. It quadruples with each attempt, so five attempts
-/// take about 20 seconds.
+/// The delay before a job is redelivered after its first failure. It quadruples with each attempt,
+/// so five attempts take about 20 seconds.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Print messages as they arrive, or run a command for each
@@ -164,7 +164,8 @@ pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
         Some(command) => execute(subscriber, &args, command, &client).await?,
     }
 
-    // During a replay, closing would wait until the hub has sent the remaining history.
+    // Skip the graceful close if history may still be replaying, because closing would wait until
+    // the hub has sent all of it.
     if since.is_none() || args.group.is_some() {
         let _ = client.close().await;
     }
@@ -205,7 +206,7 @@ struct Subscriber {
     format: OutputFormat,
     /// Present with `--resume`.
     checkpoint: Option<Checkpoint>,
-    /// A message to return after the gap notice that precedes it.
+    /// A message that follows a gap. It is held back until the gap notice has been returned.
     pending_message: Option<Message>,
 }
 
@@ -214,7 +215,7 @@ struct Subscriber {
 #[allow(clippy::large_enum_variant)]
 enum Item {
     Message(Message),
-    /// A status notice as text, and as JSON if it also belongs in `--json` output.
+    /// A status notice. Holds its text, and its JSON form if it also belongs in `--json` output.
     Notice(String, Option<Vec<u8>>),
 }
 
@@ -326,7 +327,8 @@ fn gap_notice(gap: &Gap) -> Item {
     Item::Notice(text, Some(json_line))
 }
 
-/// Converts an event to a notice. It has a JSON form only if the event may indicate lost messages.
+/// Converts an event to a notice. The notice has a JSON form only if the event may indicate lost
+/// messages.
 fn event_notice(event: &Event) -> Option<Item> {
     let mut json_line = None;
     if matches!(
@@ -371,8 +373,8 @@ async fn print_to(
             flush(out, subscriber)?;
             subscriber.save_checkpoint();
         }
-        // Flush only when no item is ready. This batches the output of a burst without delaying a
-        // single message.
+        // Flush only when no item is ready. This batches the output of a burst, but prints an
+        // isolated message immediately.
         let item = match subscriber.try_next() {
             Some(item) => item?,
             None => {
@@ -422,7 +424,8 @@ async fn execute(
         if remaining == 0 && running.is_empty() {
             return Ok(());
         }
-        // `Ok` holds the subscriber's next item, and `Err` the ticket of a command that has exited.
+        // `Ok` holds the subscriber's next item. `Err` means that a command has exited, and holds
+        // the checkpoint ticket of its message.
         let item = {
             let next = if remaining > 0 && running.len() < args.parallel.get() {
                 Either::Left(subscriber.next().boxed_local())
@@ -467,7 +470,7 @@ async fn execute(
     }
 }
 
-/// Runs the command for a message and, for a job, sends an ack or a nack.
+/// Runs the command for a message. If the message is a job, then sends an ack or a nack.
 async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
     let label = format!("{} {}", message.channel, message.seq);
     if message.delivery.is_none() {
@@ -479,7 +482,7 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
         futures::select_biased! {
             succeeded = running => break succeeded,
             _ = FutureExt::fuse(Timer::after(IN_PROGRESS_INTERVAL)) => {
-                // If the lease has expired, the ack or nack below reports it.
+                // Ignore errors. If the job has timed out, the ack or nack below fails too.
                 let _ = client.in_progress(&message).await;
             }
         }

@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The default timeout for each exported page or imported batch. It is longer than the hub's own
-/// ten-second database timeout.
+/// database timeout of ten seconds.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of an import batch. It is small enough for the hub to commit within
 /// milliseconds.
@@ -66,7 +66,8 @@ pub(crate) async fn export(
         count += page.messages.len() as u64;
         missing_servers.extend(page.missing);
 
-        // Estimate the progress from how close the timestamps have come to the present.
+        // Estimate the progress from the timestamps: the export runs from the time of the first
+        // message to the present.
         let to_millis = |at: &str| {
             DateTime::parse_from_rfc3339(at)
                 .ok()
@@ -85,6 +86,7 @@ pub(crate) async fn export(
             (last_time - first_time) / (Utc::now().timestamp_millis() as f64 - first_time).max(1.0)
         });
         progress.tick(count, fraction);
+        // `until` is the cursor for the next page, and is absent on the last page.
         match page.until {
             Some(until) => after = until.to_string(),
             None => break,

@@ -29,7 +29,8 @@ const MAX_CLIENTS: u64 = 10_000;
 const MAX_PROCESSES: u64 = 1_000;
 /// File descriptors per child process: stdout, stderr and exit notification.
 const FDS_PER_PROCESS: u64 = 4;
-/// The original server's published run times in seconds, including client startup.
+/// The run times in seconds that were published for the original server, before and after it was
+/// optimized. They include client startup.
 const BASELINES: [(&str, f64); 2] = [
     ("the old server at first", 24.059),
     ("the old server optimised", 0.059),
@@ -42,7 +43,8 @@ const REQUESTS_PER_CLIENT: u64 = 4;
 ///
 /// Each client requests the factors of 75757575, a palindrome check, Fibonacci number 121212 and
 /// the factors of 757575, and verifies the responses. The original server's results are printed for
-/// comparison. They include process startup, as this test does with --processes.
+/// comparison. Those results include the time to start the client processes; use --processes to
+/// include it here too.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -90,6 +92,7 @@ struct Report {
     processes: bool,
     elapsed: Duration,
     request_latencies: Latencies,
+    /// For each client, the time from the start of the test until the client finished.
     completion_times: Latencies,
     /// The number of correct responses.
     succeeded: u64,
@@ -342,8 +345,8 @@ impl Report {
         })
     }
 
-    /// Returns a failure if any request failed. If all requests failed, the exit code is that of
-    /// the first one. Otherwise it is [`Exit::Rejected`].
+    /// Returns a failure if any request failed. If all requests failed, it has the exit code of the
+    /// first failed request. Otherwise, the exit code is [`Exit::Rejected`].
     fn failure(&self) -> Option<Failure> {
         let (code, first_error) = self.failures.first()?;
         let message = format!(

@@ -1,7 +1,9 @@
-//! `hubbub legacy blob status` and `shutdown`.
+//! `hubbub legacy blob status` and `hubbub legacy blob shutdown`, which inspect and stop local
+//! servers for the blob protocol.
 //!
-//! Running servers are discovered through the runtime directory and the locks on their pid files.
-//! `shutdown` only stops a server that was launched by `hubbub legacy blob start`.
+//! Each server registers by writing a *run file* to the runtime directory, and holds a lock on its
+//! pid file while it runs. `shutdown` stops a server only if `hubbub legacy blob start` launched
+//! it.
 
 use crate::progress::StatusLine;
 use async_io::Timer;
@@ -20,7 +22,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The protocol name, which `start` also uses as the server name and the cluster name.
+/// The protocol name. `hubbub legacy blob start` also uses it as the server name and the cluster
+/// name.
 pub(super) const BLOB: &str = legacy::BLOB.name;
 /// The default `--timeout` for `shutdown`, long enough for the server to drain.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -129,7 +132,7 @@ pub(super) fn find_servers(globals: &Globals) -> Vec<RunningServer> {
     servers
 }
 
-/// Returns the running servers that listen on `at`, or all of them if it is `None`.
+/// Returns the running servers that listen on `at`, or all running servers if `at` is `None`.
 fn find_servers_at(globals: &Globals, at: Option<SocketAddr>) -> Vec<RunningServer> {
     let mut servers = find_servers(globals);
     servers.retain(|server| at.is_none_or(|at| server.listens_on(at)));
@@ -147,6 +150,7 @@ pub(super) fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, 
 
     let mut out = Output::lock();
     if globals.json {
+        // The output describes the first server, and lists any further servers under `others`.
         let mut entries = servers.iter().map(|server| server.json(now));
         let mut first = entries
             .next()
@@ -192,7 +196,8 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
         .ok()
         .and_then(Pid::from_raw)
         .expect("a running process has a valid pid");
-    // The pid file was locked a moment ago, so the pid still belongs to this server.
+    // `find_servers_at` has just verified that the server holds the lock on its pid file, so the
+    // pid has not been reused by another process.
     kill_process(target, Signal::TERM).map_err(|error| {
         Failure::usage(format!(
             "cannot stop the blob server ({}): {error}",
@@ -217,8 +222,8 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
 async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Result<(), Failure> {
     let started = Instant::now();
     let mut status = StatusLine::default();
-    // `flock` has no timeout. If the timeout expires, the blocked thread is abandoned and ends when
-    // this process exits.
+    // This waits in `flock`, which cannot time out. If `timeout` expires, the blocked thread is
+    // abandoned and ends when this process exits.
     let exited = async_std::task::spawn_blocking(move || process.wait_for_exit()).fuse();
     pin_mut!(exited);
     loop {
@@ -249,6 +254,7 @@ mod tests {
 
     fn server(dir: &std::path::Path, name: &str, cluster: &str) -> RunningServer {
         let id = Uuid::now_v7().to_string();
+        // `doors` holds the addresses of the legacy listeners.
         let content = json!({
             "id": id, "cluster": cluster, "pid": 7, "name": name, "origin": "blob-1",
             "client_addr": "127.0.0.1:1", "peer_addr": null, "doors": { "blob": "127.0.0.1:9500" },

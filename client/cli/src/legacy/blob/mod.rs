@@ -21,8 +21,9 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use wire::{Endpoint, Framing, Request, parse_integer};
 
-/// The default `--timeout` for each step of a request. Even the largest allowed request is computed
-/// much faster, but it may be queued behind many others.
+/// The default `--timeout` for each step of a request: connecting, sending and receiving. The
+/// server computes even the largest allowed request much faster than this, but the request may be
+/// queued behind many others.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Send requests using the blob protocol, or run a server for it
@@ -148,8 +149,8 @@ pub(super) async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failu
     Ok(Exit::Success)
 }
 
-/// Resolves `--at` without connecting, since the server may not be running. Prefers IPv4, like the
-/// default address.
+/// Resolves `--at` without connecting, since the server may not be running. Prefers an IPv4
+/// address, because the default address is IPv4 too.
 fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> {
     let Some(at) = at else {
         return Ok(None);

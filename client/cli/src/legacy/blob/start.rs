@@ -36,8 +36,8 @@ const LOCK_FILE: &str = "start.lock";
 const READY_FILE: &str = "ready.json";
 /// The default `--timeout` for startup, which normally takes milliseconds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Environment variables that the server must not inherit. They are meant for another server, and
-/// would change this server's identity, listeners or lifetime.
+/// Environment variables that the server must not inherit. If they are set, they are meant for a
+/// different server, and would change this server's identity, listeners or lifetime.
 const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_CONFIG",
     "HUBBUB_JOIN",
@@ -54,9 +54,10 @@ const EXCLUDED_ENV_VARS: &[&str] = &[
 
 /// Start a server for the blob protocol in the background
 ///
-/// Runs hubbubd on free ports, with `blob` as its server name and cluster name. Its data and log
-/// are stored in --data-dir [default: blob in $XDG_DATA_HOME/hubbub or ~/.local/share/hubbub].
-/// Exits with 1 if a blob server is already running.
+/// Runs hubbubd with `blob` as its server name and cluster name, and with its client and peer
+/// listeners on free ports. Its data and log are stored in --data-dir [default: blob in
+/// $XDG_DATA_HOME/hubbub or ~/.local/share/hubbub]. Exits with 1 if a blob server is already
+/// running.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -137,7 +138,8 @@ pub(super) async fn run(
         "--log-format",
         "text",
     ]);
-    // The `info` level logs every connection, and the log is not rotated while the server runs.
+    // Default to `warn`, because `info` logs every connection and the log is not rotated while the
+    // server runs.
     if std::env::var_os("HUBBUB_LOG_LEVEL").is_none() {
         command.args(["--log-level", "warn"]);
     }
@@ -174,7 +176,7 @@ pub(super) async fn run(
             ))
         }
     };
-    // The cause may be another server that was started concurrently.
+    // Startup may have failed because another server was started concurrently.
     Err(find_servers(globals).first().map_or_else(
         || with_log_tail(failure, &log_path),
         already_running_failure,
@@ -205,8 +207,8 @@ fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), 
 ///
 /// Returns only on failure.
 pub(super) fn exec_in_new_session(args: SessionArgs) -> Failure {
-    // `setsid` fails only in a process group leader, and `start` does not spawn this process as
-    // one.
+    // Ignore the result: `setsid` fails only for a process group leader, and `start` does not make
+    // this process one.
     let _ = rustix::process::setsid();
     if let Err(error) = set_cloexec_on_inherited_fds() {
         return Failure::usage(format!("cannot close inherited file descriptors: {error}"));

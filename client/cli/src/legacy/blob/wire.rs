@@ -177,7 +177,7 @@ pub(super) fn parse_error(response: &str) -> Option<Failure> {
 pub(super) struct Endpoint {
     pub addr: SocketAddr,
     pub framing: Framing,
-    /// The timeout for each of connecting, sending and receiving.
+    /// The timeout that applies separately to connecting, sending and receiving.
     pub timeout: Duration,
 }
 

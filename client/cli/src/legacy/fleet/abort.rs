@@ -38,7 +38,8 @@ impl Abort {
     }
 }
 
-/// Creates an error for a local problem: invalid arguments, the disk or a child process.
+/// Creates an error for a local problem, such as invalid arguments, a disk error or a failed child
+/// process.
 pub(super) fn local_error(message: impl Into<String>) -> Abort {
     Abort::Failure(Failure::new(Exit::Usage, message))
 }

@@ -1,8 +1,8 @@
 //! `hubbub legacy fleet client`: one client of a disk write test.
 //!
-//! The client writes files for a fixed time and reports its progress to the coordinator, a server
-//! that runs a fleet of such clients. A child process does the writing, so a slow disk never delays
-//! messages to the coordinator.
+//! The client writes files for a fixed time and reports its progress to the *coordinator*, a server
+//! that supervises a fleet of such clients. A child process, the *writer*, does the writing, so
+//! that a slow disk never delays messages to the coordinator.
 
 use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::monitor::{ProcessMonitor, Sample};
@@ -171,7 +171,8 @@ impl Summary {
     }
 }
 
-/// Checks the plan against a trial write, then connects to the coordinator and runs the test.
+/// Times a trial write to check that the disk is fast enough for `plan`, then connects to the
+/// coordinator and runs the test.
 async fn run_test(
     globals: &Globals,
     at: Option<&str>,
@@ -212,6 +213,8 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
+    /// Runs the test. `queue_timeout` limits the wait for a client ID, and `timeout` limits each
+    /// later wait for the coordinator.
     async fn run(
         &mut self,
         writer: &mut WriterProcess,
@@ -244,9 +247,9 @@ impl Session<'_> {
             .supervise_writer(writer, signals, &mut monitor, started)
             .await?;
 
-        // Send a final sample, unless it would cover less than half an interval. The coordinator
-        // weights all samples equally, so a short one would skew the average. A test without any
-        // sample always sends one.
+        // Send a final resource usage sample, unless it would cover less than half of
+        // `STATS_INTERVAL`. The coordinator weights all samples equally, so a short one would skew
+        // the average. If no sample has been sent yet, send one regardless.
         if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2
         {
             self.send_stats(&mut monitor, started).await?;

@@ -1,5 +1,7 @@
-//! `hubbub legacy fleet demo`: runs a temporary hub as the test coordinator, starts three disk
-//! write test clients with different settings, and prints their report.
+//! `hubbub legacy fleet demo`: runs a disk write test and prints its report.
+//!
+//! The demo starts a temporary hub as the test's coordinator, and three test clients with different
+//! settings.
 
 use super::abort::{Abort, interruptible, local_error, register_stop_signals};
 use super::plan::Plan;
@@ -298,11 +300,11 @@ async fn start_hub(
     })
 }
 
-/// Stops a child gracefully, and kills it after the grace period.
+/// Asks a child to exit, and kills it if it is still running after the grace period.
 ///
-/// Clients are stopped with SIGTERM. The hub is stopped by `Child::status`, which closes its stdin.
-/// It must not receive SIGTERM as well, because a second shutdown request makes it exit
-/// immediately.
+/// Clients receive SIGTERM. The hub instead exits when its stdin closes, which `Child::status` does
+/// before it waits. The hub must not receive SIGTERM as well, because a second shutdown request
+/// makes it exit immediately.
 async fn terminate(child: &mut Child) {
     let stops_on_eof = child.stdin.is_some();
     if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw)
@@ -333,6 +335,7 @@ struct RunMonitor {
     report: Option<Report>,
 }
 
+/// The progress bar and state of one test client.
 struct ClientRow {
     id: u64,
     bar: ProgressBar,

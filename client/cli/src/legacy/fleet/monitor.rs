@@ -6,8 +6,9 @@ use std::{fs, io};
 /// Samples the resource usage of one process.
 pub(super) struct ProcessMonitor {
     pid: u32,
-    /// CPU time in clock ticks, when monitoring started and at the last sample.
+    /// The process's CPU time when monitoring started, in clock ticks.
     initial_ticks: u64,
+    /// The process's CPU time at the last sample, in clock ticks.
     last_ticks: u64,
     last_sampled_at: Instant,
     total_memory: u64,
@@ -83,8 +84,8 @@ fn read_stat(pid: u32) -> io::Result<(u64, u64)> {
 }
 
 fn parse_stat(stat: &str) -> Option<(u64, u64)> {
-    // The command name in parentheses may contain any character, so split after it. Among the
-    // remaining fields, `utime` has index 11, `stime` 12 and `rss` 21.
+    // The command name is in parentheses and may contain any character, so skip past the last `)`.
+    // Among the remaining fields, `utime` has index 11, `stime` 12 and `rss` 21.
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u64>().ok();

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Bytes per megabyte.
 pub(super) const MB: f64 = 1e6;
-/// The minimum chunk size, as in the original client.
+/// The minimum chunk size, as in the protocol's original client. A chunk is the amount of data
+/// written between two syncs to disk.
 const MIN_CHUNK_MB: f64 = 10.0;
 /// The maximum file size (1 TB); a larger value is probably a typo.
 const MAX_FILE_MB: f64 = 1e6;
@@ -70,8 +71,8 @@ impl Plan {
         2 * self.file_bytes()
     }
 
-    /// Checks that two files can be written within the run time, given the time that a trial chunk
-    /// took.
+    /// Checks that two files can be written within the run time. `trial_time` is how long it took
+    /// to write one chunk.
     pub(super) fn check_feasible(&self, trial_time: Duration) -> Result<(), String> {
         let mb_per_second = self.chunk_mb / trial_time.as_secs_f64().max(1e-6);
         let needed = 2.0 * self.file_mb / mb_per_second;

@@ -15,16 +15,16 @@ use std::time::Duration;
 /// The maximum line length in bytes, far above any valid line.
 const MAX_LINE_LEN: usize = 8 << 10;
 
-/// The hint in errors about a missing coordinator.
+/// The advice appended to errors when no coordinator is found.
 const START_COORDINATOR_HINT: &str = "start one with: hubbubd --legacy fleet";
 
-/// The client's progress through the protocol, which selects the error message for a lost
-/// connection.
+/// How far the client has progressed through the protocol. The stage determines the error message
+/// for a lost connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The client has requested an id and has no response yet.
     IdRequested,
-    /// The client is queued for a free slot.
+    /// The client is queued, because the maximum number of clients is already running.
     Queued,
     /// The client has an id but has not started writing.
     IdAssigned,

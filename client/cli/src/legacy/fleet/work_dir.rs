@@ -1,7 +1,7 @@
-//! The temporary working directory of a test client.
+//! The temporary directory in which a fleet test client writes its files.
 //!
-//! The client normally removes the directory itself. If the client is killed, the child process
-//! that writes its files removes the directory instead.
+//! The client normally removes the directory itself. If the client is killed, its child process,
+//! which does the writing, removes the directory instead.
 
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder};
@@ -50,8 +50,8 @@ impl Drop for WorkDir {
     }
 }
 
-/// Returns `true` if `path` looks newly created by [`WorkDir::create`]: it has the prefix, belongs
-/// to this user and is empty.
+/// Returns `true` if `path` appears to have just been created by [`WorkDir::create`]: its name
+/// starts with [`PREFIX`], it belongs to this user, and it is empty.
 pub(super) fn is_newly_created(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let has_prefix = path

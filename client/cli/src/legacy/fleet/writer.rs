@@ -1,8 +1,10 @@
-//! The writer process of a test client.
+//! The child process that writes the files for `hubbub legacy fleet client`.
 //!
-//! It is a separate process so that its CPU and memory usage can be measured in isolation. It
-//! writes a trial chunk, waits for `go` on stdin, and then writes files until its run time has
-//! elapsed. Each further byte on stdin acknowledges one chunk. Only a few chunks may be
+//! The writer is a separate process so that its CPU and memory usage can be measured in isolation.
+//! It first writes one trial chunk to measure the disk's speed. It then waits for the line `go` on
+//! stdin, and writes files until its run time has elapsed.
+//!
+//! The parent acknowledges each chunk by sending one byte on stdin. Only a few chunks may be
 //! unacknowledged, so suspending the parent (Ctrl-Z) also pauses the writer. When stdin closes or
 //! the parent dies, the writer removes its directory and exits.
 //!
@@ -87,14 +89,16 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
         let acks = spawn_ack_reader(args.dir.clone())?;
         writer.write_until(started + Duration::from_micros(args.runtime_us), &acks)?;
         report_to_parent(&format!("over {}", started.elapsed().as_micros()))?;
-        // Stay alive until stdin closes, so that the parent can take its final sample.
+        // Stay alive until stdin closes, so that the parent can sample this process's resource
+        // usage one last time.
         while acks.recv().is_ok() {}
         Ok(())
     })();
 
     if let Err(error) = result {
         let message = writer.describe_error(&error);
-        // Remove the directory here, because the parent may already have exited.
+        // Remove the directory even if this report fails, because the parent may already have
+        // exited.
         let _ = report_to_parent(&format!("failed {message}"));
         work_dir::remove(&args.dir);
         return Err(Failure::silent(Exit::Usage));
@@ -120,8 +124,8 @@ fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
     })
 }
 
-/// Spawns a thread that forwards each byte on stdin as an acknowledgment. On EOF, it removes the
-/// directory and exits the process.
+/// Spawns a thread that sends an acknowledgment to the returned channel for each byte on stdin. On
+/// EOF, the thread removes the directory and exits the process.
 fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
     // The parent never acknowledges more chunks than are outstanding, so this capacity is
     // sufficient.

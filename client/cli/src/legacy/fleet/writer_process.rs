@@ -15,7 +15,8 @@ use hubbub_console::output::print_error;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The time allowed for the writer to finish or exit, which covers a temporarily slow disk.
+/// The time allowed for the writer to finish or exit. It is long enough to tolerate a temporarily
+/// slow disk.
 pub(super) const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A progress message from the writer.
@@ -179,8 +180,8 @@ impl WriterProcess {
     }
 }
 
-/// Creates the error for a writer that did not stop within the grace period. `event` describes when
-/// that period began.
+/// Creates the error for a writer that did not stop within the grace period. `event` names what
+/// started that period, such as `its run time ended`.
 pub(super) fn hang_error(event: &str) -> Abort {
     let seconds = WRITER_GRACE_PERIOD.as_secs();
     local_error(format!(

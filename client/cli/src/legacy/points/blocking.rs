@@ -13,10 +13,10 @@ use std::time::Duration;
 
 /// The listen backlog, as in the original server.
 pub(super) const BACKLOG: i32 = 128;
-/// The timeout for the connection that unblocks `accept` during shutdown.
+/// The timeout for the dummy connection that unblocks `accept` during shutdown.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A blocking points server on a background thread, which stops on drop.
+/// A blocking points server that runs on a background thread and stops when dropped.
 pub(super) struct BlockingServer {
     addr: SocketAddr,
     stop: Arc<AtomicBool>,

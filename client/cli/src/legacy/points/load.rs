@@ -1,5 +1,5 @@
-//! The load generator, which runs many concurrent clients on one thread and classifies their
-//! results.
+//! The load generator for `hubbub legacy points --clients`. It runs many concurrent clients on one
+//! thread and classifies their results.
 
 use super::response::fetch_points;
 use crate::commands::bench::report::Latencies;
@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 pub(super) enum FailureKind {
     Refused,
     Reset,
-    /// The connection was closed before any data arrived, which is how a server at its limit
-    /// behaves.
+    /// The connection was closed before any data arrived. A server does this when it has reached
+    /// its connection limit.
     Closed,
     TimedOut,
+    /// The response was truncated or malformed.
     WrongBytes,
     /// Any other error, such as port exhaustion or an unreachable network.
     Other,
@@ -177,7 +178,7 @@ mod tests {
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
-    /// Spawns a server that calls `serve` for each client in turn.
+    /// Spawns a server that calls `serve` for one client at a time.
     fn spawn_server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("an address");

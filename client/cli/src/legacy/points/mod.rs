@@ -1,7 +1,9 @@
-//! `hubbub legacy points`: fetches two random points, or load-tests a server with `--clients`.
+//! `hubbub legacy points`: a client for the legacy points protocol, in which the server sends each
+//! client the coordinates of two random points.
 //!
-//! The load test checks the local port and file descriptor limits first, and compares the results
-//! with a blocking server.
+//! With `--clients`, the command runs a load test. It first checks that enough local ports and file
+//! descriptors are available, and compares the server's results with those of a simple blocking
+//! server.
 
 mod blocking;
 mod load;
@@ -58,7 +60,7 @@ pub(crate) struct PointsArgs {
     /// Maximum number of concurrent clients [default: all]
     #[arg(long, value_name = "N", requires = "clients", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     at_once: Option<u64>,
-    /// Plot the clients served over time to this file
+    /// Write an SVG plot of the fraction of clients served over time to this file
     #[arg(long, value_name = "FILE", requires = "clients")]
     svg: Option<PathBuf>,
     /// Skip the comparison with a blocking server
@@ -156,7 +158,8 @@ async fn measure(
     with_progress(load, clients, || completed.load(Ordering::Relaxed)).await
 }
 
-/// Opens the plot file. Call this before the test, so that a bad path does not waste a run.
+/// Opens the plot file. Call this before the test, so that an invalid path is reported before the
+/// test has run.
 fn open_plot_file(path: &Path) -> Result<File, Failure> {
     let opened = OpenOptions::new()
         .write(true)
@@ -171,7 +174,8 @@ fn write_failure(path: &Path, error: std::io::Error) -> Failure {
 }
 
 /// Checks that there are enough ephemeral ports, since each concurrent connection to the same
-/// address needs its own. `range` is the content of [`PORT_RANGE_PATH`], if it could be read.
+/// address needs its own local port. `range` is the content of [`PORT_RANGE_PATH`], if it could be
+/// read.
 fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
     let Some((first, last)) = range.and_then(|range| {
         let mut bounds = range

@@ -1,7 +1,7 @@
-//! An SVG plot of each server's latency distribution.
+//! Plots the results of the `hubbub legacy points` load test as SVG.
 //!
-//! Shows the fraction of clients served over a logarithmic time axis. The SVG is self-contained and
-//! supports light and dark color schemes.
+//! For each server, the plot shows the fraction of clients that were served within a given time, on
+//! a logarithmic time axis. The SVG is self-contained and supports light and dark color schemes.
 
 use super::report::{Report, ServerResult};
 use hubbub_console::units::{format_count, format_latency};
@@ -14,7 +14,7 @@ const MARGIN_LEFT: f64 = 60.0;
 const MARGIN_RIGHT: f64 = 25.0;
 const MARGIN_TOP: f64 = 70.0;
 const MARGIN_BOTTOM: f64 = 50.0;
-/// The minimum width of a step in pixels. Narrower steps are merged.
+/// The minimum width in pixels of a step in a plotted line. Narrower steps are merged.
 const MIN_STEP_WIDTH: f64 = 0.5;
 
 /// The CSS class of each server's line. Colors are from the colorblind-safe Okabe-Ito palette.
@@ -27,7 +27,7 @@ const STYLE: &str = "\
 
 /// The logarithmic time axis.
 struct TimeAxis {
-    /// The bounds, as base-10 exponents of a time in microseconds.
+    /// The bounds of the axis, as powers of ten in microseconds. For example, 3 means 1 ms.
     low: i32,
     high: i32,
 }
@@ -149,7 +149,7 @@ fn cdf_path(server: &ServerResult, axis: &TimeAxis) -> String {
         }
         last_fraction = fraction;
     }
-    // Extend the line to the right edge; the remaining clients were never served.
+    // Extend the line to the right edge. It stays below 100% if some clients were never served.
     let _ = write!(path, "V{:.1}H{}", y(last_fraction), WIDTH - MARGIN_RIGHT);
     path
 }

@@ -1,4 +1,4 @@
-//! The load test report, as text tables or JSON.
+//! Formats the results of the `hubbub legacy points` load test as text tables or JSON.
 
 use super::blocking::BACKLOG;
 use super::load::{FAILURE_KINDS, FailureKind, LoadResult};
@@ -26,7 +26,7 @@ pub(super) struct Report {
     pub servers: Vec<ServerResult>,
 }
 
-/// The JSON keys of the server under test and of the blocking server. The name `door` is kept for
+/// The JSON keys of the two results. `door` is the server under test; that name is kept for
 /// compatibility with existing scripts.
 const JSON_KEYS: [&str; 2] = ["door", "blocking"];
 
@@ -122,7 +122,7 @@ impl Report {
         object.into()
     }
 
-    /// Returns a failure if the server under test left a client unserved. Failures of the blocking
+    /// Returns a failure unless the server under test served every client. Failures of the blocking
     /// server are expected and ignored.
     pub(super) fn failure(&self) -> Option<Failure> {
         let ServerResult { name, result } = self.servers.first()?;

@@ -1,4 +1,5 @@
-//! Fetching and parsing of a points server's 81-byte response.
+//! Fetches and parses the response of a points server: 81 bytes of fixed text and random data,
+//! which encodes two points.
 
 use crate::legacy::connection::{RequestError, with_timeout};
 use async_io::Async;
@@ -26,7 +27,8 @@ pub(super) async fn fetch_points(
 ) -> Result<Points, RequestError> {
     let receive = async {
         let mut stream = Async::<TcpStream>::connect(addr).await?;
-        // One extra byte detects an oversized response while keeping the read bounded.
+        // Read at most one byte more than expected, which is enough to detect an oversized
+        // response.
         let mut bytes = [0; RESPONSE_LEN + 1];
         let mut len = 0;
         while len < bytes.len() {
