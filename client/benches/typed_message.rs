@@ -1,5 +1,5 @@
-//! Measures the cost of serializing and deserializing a typed 295 kB message in the legacy
-//! `persistent` protocol. The baseline is the same content as a plain `serde_json::Value`.
+//! Measures the cost of encoding and decoding a typed 295 kB message in the legacy `persistent`
+//! protocol. The baseline is the same content as an untyped `serde_json::Value`.
 //!
 //! Prints a table of ratios, followed by divan's results. Run with
 //! `cargo bench -p hubbub-client --bench typed_message`.
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// The message size in bytes that the legacy system was benchmarked with.
 const SIZE: usize = 295_000;
-/// The maximum acceptable ratio of typed to plain time.
+/// The maximum acceptable ratio of the typed message's time to the baseline's time.
 const MAX_RATIO: f64 = 1.1;
 /// The number of samples per table row.
 const ROUNDS: usize = 151;
@@ -108,7 +108,7 @@ fn encode_untyped(value: &Value, out: &mut Vec<u8>) {
     serde_json::to_writer(out, value).expect("the value serializes");
 }
 
-/// Decodes a response the way the client library does.
+/// Decodes a response in the same way as the client library.
 fn decode_typed(dialect: Dialect, frame: &[u8]) -> Batch {
     let text = std::str::from_utf8(&frame[4..]).expect("frames are UTF-8");
     let message = Message::parse_canonical(text, dialect).expect("a canonical response");
@@ -120,7 +120,7 @@ fn decode_untyped(json: &[u8]) -> Value {
     serde_json::from_slice(json).expect("JSON")
 }
 
-/// Encodes a response the way the hub does.
+/// Encodes a response in the same way as the hub.
 fn response_frame(dialect: Dialect) -> Vec<u8> {
     let json = serde_json::to_string(&batch()).expect("the batch serializes");
     let type_name = match dialect {

@@ -1,4 +1,5 @@
-//! Subscription items and client events.
+//! The items that the client's streams yield: [`Delivery`] for subscriptions, and [`Event`] for
+//! everything else.
 
 use crate::queue::{Queue, QueueItem, Receiver, queue};
 use futures::Stream;
@@ -50,7 +51,8 @@ const MAX_BYTES: usize = 8 << 20;
 pub struct Gap {
     /// The channel name, or `>` if losses on too many channels were merged into one gap.
     pub channel: String,
-    /// The source that numbered the messages; see [`Message::origin`]. Empty for a merged gap.
+    /// The source that assigned the messages' sequence numbers; see [`Message::origin`]. Empty for
+    /// a merged gap.
     pub origin: String,
     /// The number of lost messages.
     pub missed: u64,
@@ -68,8 +70,9 @@ pub enum Event {
     Gap(Gap),
     /// The hub rejected a command that no caller is waiting for.
     ///
-    /// This includes unacknowledged publishes, and failures to restore the login, a subscription or
-    /// a service after a reconnect. In the latter cases the affected streams have ended.
+    /// This includes publishes that were sent without requesting an acknowledgment. It also
+    /// includes failures to restore the login, a subscription or a service after a reconnect, in
+    /// which case the affected streams have ended.
     Rejected(ProtocolError),
     /// The hub is closing the connection for the given reason.
     Closing(Closing),

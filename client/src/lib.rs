@@ -28,8 +28,8 @@
 //! client reconnects with exponential backoff and jitter ([`Backoff`]), trying both the configured
 //! addresses and those advertised by the cluster. It then logs in again, reclaims its name,
 //! restores its subscriptions and services, and emits [`Event::Reconnected`] and
-//! [`Delivery::Reconnected`]. A text set with the `welcome` command is not restored. If the hub
-//! rejects the login, the client emits [`Event::Rejected`] and closes.
+//! [`Delivery::Reconnected`]. The client's welcome text (see the `welcome` command) is not
+//! restored. If the hub rejects the login, the client emits [`Event::Rejected`] and closes.
 //!
 //! Publishes, direct messages and requests that were in flight are resent with idempotency keys, so
 //! that the hub can discard duplicates. Other in-flight commands fail with [`Error::Disconnected`].
@@ -41,9 +41,9 @@
 //! different server. The messages that a server accepts on a channel have consecutive sequence
 //! numbers, so the client detects lost messages and reports them as a [`Gap`].
 //!
-//! A message is delivered twice only if its publisher resends it after the publisher's server was
-//! killed. Consumer groups with acknowledgments ([`Client::subscribe_jobs`]) provide at-least-once
-//! processing.
+//! A message is delivered twice only if the server that accepted it was killed and the publisher
+//! then resends it. For at-least-once processing, use a consumer group with acknowledgments
+//! ([`Client::subscribe_jobs`]).
 //!
 //! While the hub's database is unavailable, publishes, direct messages and idempotent commands are
 //! retried until they time out. Retried messages to durable channels keep their order and are

@@ -138,7 +138,7 @@ impl Options {
         Ok(self)
     }
 
-    /// Applies the configured transport to addresses advertised by the hub.
+    /// Adapts the addresses that the hub advertises to the transport that the user configured.
     ///
     /// If any configured address uses TLS, the advertised addresses are changed to use TLS too. If
     /// any configured address uses HTTP, the advertised addresses are discarded, because connecting
@@ -182,9 +182,10 @@ impl Options {
     /// Sets a callback that supplies a token when the client has no credentials and the hub
     /// restricts anonymous clients.
     ///
-    /// The callback runs for each new connection and receives the local and peer addresses. This
-    /// suits the operator token, which differs between servers and changes at every start. If the
-    /// callback returns `None` or the hub rejects the token, the client stays anonymous.
+    /// The callback runs for each new connection and receives the socket's local and remote
+    /// addresses. This suits the operator token, which differs between servers and changes at every
+    /// start. If the callback returns `None` or the hub rejects the token, the client stays
+    /// anonymous.
     pub fn fallback_token(
         mut self,
         source: impl Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync + 'static,
@@ -227,8 +228,8 @@ impl Options {
     /// Sets the timeout for one connection attempt, including the `hello` handshake. Defaults to 5
     /// seconds.
     ///
-    /// When reconnecting with several known addresses, the timeout starts at 1 second and doubles
-    /// each round up to this value.
+    /// When the client reconnects and has several addresses to try, the timeout starts at 1 second.
+    /// It doubles after each pass over the addresses, up to this value.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
@@ -255,8 +256,8 @@ impl Options {
     /// The client pings the hub several times within this period. If the timeout is too short, the
     /// client may drop its connection to a hub that is merely busy.
     ///
-    /// Without heartbeats or an idle timeout, the client relies on TCP to detect a dead host. TCP
-    /// takes about 15 minutes to do so, and may never do so on an idle connection.
+    /// Without heartbeats or an idle timeout, the client relies on TCP to detect a dead host. That
+    /// takes about 15 minutes, and may never happen on an idle connection.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = Some(timeout);
         self

@@ -12,8 +12,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// Limits on one dequeued batch: large enough to amortize the lock, and small relative to the
-/// queue's capacity.
+/// Limits on one dequeued batch. A batch is large enough to amortize the cost of locking, but small
+/// relative to the queue's capacity.
 const BATCH_ITEMS: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -117,8 +117,8 @@ impl<T: QueueItem> Queue<T> {
         state.items.len() >= self.max_items || state.bytes + additional > self.max_bytes
     }
 
-    /// Waits until the queue has capacity, has ended, or has lost its receiver. Supports one waiter
-    /// at a time.
+    /// Waits until the queue has capacity, the queue has ended, or the receiver is dropped.
+    /// Supports one waiter at a time.
     pub(crate) async fn wait_for_capacity(&self) {
         let poll_capacity = |cx: &mut Context<'_>| {
             let mut state = self.state.lock();

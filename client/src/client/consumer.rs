@@ -14,8 +14,8 @@ pub struct ConsumerConfig {
     /// The number of delivery attempts after which a job moves to the dead-letter channel
     /// `$dead.GROUP`.
     pub max_attempts: u32,
-    /// Where a new group starts in the history, or `None` to start with the next message. Ignored
-    /// if the group exists.
+    /// The point in the channel's history from which a new group starts receiving messages. With
+    /// `None`, it receives only new messages. Ignored if the group already exists.
     pub since: Option<Since>,
 }
 

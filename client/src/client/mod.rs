@@ -60,8 +60,8 @@ pub struct Client {
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) send_buffer: SendBuffer,
-    /// This lock is held only briefly, at most while the data from one socket read is processed.
-    /// Lock order: `send_buffer`, then `session`.
+    /// Hold this lock only briefly: the longest use is processing the data from one socket read.
+    /// When taking both locks, lock `send_buffer` first.
     pub(crate) session: Mutex<Session>,
     /// The random prefix of this client's idempotency keys.
     key_prefix: String,
@@ -387,11 +387,11 @@ impl Client {
     ///
     /// The subscription is lossless: when its [queue](crate::Options::queue_capacity) is full, the
     /// client stops reading from the connection. That also stalls the client's other subscriptions
-    /// and its commands. In addition, commands wait until the replay has finished. If you publish
-    /// or send a request for each message received, use a second client to do so.
+    /// and its commands. In addition, commands wait until the replay has finished. To publish or
+    /// send requests while consuming this subscription, use a second client.
     ///
     /// In a cluster, the replay may repeat non-durable messages that were published up to five
-    /// seconds before the given message ID.
+    /// seconds before the message with the given ID.
     ///
     /// # Examples
     ///
@@ -785,8 +785,8 @@ impl Client {
             .then(|| (key_prefix.as_str(), key_counters.lock().next(channel)))
     }
 
-    /// Queues a line to which the hub does not reply on success. Waits for space in the send
-    /// buffer.
+    /// Queues an *unacked* command, which has no ID and gets no reply on success. Waits for space
+    /// in the send buffer.
     pub(crate) async fn send_unacked(&self, line: Vec<u8>) -> Result<(), Error> {
         self.check_length(&line)?;
         let shared = &self.handle.shared;
@@ -829,7 +829,8 @@ impl Client {
     }
 }
 
-/// Rejects a command if the hub would fail to parse it before reaching the `id` at its end.
+/// Rejects a command if the hub's parser would fail before reaching the `id`, which is the last
+/// field.
 ///
 /// The hub's error reply to such a command has no `id`, so the caller would wait until the timeout.
 /// All other validation is left to the hub.

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// let client = Client::connect(addr).await?;
 /// let message = client.publish_with("builds", json!({"number": 512, "passed": false}));
 /// let published = message.header("kind", "ci").reply_to("builds.replies").send().await?;
-/// println!("message {} of {}", published.seq, published.origin);
+/// println!("sequence number {} from {}", published.seq, published.origin);
 ///
 /// // For throughput, skip the individual acknowledgments and flush once.
 /// for number in 513..1000 {

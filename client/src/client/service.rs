@@ -170,8 +170,8 @@ impl IncomingRequest {
 impl Responder {
     async fn send(mut self, line: Line) -> Result<(), Error> {
         let client = self.client.clone();
-        // Clear the ID so that `drop` does not send a second response. None is needed: either this
-        // response reaches the hub, or the connection that delivered the request is lost.
+        // Clear the ID so that `drop` does not also send an error response. Either this response
+        // reaches the hub, or the connection is lost and the request fails anyway.
         self.request_id.clear();
         client.call_raw("respond", line).await.map(drop)
     }

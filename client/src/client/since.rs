@@ -8,8 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The starting point of a history replay: a [`Cursor`] (just after a given message), a point in
-/// time or an age.
+/// The starting point of a history replay. It is a point in time, an age, or a [`Cursor`], which
+/// points just past a given message.
 ///
 /// ```
 /// use hubbub_client::Since;

@@ -90,8 +90,8 @@ pub(crate) struct ReconnectSchedule {
 }
 
 impl ReconnectSchedule {
-    /// Creates a schedule. If the previous connection was short-lived, pass the rounds of its
-    /// schedule as `previous_rounds`, so that the backoff continues to grow.
+    /// Creates a schedule. If the previous connection was short-lived, pass the number of rounds
+    /// that it took to establish as `previous_rounds`, so that the backoff continues to grow.
     pub(crate) fn new(
         backoff: Backoff,
         connect_timeout: Duration,

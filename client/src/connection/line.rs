@@ -10,10 +10,10 @@ use serde::Serialize;
 use std::collections::HashMap;
 use std::io::Write as _;
 
-/// Terminates a command that is resent after a reconnect. `repeat` makes the server check whether
-/// one of its peers has already accepted the command.
+/// The ending of a command that is resent after a reconnect. `repeat` makes the server check
+/// whether another server has already accepted the command.
 pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
-/// Terminates the first publish that is retried after a `storage` error. `resume` makes the hub
+/// The ending of the first publish that is retried after a `storage` error. `resume` makes the hub
 /// accept durable publishes again; see [`HelloOptions::ordered`].
 pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
 /// The maximum number of bytes added to a line when it is resent: an ID and one of the suffixes.
@@ -158,7 +158,8 @@ impl Line {
         Ok(self)
     }
 
-    /// Adds an idempotency key, by which the hub detects a resent command.
+    /// Adds an idempotency key, which lets the hub detect a resent command. Its wire name is
+    /// `once`.
     pub(crate) fn idempotency_key(mut self, prefix: &str, number: u64) -> Self {
         write!(self.bytes, r#","once":"{prefix}{number}""#).expect("writing to a Vec cannot fail");
         self.has_key = true;
@@ -250,8 +251,8 @@ pub(crate) struct HelloOptions {
     pub(crate) direct: bool,
     /// The heartbeat interval in seconds.
     pub(crate) heartbeat: Option<u64>,
-    /// Whether the hub rejects all durable publishes after a failed one, so that retries preserve
-    /// their order.
+    /// Whether the hub, after one durable publish fails, rejects all later ones until the client
+    /// retries. This preserves their order.
     pub(crate) ordered: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Credentials sent with every `hello`. They are redacted from `Debug` output.
+//! The credentials that the client sends in the `hello` handshake of every connection. They are
+//! redacted from `Debug` output.
 
 use crate::connection::line::Line;
 use std::fmt;
@@ -26,7 +27,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// A callback that returns a token for a connection's local and peer addresses.
+/// A callback that returns the token to log in with, given the socket's local and remote addresses.
 #[derive(Clone)]
 pub(crate) struct TokenSource(
     pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>,

@@ -33,8 +33,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The initial read size in bytes. It is small, to save memory in programs with thousands of idle
-/// clients. The size grows whenever a read fills the buffer, because under load 4 KiB reads cost
-/// 3.4 times as much as 64 KiB reads.
+/// clients. The size grows whenever a read fills the buffer, because under load, reading in 4 KiB
+/// chunks costs 3.4 times as much as reading in 64 KiB chunks.
 const MIN_READ: usize = 4 << 10;
 const MAX_READ: usize = 64 << 10;
 /// The maximum length of an incoming line in bytes. List replies can be as large as the hub's
@@ -448,9 +448,10 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
             session.on_reconnected();
         }
         bytes.append(&mut effects.lines);
-        // An unacked publish has failed, so the session adopts (takes over) all unconfirmed
-        // publishes to retry them. This must happen under the same lock. Otherwise, the reply to a
-        // later ping could mark the rejected publishes as confirmed.
+        // An *unacked* publish (one sent without a command ID) has failed. The session therefore
+        // adopts (takes over) all unconfirmed publishes in order to retry them. This must happen
+        // under the same lock. Otherwise, the reply to a later ping could mark the rejected
+        // publishes as confirmed.
         if let Some(error) = &effects.unacked_storage_error {
             session.adopt_unconfirmed(unconfirmed, error, Instant::now());
         }
@@ -491,9 +492,10 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
     })
 }
 
-/// Returns `true` if the client should reconnect in order to log in with its fallback token. This
-/// is the case when a hub that did not restrict anonymous clients revokes one of this client's
-/// permissions.
+/// Returns `true` if the client should reconnect in order to log in with its fallback token.
+///
+/// This is the case if the hub enabled access control after the client connected anonymously. The
+/// client detects this when an `access` notice revokes one of its permissions.
 fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
     let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs)
     else {
@@ -592,8 +594,8 @@ async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
 /// Counts consecutive checks during which no data arrived.
 ///
 /// The detector counts checks instead of measuring time, so that it tolerates a suspended machine.
-/// An hour of sleep counts as one check, and the client can still read the data that arrived in the
-/// meantime.
+/// Even an hour of suspension counts as one check, which gives the client time to read the data
+/// that arrived in the meantime.
 #[derive(Debug, Default)]
 struct IdleDetector {
     received: u64,
@@ -613,8 +615,9 @@ impl IdleDetector {
         self.idle_checks > 0
     }
 
-    /// Returns `true` if the idle timeout has elapsed. Fires one check early, because the idle
-    /// period may have begun just after the last check that saw data.
+    /// Returns `true` if the idle timeout has elapsed. This needs only `IDLE_CHECKS - 1` idle
+    /// checks, because the connection may already have been idle for most of the preceding
+    /// interval.
     fn is_timed_out(&self) -> bool {
         self.idle_checks + 1 >= IDLE_CHECKS
     }

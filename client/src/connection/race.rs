@@ -8,8 +8,8 @@ use std::time::Duration;
 
 /// Attempts each candidate in order and returns the first success, canceling the other attempts.
 ///
-/// The next attempt starts as soon as one fails, or in parallel after `stagger` without a result.
-/// An error for which `is_fatal` returns `true` ends the race.
+/// The next attempt starts as soon as one fails. It also starts, in parallel, if there is no result
+/// after `stagger`. An error for which `is_fatal` returns `true` ends the race.
 ///
 /// # Errors
 /// Returns all errors in order of occurrence, so a fatal error is last.
@@ -63,8 +63,9 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(3600);
 
-    /// Races the given words: `!x` fails, `?x` never completes, and any other word succeeds. Also
-    /// returns the number of attempts started.
+    /// Races the space-separated `candidates`. A candidate that starts with `!` fails, one that
+    /// starts with `?` never completes, and any other succeeds. Returns the result and the number
+    /// of attempts started.
     fn run_race(candidates: &str, stagger: Duration) -> (Result<String, Vec<String>>, usize) {
         let started = RefCell::new(0);
         let attempt = |word: &str| {

@@ -5,8 +5,8 @@
 //!
 //! An *unacked* line is a publish without a command ID, to which the hub does not reply on success.
 //! With reconnection enabled, the buffer stores unacked lines so that it can resend them. They
-//! remain *unconfirmed* until the hub replies to a later ping, called a *checkpoint*. One
-//! checkpoint is in flight whenever there are unconfirmed lines.
+//! remain *unconfirmed* until the hub replies to a later ping, called a *checkpoint*. As long as
+//! there are unconfirmed lines, exactly one checkpoint is in flight.
 //!
 //! If an unacked line fails with a `storage` error, the session *adopts* all unconfirmed lines: it
 //! takes them over from this buffer, and retries them as commands with IDs.
@@ -55,7 +55,7 @@ struct State {
     loss_reason: Option<String>,
     /// Whether unacked lines are stored for resending.
     resends_unacked: bool,
-    /// The stored unacked lines. Each checkpoint ends a segment.
+    /// The unacked lines that are stored for resending, split into segments at each checkpoint.
     unconfirmed: VecDeque<UnackedSegment>,
     unconfirmed_bytes: usize,
     /// The total size of the unacked lines that the session has adopted for retrying.
@@ -138,7 +138,8 @@ impl State {
     }
 }
 
-/// The prefix of a checkpoint's command ID, followed by the number of unacked lines sent.
+/// The prefix of a checkpoint's command ID. The rest of the ID is the number of unacked lines sent
+/// so far.
 const CHECKPOINT_PREFIX: &str = "sent-";
 
 /// Returns the number of confirmed lines if `re`, the raw command ID in a reply, identifies a
@@ -298,8 +299,8 @@ impl SendBuffer {
         }
     }
 
-    /// Starts buffering for a new connection. `write` queues the commands that restore the session
-    /// and resends the unconfirmed lines.
+    /// Starts buffering for a new connection. `write` must append the commands that restore the
+    /// session, followed by the unconfirmed lines.
     pub(crate) fn attach(
         &self,
         max_line: usize,
@@ -404,8 +405,8 @@ impl SendBuffer {
         self.state.lock().unacked_sent
     }
 
-    /// Confirms the first `count` unacked lines. If a disconnect since the previous call may have
-    /// lost unacked lines, returns the reason for that disconnect.
+    /// Confirms the first `count` unacked lines. If lines may have been lost in a disconnect since
+    /// the previous call, returns the reason for that disconnect.
     pub(crate) fn confirm(&self, count: u64) -> Option<String> {
         let state = &mut *self.state.lock();
         state.unacked_confirmed = state.unacked_confirmed.max(count);

@@ -130,7 +130,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
         let addr = connection.addr.clone();
         let start = Instant::now();
         let disconnect = connection.run(&shared).await;
-        // Reset the backoff after a connection that was not short-lived.
+        // Reset the backoff if the connection lasted longer than the maximum backoff delay.
         if start.elapsed() > shared.options.backoff.max {
             rounds = 0;
         }
@@ -157,8 +157,8 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
     }
 }
 
-/// Reconnects with backoff. Fails with `None` if the client is closed, or with the hub's error if
-/// the login is rejected.
+/// Reconnects with backoff. Returns `Err(None)` if the client is closed in the meantime, and
+/// `Err(Some(error))` if the hub rejects the login.
 ///
 /// `rounds` carries over between calls, so that the backoff keeps growing while connections are
 /// short-lived.
@@ -215,8 +215,8 @@ async fn reconnect(
             if let Some(error) = failures.iter().find_map(login_rejection) {
                 return Err(error.clone());
             }
-            // If the name is taken, it belongs to another client and not to this client's previous
-            // connection. Stop requesting it.
+            // Stop requesting a name that is taken. It belongs to another client, not to this
+            // client's previous connection.
             name = name.filter(|_| !failures.iter().any(is_name_error));
             if let Some(error) = failures.last() {
                 log::debug!("reconnect failed: {error}");
@@ -233,7 +233,6 @@ async fn reconnect(
     }
 }
 
-/// Closes the client after its login was rejected.
 fn close_after_rejected_login(shared: &Shared, error: &ProtocolError) {
     shared.send_buffer.close(&error.to_string());
     shared.session.lock().emit(Event::Rejected(error.clone()));

@@ -1,20 +1,20 @@
 //! Detects gaps and duplicates from sequence numbers.
 //!
 //! Sequence numbers are consecutive per channel and *origin*. The origin is the source that
-//! numbered a message: one run of a server, or the database for durable messages.
+//! assigned the number: the database for durable messages, otherwise a server process.
 
 use hubbub_shared::message::TRANSIENT_SEQ;
 
 /// The maximum number of origins tracked per channel. The least recently seen origin is evicted
-/// first. The limit exceeds the size of any cluster, because each server restart creates a new
-/// origin.
+/// first. The limit is higher than the number of servers in any cluster, because each server
+/// restart creates a new origin.
 const MAX_ORIGINS: usize = 64;
 
 /// The relation of a message to the previous message from its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SeqStatus {
-    /// The message is the next in sequence or the first from its origin, or it is transient and so
-    /// has no sequence number.
+    /// The message is the next in sequence, or the first from its origin. Transient messages, which
+    /// have no sequence number, are always in order.
     InOrder,
     /// This many preceding messages are missing.
     Gap(u64),

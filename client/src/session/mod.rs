@@ -41,7 +41,7 @@ pub(crate) struct Session {
     pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
     /// The name of the previous connection's server.
     previous_server: String,
-    /// The `origin` of the messages that the previous connection's server accepted.
+    /// The `origin` field (the server's ID) in the messages that the previous server accepted.
     previous_origin: String,
     /// Whether subscriptions receive the client's own messages.
     echo: bool,
@@ -62,11 +62,10 @@ pub(crate) struct Session {
     /// The first event stream, which buffers events until the user requests it.
     first_event_stream: Option<Receiver<Event>>,
     /// The number of `subscribe` and `serve` commands that were sent to restore the session after a
-    /// reconnect, and are still awaiting a reply.
+    /// reconnect, and that are still awaiting a reply.
     pending_restores: usize,
     ended: bool,
-    /// The first rejection since the last flush of an *unacked* command, which is a command sent
-    /// without an ID.
+    /// The first rejection of an *unacked* command (one sent without an ID) since the last flush.
     unacked_error: Option<ProtocolError>,
     /// Set once `close` has been sent, so that the disconnect is not reported as a failure.
     pub(crate) is_closing: bool,
@@ -116,8 +115,8 @@ pub(crate) struct Effects {
     pub(crate) needs_retry: bool,
     /// A `storage` error without a command ID, caused by an unacked publish.
     pub(crate) unacked_storage_error: Option<ProtocolError>,
-    /// The total size of the unacked publishes whose retries have finished. The send buffer can
-    /// release this many bytes of its limit.
+    /// The total size of the unacked publishes whose retries have finished. These bytes no longer
+    /// count against the send buffer's limit.
     pub(crate) released_bytes: usize,
 }
 
@@ -172,8 +171,8 @@ impl Session {
 
     /// Records a successful login for reuse after a reconnect.
     ///
-    /// A login without an account used the operator token. That token is not stored, because it
-    /// changes when the server restarts.
+    /// If `hello` names no account, the client logged in with the operator token (a server's own
+    /// admin token). That token is not stored, because it changes when the server restarts.
     pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
         self.login = Some(login).filter(|_| hello.account.is_some());
         self.hello = hello;
@@ -204,8 +203,10 @@ impl Session {
         );
     }
 
-    /// Unregisters a command whose caller has stopped waiting. A `subscribe` that
-    /// [`Self::on_replay_started`] has already completed stays registered until its reply arrives.
+    /// Unregisters a command whose caller has stopped waiting.
+    ///
+    /// The exception is a `subscribe` that [`Self::on_replay_started`] has completed early. It
+    /// stays registered until the hub's reply arrives.
     pub(crate) fn cancel_pending(&mut self, id: u64) {
         if self
             .pending
@@ -441,8 +442,8 @@ impl Session {
         ));
     }
 
-    /// Removes a subscription, and writes an `unsubscribe` for its patterns that no other
-    /// subscription uses.
+    /// Removes a subscription, and writes an `unsubscribe` command for any of its patterns that are
+    /// now unused.
     pub(crate) fn unsubscribe(
         &mut self,
         id: SubscriptionId,
@@ -479,7 +480,7 @@ impl Session {
     }
 
     /// Switches to a new connection and writes the commands that restore subscriptions and
-    /// services. Returns `true` if there is nothing to restore.
+    /// services. Returns `true` if the restore is already complete because there are none.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
         if let Some(requested) = self
             .requested_name()

@@ -1,9 +1,10 @@
-//! Retries commands that fail with a `storage` error until they time out.
+//! Retries commands that fail with a `storage` error. Retrying stops when the command times out.
 //!
 //! Publishes are retried in the manner of go-back-N. After one publish fails, the hub rejects all
-//! later durable publishes on that connection (the `ordered` option of `hello`). A *retry round*
-//! resends all outstanding publishes in their original order. The first one carries `resume`, which
-//! makes the hub accept publishes again. The hub discards duplicates by their idempotency keys.
+//! later durable publishes on that connection (the client requests this with the `ordered` option
+//! of `hello`). A *retry round* resends all outstanding publishes in their original order. The
+//! first one carries the `resume` flag, which makes the hub accept publishes again. The hub
+//! discards duplicates by their idempotency keys.
 //!
 //! An *unacked* publish has no command ID, and normally stays in the send buffer until a ping
 //! confirms it. To retry such a publish, the session *adopts* it: it assigns an ID and tracks the
@@ -33,14 +34,14 @@ pub(crate) struct Resend {
     is_rejected: bool,
     /// Whether the latest attempt was part of a retry round.
     is_resent: bool,
-    /// Set for an adopted publish: when it was adopted, and the number of bytes that it counts
+    /// If this is an adopted publish, the time of adoption and its size in bytes, which counts
     /// against the send buffer's limit.
     adopted: Option<(Instant, usize)>,
 }
 
 impl Resend {
-    /// Returns `None` if the command cannot be resent safely. `has_key` is whether it has an
-    /// idempotency key, and `reconnects` is whether reconnection is enabled.
+    /// Returns `None` if the command cannot be resent safely. `has_key` is set if the command has
+    /// an idempotency key, and `reconnects` is set if reconnection is enabled.
     pub(crate) fn new(
         op: Op,
         line: Arc<Vec<u8>>,
@@ -69,7 +70,8 @@ impl Resend {
     /// Records a `storage` error and returns whether to retry. A service request is not retried,
     /// because the hub would only return the result that it has cached under the idempotency key.
     pub(super) fn record_failure(&mut self, latest: &ProtocolError) -> bool {
-        // Keep earlier errors, which may report that the message was possibly stored.
+        // Keep earlier errors too, because one of them may warn that the message could have been
+        // stored.
         let error = self.error.get_or_insert_with(|| latest.clone());
         if !error.message.contains(&*latest.message) {
             *error = ProtocolError::new(
@@ -81,7 +83,7 @@ impl Resend {
         self.op != Op::Request
     }
 
-    /// Returns the bytes to release from the send buffer's limit when the command completes.
+    /// Returns the size of an adopted publish in bytes, or 0 for any other command.
     pub(super) fn adopted_bytes(&self) -> usize {
         self.adopted.map_or(0, |(_, bytes)| bytes)
     }

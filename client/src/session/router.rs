@@ -6,7 +6,7 @@
 //!
 //! After a reconnect, the hub replays the messages that the client missed. The replay may overlap
 //! messages that were already delivered. To discard these duplicates, each subscription tracks
-//! sequence numbers per channel and *origin* (the server run or database that numbered a message).
+//! sequence numbers per channel and *origin* (the server process or database that assigned them).
 //!
 //! A subscription that was created with `since` also has an *initial replay* of history before it
 //! becomes live.
@@ -30,7 +30,8 @@ const MAX_CHANNELS: usize = 1 << 20;
 /// origin. Every server restart creates a new origin, so stale counters accumulate. At the limit,
 /// only the latest origin of each channel is retained.
 const MAX_COUNTERS: usize = 2 * MAX_CHANNELS;
-/// The maximum number of separate gaps at the end of a full queue. Further gaps are merged.
+/// The maximum number of consecutive gap reports in a full queue. Further gaps are merged into the
+/// last one.
 const MAX_GAPS: usize = 64;
 
 /// Identifies a subscription within one client.
@@ -48,8 +49,8 @@ type RestoreArgs<'a> = (
 pub(crate) struct Router {
     subscriptions: HashMap<SubscriptionId, SubscriptionState>,
     channels: HashMap<Box<str>, ChannelRoute>,
-    /// An upper bound on the number of sequence counters: the last exact count plus those added
-    /// since.
+    /// An upper bound on the number of sequence counters. It grows with each new counter, and is
+    /// corrected only by `prune_counters`.
     counter_estimate: usize,
     max_counters: usize,
     /// Disabled when the client does not receive its own messages, because they would appear as
@@ -137,8 +138,8 @@ impl Router {
         }
     }
 
-    /// Adds a subscription. Without `since`, it receives nothing until it is confirmed. With
-    /// `since`, its patterns must not be used by any other subscription.
+    /// Adds a subscription. If `since` is `None`, the subscription receives nothing until it is
+    /// confirmed. Otherwise, no other subscription may use any of its patterns.
     pub(crate) fn add(
         &mut self,
         id: SubscriptionId,
@@ -176,9 +177,9 @@ impl Router {
         }
         self.replaying.retain(|other| *other != id);
         if let Some(start) = start {
-            // Take the durable position from the hub's reply instead of advancing it. The position
-            // applies to the whole connection, so it moves backward if this subscription has not
-            // received all durable messages yet.
+            // Use the position from the hub's reply, even if it is behind the current one. The
+            // position (in the commit order of durable messages) applies to the whole connection,
+            // so it must move back if this subscription has not received all durable messages yet.
             self.live_cursor = Some(Cursor {
                 id: Cursor::advance(self.live_cursor, start.id).id,
                 ..start
@@ -190,7 +191,7 @@ impl Router {
         });
     }
 
-    /// Removes a subscription and returns its patterns that no other subscription uses.
+    /// Removes a subscription and returns any of its patterns that are now unused.
     pub(crate) fn remove(
         &mut self,
         id: SubscriptionId,
@@ -228,7 +229,7 @@ impl Router {
     /// now unused.
     ///
     /// A subscription ends when it loses its last pattern. A lossless subscription ends as soon as
-    /// it loses any pattern. Its consumer has a single cursor, and messages for the remaining
+    /// it loses any pattern, because its consumer has a single cursor. Messages for the remaining
     /// patterns would advance that cursor past the messages missed on the revoked pattern.
     pub(crate) fn revoke(&mut self, pattern: &str, error: &ProtocolError) -> Vec<Pattern> {
         let mut unused = Vec::new();
@@ -262,9 +263,9 @@ impl Router {
 
     /// Returns the arguments for restoring every subscription on a new connection.
     ///
-    /// Subscriptions that are still in their initial replay come last. Only they receive the
-    /// messages of that replay, so if it came first, the other subscriptions would never see the
-    /// messages that they missed.
+    /// Subscriptions that are still in their initial replay come last. The messages of an initial
+    /// replay are delivered only to its own subscription. If that replay ran first, the other
+    /// subscriptions would never receive the messages that they missed during the outage.
     pub(crate) fn restore_args(&self) -> Vec<RestoreArgs<'_>> {
         let since = |sub: &SubscriptionState| match sub.stage {
             Stage::Unconfirmed => None,
@@ -399,8 +400,8 @@ impl Router {
         None
     }
 
-    /// Takes the subscription that has received a message of its initial replay since the previous
-    /// call.
+    /// Returns the subscription that has received a message of its initial replay since the
+    /// previous call, if any.
     pub(crate) fn take_replay_started(&mut self) -> Option<SubscriptionId> {
         self.replay_started.take()
     }
@@ -410,7 +411,7 @@ impl Router {
         self.replayed_count
     }
 
-    /// Takes the queues that must drain before reading from the hub continues.
+    /// Takes the full queues. The connection must wait for them to drain before it reads again.
     pub(crate) fn take_full_queues(&mut self) -> Vec<Arc<Queue<Delivery>>> {
         std::mem::take(&mut self.full_queues)
     }
@@ -619,7 +620,8 @@ fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
 }
 
 /// Appends a connection state change. If the consumer has not read the previous disconnect yet, the
-/// two outages are merged, so that they do not accumulate in the queue of a stalled consumer.
+/// two outages are merged, so that outage reports do not accumulate in the queue of a stalled
+/// consumer.
 fn push_connection_state(items: &mut VecDeque<Delivery>, connected: bool) {
     let mut tail = items.iter().rev();
     match (connected, tail.next(), tail.next()) {

@@ -42,7 +42,7 @@ fn subscribe(session: &mut Session, id: SubscriptionId, pattern: &str) -> Receiv
     receiver
 }
 
-/// Feeds the session lines from the hub.
+/// Passes `lines` to the session as if they had come from the hub.
 fn feed(session: &mut Session, lines: &[&str]) -> Effects {
     let mut effects = Effects::default();
     for line in lines {

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 /// The maximum number of addresses accepted from one `hello` reply or redirect. Far larger than any
 /// cluster.
 pub(crate) const MAX_ADDRESSES: usize = 64;
-/// If the latest reply lists fewer addresses than this, addresses from earlier replies fill up the
-/// list. A newly started server may not have discovered its peers yet, so its list may be
-/// incomplete. Trying this many unreachable addresses takes at most two seconds.
+/// If the latest reply lists fewer addresses than this, the list is topped up with addresses from
+/// earlier replies. The reason is that a newly started server may not have discovered its peers
+/// yet. Trying this many unreachable addresses takes at most two seconds.
 const TARGET_ADDRESS_COUNT: usize = 8;
 /// The maximum address length in bytes: a 253-byte host name, a colon and a port.
 const MAX_ADDRESS_LEN: usize = 259;
@@ -102,9 +102,9 @@ impl ClusterAddrs {
 
     /// Returns the addresses to try after a disconnect.
     ///
-    /// Redirect targets come first, then the previous address (most outages are brief), the
-    /// configured addresses, and the rest of the cluster. The rest is rotated by `random`, a value
-    /// from 0 to 1, so that the clients of a dead server spread out.
+    /// The order is: redirect targets, the previous address (because most outages are brief), the
+    /// configured addresses, and the rest of the cluster. The last group is rotated by `random`, a
+    /// value from 0 to 1, so that the clients of a dead server spread across the others.
     pub(crate) fn reconnect_order(
         &self,
         redirects: &[String],

@@ -149,8 +149,8 @@ impl Response {
             .map(|(_, value)| value.trim())
     }
 
-    /// Returns the name of a header field that requires the client to fail the connection (RFC 6455
-    /// §4.1).
+    /// Validates the response to a WebSocket handshake (RFC 6455 §4.1). Returns the name of the
+    /// first header field that is invalid or missing.
     fn invalid_handshake_field(&self, key: &str) -> Option<&'static str> {
         let has_token = |name, token| {
             self.values(name)

@@ -36,7 +36,8 @@ const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 0x14..=0x17;
 /// fingerprint.
 type FingerprintVerifier = Arc<dyn Fn(&str, Fingerprint) -> bool + Send + Sync>;
 
-/// The certificates trusted in addition to the system roots, and the client's own certificate.
+/// The client's TLS settings: which certificates to trust besides the system roots, and its own
+/// certificate.
 #[derive(Clone, Default)]
 pub(crate) struct TlsSettings {
     pub(crate) fingerprints: Vec<Fingerprint>,
@@ -123,9 +124,9 @@ fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
 /// Verifies the certificate of one connection.
 #[derive(Debug)]
 struct Verifier {
-    /// The servers that the certificate may be valid for, each as `HOST:PORT` and TLS name. The
-    /// dialed address comes first, followed by the configured addresses. Those are included because
-    /// a hub advertises its peers by IP address, and certificates rarely list IP addresses.
+    /// The servers that the certificate may be valid for, as pairs of `HOST:PORT` and TLS server
+    /// name. The dialed address comes first. The configured addresses follow, because a hub
+    /// advertises its peers by IP address, and certificates rarely list IP addresses.
     servers: Vec<(String, ServerName<'static>)>,
     settings: TlsSettings,
     /// The fingerprint of the rejected certificate, for error reporting.
@@ -182,8 +183,8 @@ impl ServerCertVerifier for Verifier {
 
         // A hub that has reissued its certificate also sends its earlier certificates, whose
         // fingerprints the client may have pinned. Accept such a pin only if the earlier
-        // certificate has the same public key as the current one. The handshake proves possession
-        // of that key only.
+        // certificate has the same public key as the current one, because the handshake proves only
+        // that the server has the current key.
         let key = public_key(certificate);
         let has_same_key =
             |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
@@ -487,8 +488,8 @@ impl TlsStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Checks whether the server responded in plaintext instead of TLS. If so, returns `Some`,
-    /// containing the hub's error if the response includes one.
+    /// Returns `None` unless the server responded in plaintext instead of TLS. The inner option is
+    /// the hub's error, if the response contains one.
     fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
         let session = self.session.lock();
         let received = &session.ciphertext[..session.unread.end];

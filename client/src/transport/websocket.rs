@@ -23,8 +23,8 @@ pub(crate) struct WebSocket {
 #[derive(Debug)]
 struct State {
     framing: WebSocketContext,
-    /// The unread part of the current message. The newline that this transport appends to the
-    /// message has not been returned yet.
+    /// The unread part of the current message. If it is empty, only the terminating newline remains
+    /// to be returned.
     incoming: Option<Bytes>,
     /// An incomplete outgoing line.
     outgoing: Vec<u8>,

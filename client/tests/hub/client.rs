@@ -329,6 +329,7 @@ fn name_conflict_on_reconnect_emits_rename_notice() {
         let other = connect(&hub, "Alice").await;
         let client = options(hub.addr()).connect().await.unwrap();
         let mut events = client.events();
+        // The names differ only in case, so they conflict once `other` has its own account.
         hub.log_in(&other, "another account");
         hub.drop_connection("alice");
         let notice = find_event(&mut events, |event| match event {

@@ -6,12 +6,12 @@ use hubbub_client::{Backoff, Code, Error, Event, Options, ProtocolError};
 use hubbub_test_server::{Hub, Relay, mock_server};
 use std::time::{Duration, Instant};
 
-/// A timeout that fails the test if the client waits for it.
+/// A timeout so long that the test fails if the client waits for it to expire.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A peer's client limit at which it is advertised for failover, but is not a redirect target.
+/// A peer with this client limit is advertised for failover, but is never a redirect target.
 const NO_CAPACITY: u32 = 0;
-/// A peer's client limit at which new clients are redirected to it.
+/// A peer with this client limit has spare capacity, so new clients are redirected to it.
 const SPARE_CAPACITY: u32 = 100;
 
 /// Returns an address that refuses connections.
@@ -219,6 +219,7 @@ fn redirect_is_abandoned_if_name_is_taken_at_target() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let other = connect(&beta, "alice").await;
+        // The name conflicts only if the other client belongs to a different account.
         beta.log_in(&other, "another account");
         alpha.set_peers(&[beta.addr()], SPARE_CAPACITY);
         let client = connect(&alpha, "alice").await;
@@ -316,6 +317,7 @@ fn draining_server_redirects_new_clients() {
                 "{{\"event\":\"closing\",\"code\":\"draining\",\"message\":\"bye\",\"retry_ms\":0{extra}}}\n"
             )
         };
+        // `try` lists the addresses that the client is redirected to.
         let (redirecting, _) =
             mock_server(&[&closing(&format!(",\"try\":[\"{}\"]", beta.addr()))]).await;
         assert_eq!(

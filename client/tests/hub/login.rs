@@ -6,7 +6,8 @@ use hubbub_client::{Code, Error, Event, Options};
 use hubbub_shared::protocol::access::Access;
 use hubbub_test_server::Hub;
 
-/// Returns a hub on which only `ann` can access `team.>`, and her token.
+/// Starts a hub on which only the account `ann` can access `team.>`. Returns the hub and the
+/// account's token.
 fn restricted_hub() -> (Hub, String) {
     let hub = Hub::start("alpha");
     let token = hub.add_account("ann");

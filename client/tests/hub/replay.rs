@@ -120,8 +120,8 @@ fn idle_subscription_resumes_without_loss() {
         let client = options(hub.addr()).connect().await.unwrap();
         let mut quiet = client.subscribe(["quiet"]).await.unwrap();
         let mut busy = client.subscribe(["busy.*"]).await.unwrap();
-        // Message IDs from different servers are ordered only to the millisecond, so wait for the
-        // next one.
+        // Message IDs from different servers are ordered only to the millisecond, so wait until the
+        // clock has advanced.
         let start = busy.start_cursor().unwrap().id.unix_ms();
         wait_until(|| chrono::Utc::now().timestamp_millis() > start).await;
         hub.publish("busy.a", "1");
