@@ -160,6 +160,7 @@ fn main() {
         );
         rows.push(serde_json::json!({
             "servers": row.servers,
+            // In these keys, `quiet` means idle, and `loads` means with load reports.
             "quiet_bytes_per_s": row.idle_traffic.0,
             "quiet_packets_per_s": row.idle_traffic.1,
             "loads_bytes_per_s": row.traffic_with_load_reports.0,

@@ -51,6 +51,7 @@ fn input(encoding: Encoding) -> Vec<u8> {
     unit.repeat(MESSAGES)
 }
 
+/// Calls `on_unit` with each complete line or frame in `bytes`.
 fn decode<'a>(bytes: &'a [u8], mut on_unit: impl FnMut(Encoding, &'a [u8])) {
     let (mut decoder, limits, mut used) = (Decoder::default(), Limits::default(), 0);
     while let Decoded::Unit(body, length) = decoder.decode(&bytes[used..], &limits) {
@@ -220,8 +221,8 @@ fn publish_with_channels(bencher: Bencher, channels: usize) {
     });
 }
 
-/// Publishes with `patterns` non-matching wildcard patterns in the trie. Each iteration uses a new
-/// channel to force a lookup.
+/// Publishes while `patterns` non-matching wildcard subscriptions exist. Each iteration uses a new
+/// channel, to force a lookup in the pattern trie.
 #[divan::bench(args = [0, 1_000, 100_000])]
 fn first_publish_with_patterns(bencher: Bencher, patterns: usize) {
     let fixture = Fixture::new();
@@ -240,7 +241,7 @@ fn first_publish_with_patterns(bencher: Bencher, patterns: usize) {
 }
 
 /// Delivers a batch of 100 messages to in-memory subscribers. The cost per delivery should not
-/// depend on their number.
+/// depend on the number of subscribers.
 #[divan::bench(args = [10, 1_000, 100_000], sample_count = 20)]
 fn fan_out(bencher: Bencher, subscribers: usize) {
     const BATCH_LEN: usize = 100;
@@ -253,8 +254,8 @@ fn fan_out(bencher: Bencher, subscribers: usize) {
         .bench_local(|| fixture.publish("ops", BATCH_LEN));
 }
 
-/// Performs the handshake of a link between two servers. Returns the sending half of one end and
-/// the receiving half of the other.
+/// Performs the handshake of a link, the encrypted connection between two servers. Returns one
+/// server's encryptor and the other server's decryptor.
 fn link() -> (Encryptor, Decryptor) {
     let keys = KeyRing::new("bench", &["secret".to_owned()]);
     let addr = SocketAddr::from(([10, 0, 0, 1], 7412));

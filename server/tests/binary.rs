@@ -5,6 +5,7 @@
 
 use std::process::Command;
 
+/// Runs `hubbubd` with one argument, asserts that it succeeds, and returns its stdout.
 fn hubbubd(argument: &str) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_hubbubd"))
         .arg(argument)

@@ -9,7 +9,7 @@ use hubbub_shared::protocol::command::{
 use std::path::Path;
 
 /// Asserts that the section of `document` between `<!-- name -->` and `<!-- /name -->` equals
-/// `expected`, or rewrites it if `UPDATE_DOCS` is set.
+/// `expected`. If `UPDATE_DOCS` is set, rewrites the section instead.
 fn check_section(document: &str, name: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../docs")

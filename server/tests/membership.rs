@@ -306,6 +306,7 @@ fn resumed_server_rejoins_without_declaring_peers_down() {
         );
         let rejoined = |e: &(Duration, Event)| matches!(&e.1, Event::Rejoined(me) if me.id == id);
         assert!(cluster.servers[1].events.iter().any(rejoined));
+        // A server increments its generation when it rejoins after being declared down.
         assert!(cluster.membership(1).me().generation > 0);
         let up_again =
             |e: &(Duration, Event)| matches!(&e.1, Event::Up(m) if m.id == id && m.generation > 0);
@@ -522,7 +523,7 @@ fn simulation_is_deterministic() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// The packets are validly encrypted so that their content reaches the decoder.
+    /// The packets are correctly encrypted, so that their content reaches the decoder.
     #[test]
     fn arbitrary_authenticated_payload_does_not_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..1400),

@@ -26,8 +26,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 static DISCONNECTS: AtomicUsize = AtomicUsize::new(0);
 static PANIC_ON_CONNECT: AtomicBool = AtomicBool::new(false);
 
-/// A protocol that broadcasts each line and then panics at the location that the line names. The
-/// line `twice` causes a panic in both `on_data` and `on_disconnect`.
+/// A protocol that broadcasts each received line and then panics in the place that the line names,
+/// such as `data` for `on_data`. The line `twice` causes a panic in both `on_data` and
+/// `on_disconnect`.
 struct FaultyProtocol {
     server: Arc<Server>,
     client: Arc<Client>,

@@ -136,6 +136,7 @@ fn status_and_shutdown_commands_reach_running_server() {
         (&true.into(), &"alpha".into())
     );
 
+    // A second server fails to start in the same data directory.
     let (code, log, stderr) = run(data, &["--listen", "127.0.0.1:0"]);
     assert_eq!(code, Some(1));
     for output in [&log, &stderr] {
@@ -277,8 +278,8 @@ fn full_stdout_pipe_does_not_block_server() {
         TcpStream::connect(server.addr).unwrap();
     }
 
-    // `status` times out after 2 s. Wait for a reply on one more connection, which proves that the
-    // server has accepted all earlier ones.
+    // `status` times out after 2 s, so let the server catch up first. A reply on one more
+    // connection proves that it has accepted all earlier ones.
     let mut last = TcpStream::connect(server.addr).unwrap();
     last.set_read_timeout(Some(TIMEOUT)).unwrap();
     last.write_all(b"ping\n").unwrap();

@@ -166,7 +166,7 @@ fn serve() -> [SocketAddr; 2] {
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let addr = listener.local_addr().expect("the listener is bound");
-        #[allow(clippy::disallowed_methods)] // the server's runtime wrapper is private
+        #[allow(clippy::disallowed_methods)] // the server's wrapper around async-std is private
         drop(async_std::task::spawn(
             listener.run(Arc::new(port), writer.clone()),
         ));

@@ -25,7 +25,7 @@ use tempfile::TempDir;
 
 /// The timeout of every wait, far above any observed time.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval of membership polls, which is also the resolution of those measurements.
+/// The interval of membership polls, which limits the precision of the discovery times.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The interval between probe messages. Longer than the poll interval, because each probe fans out
 /// to all servers.
@@ -152,6 +152,7 @@ fn measure(options: &Options) -> Result<()> {
             "cargo bench -p hubbub-tests --bench cluster -- {}",
             arguments.join(" ")
         );
+        // `shape` is the version of the JSON format.
         let report = json!({ "shape": 1, "command": command, "rows": table.0 });
         std::fs::write(path, serde_json::to_string_pretty(&report)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
@@ -301,6 +302,7 @@ struct Event {
 /// A server's cumulative resource usage.
 struct Usage {
     gossip_bytes: f64,
+    /// Bytes sent on links, the TCP connections between servers.
     link_bytes: f64,
     cpu_ms: f64,
 }

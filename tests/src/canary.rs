@@ -1,6 +1,8 @@
-//! It publishes at a steady rate, and checks that no message is lost or stalled. A
-//! [stall](crate::process::Process::stall) is the CPU time that the hub uses while a message is in
-//! flight.
+//! A pair of well-behaved clients that monitors the hub while a test attacks it.
+//!
+//! The canary publishes at a steady rate, and checks that no message is lost or stalled. A
+//! [stall](crate::process::Process::measure_stall) is the CPU time that the hub uses while a
+//! message is in flight.
 
 use crate::hub::Hub;
 use hubbub_shared::Encoding;

@@ -198,8 +198,8 @@ impl Cluster {
     }
 }
 
-/// Waits until every server reports `hubs`, and no others, as alive, and receives responses from
-/// all of them. Returns the elapsed time.
+/// Waits until every server lists exactly `hubs` as alive, and gets a response from each of them to
+/// a cluster-wide query. Returns the elapsed time.
 #[track_caller]
 pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
     let started = Instant::now();
@@ -258,7 +258,7 @@ pub fn view(client: &mut Client) -> View {
     }
 }
 
-/// Returns the server names in a reply's `missing` array.
+/// Converts a reply's `missing` array, which names the servers that did not respond, to strings.
 pub fn missing(value: &Value) -> Vec<String> {
     let names = value.as_array().map(Vec::as_slice).unwrap_or_default();
     names

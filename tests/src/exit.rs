@@ -1,4 +1,5 @@
-//! The exit codes of `hubbub`, written out so that the tests notice if one changes.
+//! The exit codes of `hubbub`. They are duplicated here instead of imported, so that the tests fail
+//! if a code changes.
 
 /// The hub rejected the command.
 pub const EXIT_REJECTED: i32 = 1;

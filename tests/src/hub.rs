@@ -306,6 +306,7 @@ impl Hub {
 
     /// Returns the address of a legacy protocol's listener.
     pub fn legacy_addr(&self, protocol: &str) -> SocketAddr {
+        // `doors` is the ready file's key for the legacy protocols' listeners.
         let addr = self.ready["doors"][protocol]
             .as_str()
             .and_then(|addr| addr.parse().ok());
@@ -317,8 +318,8 @@ impl Hub {
         Socket::connect(self.legacy_addr(protocol))
     }
 
-    /// Returns the `origin` field of messages published on this server, which identifies this run
-    /// of it.
+    /// Returns the `origin` field of messages published on this server. It identifies the server
+    /// process, and changes on restart.
     pub fn origin(&self) -> &str {
         self.ready["origin"]
             .as_str()
@@ -429,8 +430,10 @@ impl Hub {
             .unwrap_or_else(|| panic!("stats has no numeric field {key}: {ok}"))
     }
 
-    /// Holds the SQLite write lock while suspending it. Otherwise the server might be suspended in
-    /// the middle of a write, and block the peers that share the database.
+    /// Suspends the server with `SIGSTOP`.
+    ///
+    /// Holds the SQLite write lock meanwhile. Otherwise the server might be suspended in the middle
+    /// of a write, and block the peers that share the database.
     pub fn pause(&self) {
         let database = self.ready()["database"]
             .as_str()

@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+/// The default timeout of every wait in the tests.
+///
 /// It is long enough that only a bug makes it expire, even on a busy machine. It is shorter than
 /// the hub's 60 s idle timeouts, so that an idle disconnect cannot be mistaken for the expected
 /// event.

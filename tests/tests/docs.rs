@@ -174,7 +174,7 @@ fn resolve(file: &Path, link: &str) -> Result<PathBuf, String> {
     Ok(target)
 }
 
-/// Finds the paths of documentation pages in source code, each with its anchor if it has one.
+/// Finds the paths of documentation pages that `source` mentions, including any `#anchor`.
 fn mentioned_pages(source: &str) -> impl Iterator<Item = &str> {
     source
         .split(|c: char| !c.is_ascii_alphanumeric() && !"/.-_#:".contains(c))
@@ -410,10 +410,11 @@ fn work_queue_example_retries_failed_job() {
     );
 }
 
-/// Runs the approval recipe for `version`, sends `reply`, and returns the script's exit code.
+/// Runs the approval recipe for `version`, replies to its approval request with `reply`, and
+/// returns the script's exit code.
 ///
-/// Instead of running `make`, the script appends its arguments to `make.log` in the hub's
-/// directory.
+/// The recipe's `make` is replaced by a shell function that appends its arguments to `make.log` in
+/// the hub's directory.
 fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     let mut approver = hub.client(Encoding::Json);
     approver.call("subscribe deploys").ok();
@@ -425,7 +426,7 @@ fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     shell.args(["-c", &script, "deploy.sh", version]);
     let deployment = start(hub, shell);
 
-    // The request ends with the name of the reply channel.
+    // The last word of the approval request is the name of the reply channel.
     let request = approver.message();
     let channel = request
         .get("data")

@@ -1,6 +1,6 @@
-//! Consumer groups process every job despite failing members, servers and links.
+//! Tests that consumer groups process every job even when members or servers fail.
 //!
-//! The tests use raw clients and `hubbub sub --exec`, against a single server and a cluster.
+//! The workers are raw clients or `hubbub sub --exec`, and connect to a single server or a cluster.
 
 #![allow(clippy::unwrap_used)]
 
@@ -41,7 +41,8 @@ fn payload(job: &Event) -> String {
     job.get("data").as_str().unwrap().to_owned()
 }
 
-/// Acknowledges jobs until `done` holds all of them, and asserts that none is delivered twice.
+/// Receives and acknowledges jobs until `done` contains all `JOBS` payloads. Asserts that no job is
+/// delivered twice.
 fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
     while done.len() < JOBS {
         let job = client.message();
@@ -248,7 +249,8 @@ fn jobs_complete_after_publishing_server_restarts() {
     cluster.terminate(0);
     cluster.restart_in_place(0);
     let mut done = BTreeSet::new();
-    // The lease belongs to the member's server, so it survives the other server's restart.
+    // A lease (a member's exclusive claim on a job) is held by the member's own server, so it
+    // survives the restart of the other server.
     ack(&mut bob, &leased);
     while done.len() < JOBS {
         let job = bob.message();
@@ -271,7 +273,8 @@ fn killing_server_expires_only_its_own_leases() {
         let job = client.message();
         (client, job)
     };
-    // One member on each server leases a job. The test then kills server 0.
+    // One member on each server takes a lease on a job, that is, receives it without acknowledging
+    // it. The test then kills server 0.
     let ((mut survivor, slow_job), _victim) = (lease_job(1, "slow"), lease_job(0, "stranded"));
     let mut bob = join_group(cluster.hub(1));
     assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
@@ -327,6 +330,7 @@ fn large_jobs_do_not_disconnect_member() {
 
 #[test]
 fn joining_many_groups_with_backlog_does_not_overflow_outbox() {
+    // `--max-queue` limits the size of each client's outbox.
     let hub = Hub::with(["--max-queue", "64KiB"]);
     let channels: Vec<_> = (0..6).map(|n| format!("jobs.{n}")).collect();
     let subscribe = format!("subscribe {} group=workers ack=on", channels.join(" "));

@@ -1,5 +1,5 @@
-//! Starting several unconfigured servers on one machine: default names, ports and data directories,
-//! lookup by `status` and `shutdown`, and cleanup after a crash.
+//! Tests for running several unconfigured servers on one machine: their default names, ports and
+//! data directories, how `status` and `shutdown` find them, and cleanup after a crash.
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::process::{binaries, program};
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-/// A user account with its own temporary data and runtime directories.
+/// A simulated OS user, with its own temporary data and runtime directories.
 struct User {
     dir: tempfile::TempDir,
     /// The environment variable that selects the runtime directory.
@@ -108,7 +108,9 @@ impl User {
         )
     }
 
-    /// Sets a server's welcome message, which requires the operator token.
+    /// Runs the CLI to set the welcome message of the server at `addr`.
+    ///
+    /// The command requires the operator token, so it succeeds only if the CLI finds that token.
     fn set_welcome(&self, addr: &str, run_dir: &str) -> program::Finished {
         let mut command = program::hubbub_command();
         command
@@ -566,7 +568,8 @@ fn cli_finds_operator_token_for_wildcard_listener() {
         ]);
         let addr = format!("{host}:{}", server.addr("client_addr").port());
         user.set_welcome(&addr, "run").ok();
-        // A service started without the user's environment has a different runtime directory.
+        // The token must also be found if the runtime directories differ, as they do when the
+        // server is a system service that lacks the user's environment.
         user.set_welcome(&addr, "absent").ok();
     }
 }
@@ -588,8 +591,9 @@ fn operator_token_is_not_sent_to_impostor() {
     }
 }
 
-/// Starts a man-in-the-middle proxy, whose replies are indistinguishable from those of `hub`.
-/// Returns its address and the bytes that its clients have sent.
+/// Starts a man-in-the-middle proxy for `hub`, which a client cannot tell from the real server.
+///
+/// Returns the proxy's address and a buffer that collects everything its clients send.
 fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, captured) = (

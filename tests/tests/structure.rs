@@ -41,7 +41,7 @@ struct SourceFile {
     paths: Vec<Vec<String>>,
 }
 
-/// Parses all source files, except tests, of the crate whose root file is `root`.
+/// Parses the non-test source files of the crate whose root file is `root`.
 fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
     let dir = root.parent().unwrap();
     let mut files = BTreeMap::new();

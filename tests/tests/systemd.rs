@@ -11,8 +11,8 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Child;
 use std::time::Instant;
 
-/// A wrapper command that passes the socket on standard input as file descriptor 3, as systemd
-/// does.
+/// A wrapper command that moves its standard input, which must be a socket, to file descriptor 3,
+/// where systemd would pass it.
 const SOCKET_ACTIVATION: [&str; 4] = [
     "sh",
     "-c",
@@ -20,8 +20,8 @@ const SOCKET_ACTIVATION: [&str; 4] = [
     "sh",
 ];
 
-/// A wrapper command that restores the default SIGHUP action. Under `nohup`, the server would
-/// ignore the signal.
+/// A wrapper command that restores the default SIGHUP action. Without it, the server would ignore
+/// the signal when the tests run under `nohup`.
 const RESET_SIGHUP: [&str; 2] = ["env", "--default-signal=HUP"];
 
 #[test]

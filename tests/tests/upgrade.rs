@@ -23,6 +23,7 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Opens the fixture `name` that version 0.2.0 wrote.
     fn open(name: &str) -> Fixture {
         Fixture::with_version("0.2.0", name)
     }
@@ -71,7 +72,8 @@ impl Fixture {
 
     fn server(&self, name: &str) -> Builder {
         let root = self.root.path();
-        // The fixture's dead letter is older than the default retention, and would be deleted.
+        // Without this option, the fixture's dead letter would be deleted, because it is older than
+        // the default retention.
         let builder = hub::builder().args(["--keep", "$dead.>=forever"]);
         builder
             .name(name)
@@ -128,6 +130,7 @@ impl Fixture {
             }
         }
 
+        // The token labeled `narrow` can only publish to `téam.builds`.
         let mut scoped_client = login(hub, self.token("narrow"));
         scoped_client.call("publish téam.builds allowed").ok();
         assert_eq!(
@@ -182,6 +185,7 @@ impl Fixture {
     /// Version 0.2.0 did not scope keys to an account. Its key must therefore not match bob's
     /// publish, which gets a new message ID.
     fn check_idempotency_key(&self, hub: &Hub) {
+        // `once` is the wire name of the idempotency key.
         let publish =
             json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
         let ids = [(); 2].map(|()| {
@@ -289,12 +293,13 @@ fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     messages.map(|message| message["data"].clone()).collect()
 }
 
-/// An SQL condition that matches the channels whose retention is unchanged from the fixture.
+/// An SQL condition that matches the fixture's two durable (`kept`) channels if their retention is
+/// unchanged.
 const RETENTION_IS_UNCHANGED: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
     OR name = 'téam.ops' AND keep_ms = 3153600000000 AND keep_bytes = 1048576)";
 
-/// The versions with single-server fixtures. `72804867` is the first commit in which servers share
-/// a database.
+/// The versions that have single-server fixtures. `72804867` is the first Git commit in which
+/// servers share a database.
 const VERSIONS: [&str; 2] = ["0.2.0", "72804867"];
 
 #[test]
@@ -345,6 +350,7 @@ fn migrate_recognizes_file_merged_by_earlier_version() {
     database
         .execute("ATTACH ?1 AS beta", [source.join("hubbub.db").to_str()])
         .unwrap();
+    // Record the merge as that version did, with the source's server ID (`number`) but no path.
     database
         .execute("INSERT INTO merged_file SELECT number FROM beta.server", [])
         .unwrap();
@@ -364,6 +370,7 @@ fn migrate(fixture: &Fixture, args: &[&str]) -> Finished {
     Program::start(command).finish()
 }
 
+/// Checks that both servers serve the data from both of the merged databases.
 fn check_merged(fixture: &Fixture, [alpha, beta]: &[Hub; 2]) {
     cluster::wait_converged(&[alpha, beta], wait::DEFAULT_TIMEOUT);
     for hub in [alpha, beta] {
@@ -459,9 +466,9 @@ fn named_cluster_fails_to_start_if_old_database_is_unclaimed() {
         );
     };
 
-    // The old database may belong to either cluster. Startup must fail whether or not the default
-    // cluster's server is running, although that changes which data directory the other server is
-    // assigned.
+    // The old database may belong to the default cluster or to `blue`, so the `blue` server must
+    // fail to start. Its data directory depends on whether the default cluster's server is running,
+    // so test both cases.
     let default_server = server_in_cluster("hubbub").start();
     assert_start_fails();
     default_server.kill();

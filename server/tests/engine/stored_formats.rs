@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 const TEXT: Payload<'_> = Payload::Text("1");
 const JSON: Payload<'_> = Payload::Json("1");
 
-/// Checks that an envelope of type `T` decodes from every past and present storage format, and is
-/// re-encoded in the current format.
+/// Checks that an envelope (the JSON metadata stored with a message) of type `T` can be decoded
+/// from every past and present storage format, and is re-encoded in the current format.
 ///
 /// `fields` holds the JSON members that are specific to `T`.
 #[track_caller]

@@ -23,7 +23,7 @@ use hubbub_store::{Record, Sqlite};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Starts a server that has no listener and only durable channels.
+/// Starts a server that has no listener and on which every channel is durable.
 fn start() -> (Server, Arc<Writer>) {
     let (services, access) = (
         Arc::<Services>::default(),
@@ -123,7 +123,8 @@ fn task_publishes_and_reads_history_in_both_directions() {
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
     let (at_ms, first_hlc) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
-    // Three of these IDs share a hybrid logical clock (HLC) value and differ only in their server.
+    // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
+    // `server`.
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
         hlc: first_hlc + n,
         server,

@@ -24,9 +24,10 @@ pub(crate) struct SimServer {
     pub addr: SocketAddr,
     /// The emitted events, each with the time since the simulation started.
     pub events: Vec<(Duration, Event)>,
-    /// The skew of the server's wall clock.
+    /// The offset of the server's wall clock from the simulated time.
     pub clock_skew_ms: i64,
     suspended: bool,
+    /// Packets that arrived while the server was suspended.
     socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
     deadline: Option<Instant>,
 }
@@ -45,7 +46,7 @@ pub(crate) struct SimCluster {
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
 }
 
-/// Returns the peer address of the server with this index.
+/// Returns the address at which peers reach the server with this index.
 pub(crate) fn addr(server: usize) -> SocketAddr {
     SocketAddr::from((
         [10, 0, (server / 250) as u8, (server % 250) as u8 + 1],
@@ -300,8 +301,8 @@ impl SimCluster {
         self.membership(server).me().id
     }
 
-    /// Returns the state of `other` as seen by `server`. If `other` has restarted, its latest
-    /// process counts.
+    /// Returns the state of `other` as seen by `server`. If `other` has restarted, this is the
+    /// state of its latest process.
     pub(crate) fn state_of(&self, server: usize, other: usize) -> Option<State> {
         let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| {
             m.member.peer_addr == addr(other)
@@ -324,7 +325,7 @@ impl SimCluster {
             .collect()
     }
 
-    /// Returns `true` if every active server's view contains exactly the active servers.
+    /// Returns `true` if every active server considers exactly the active servers alive or suspect.
     pub(crate) fn is_converged(&self) -> bool {
         let active = self.active_servers();
         let all: BTreeSet<_> = active.iter().map(|server| addr(*server)).collect();

@@ -3,7 +3,7 @@
 //! Packets are delayed, dropped, duplicated and reordered according to a seeded RNG. The path
 //! between two addresses can be cut in either direction.
 
-#![allow(dead_code)] // each test and benchmark uses only a subset
+#![allow(dead_code)] // each test or benchmark uses only part of this module
 
 pub(crate) mod cluster;
 
@@ -46,6 +46,7 @@ pub(crate) struct Network {
     /// Changes apply only to packets sent afterward.
     pub conditions: Conditions,
     rng: fastrand::Rng,
+    /// The `(from, to)` pairs whose packets are dropped.
     cut_paths: BTreeSet<(SocketAddr, SocketAddr)>,
     in_flight: BinaryHeap<Reverse<Delivery>>,
     sequence: u64,

@@ -83,7 +83,7 @@ impl World {
         self.pick(&candidates)
     }
 
-    /// Performs a random action as a random client.
+    /// Makes a random client perform a random action.
     fn random_action(&mut self) {
         let plain = |role: &Role| *role == Role::Plain;
         let plain_or_member = |role: &Role| matches!(role, Role::Plain | Role::Member(_));

@@ -15,7 +15,7 @@ use uuid::Uuid;
 pub(crate) struct DeliveryLog {
     /// The last `seq` received, by channel and origin (the server process that assigned the `seq`).
     last_seq: HashMap<(String, String), u64>,
-    /// The last payload counter, by publisher and channel.
+    /// The last counter (`n` in the payload) received, by publisher and channel.
     last_counter: HashMap<(u64, String), u64>,
     /// Whether each other client is connected, according to the events received. Used only by
     /// clients with [`Role::Watcher`].
@@ -26,7 +26,7 @@ pub(crate) struct DeliveryLog {
 #[derive(Default)]
 pub(crate) struct Checks {
     pub clients_by_id: HashMap<Uuid, usize>,
-    /// Deliveries to groups, as `(group, origin, channel, seq)`.
+    /// Deliveries to subscriber groups, as `(group, origin, channel, seq)`.
     group_deliveries: HashSet<(&'static str, String, String, u64)>,
     /// Deliveries of direct messages, as `(message number, recipient index)`.
     direct_deliveries: HashSet<(u64, usize)>,

@@ -1,6 +1,6 @@
-//! Simulated clients, which are real native protocol sessions without sockets.
+//! Simulated clients. Each one drives a real session of the native protocol, without a socket.
 //!
-//! Their output is parsed and checked against the invariants.
+//! Everything that a client receives is parsed and checked against the invariants.
 
 use crate::checks::DeliveryLog;
 use crate::world::{Event, MS, World, trace};
@@ -17,19 +17,19 @@ use std::sync::Arc;
 /// The role of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Subscribes, publishes, requests and offers services.
+    /// Subscribes, publishes, sends requests and offers services.
     Plain,
-    /// Subscribes only as a member of the named group, which receives each message once.
+    /// Subscribes only as a member of the named group. Each message goes to one member of a group.
     Member(&'static str),
     /// Subscribes to client connection events.
     Watcher,
-    /// Verifies delivery after all faults are repaired, by publishing probe messages and sending
-    /// requests.
+    /// Publishes probe messages and sends requests to verify delivery once all faults are repaired.
     Prober,
 }
 
 pub(crate) struct SimClient {
     pub host: usize,
+    /// Identifies the server process that the client is connected to.
     pub incarnation: u64,
     pub role: Role,
     pub client: Arc<Client>,
@@ -108,7 +108,8 @@ impl World {
         }
     }
 
-    /// Sends a command with an id, and returns the id.
+    /// Sends a JSON command with a new id, and returns the id. `command` holds the members of the
+    /// JSON object, without the braces.
     pub(crate) fn send_command(&mut self, client_idx: usize, command: &str) -> u64 {
         let sim_client = &mut self.clients[client_idx];
         sim_client.last_id += 1;
@@ -226,6 +227,7 @@ impl World {
     }
 
     fn handle_line(&mut self, client_idx: usize, value: Value) {
+        // In a reply, `re` is the id of the command.
         if let Some(command_id) = value.get("re") {
             return self.handle_reply(client_idx, command_id.as_u64(), &value);
         }
@@ -269,8 +271,8 @@ impl World {
         trace!(self, "client {client_idx} receives reply {id}: {outcome}");
     }
 
-    /// Handles a service request. The client responds after a random delay, or sometimes not at all
-    /// while faults are being injected.
+    /// Handles a service request. The client responds after a random delay. While faults are being
+    /// injected, it sometimes does not respond at all.
     fn handle_request(&mut self, client_idx: usize, request: &Value) {
         trace!(
             self,

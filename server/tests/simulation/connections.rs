@@ -26,6 +26,7 @@ pub(crate) struct Connection {
 
 pub(crate) struct Endpoint {
     pub host: usize,
+    /// Identifies the server process that owns this endpoint.
     pub incarnation: u64,
     addr: SocketAddr,
     member: Member,
@@ -44,7 +45,7 @@ pub(crate) struct Endpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Open,
-    /// Closed locally, but the local reader has not yet observed the close.
+    /// Closed locally, but the local reader has not noticed yet.
     Closing,
     Closed,
     /// The host died without closing the connection.
@@ -65,7 +66,9 @@ pub(crate) struct DialAttempt {
     host: usize,
     incarnation: u64,
     from: SocketAddr,
+    /// The dialing server.
     me: Member,
+    /// The ID of the server that is expected at `addr`.
     to: Uuid,
     addr: SocketAddr,
     started: Time,
@@ -223,7 +226,8 @@ impl World {
         self.complete_handshake(conn, 0);
     }
 
-    /// Completes the handshake on one side.
+    /// Completes the handshake on one side, which then registers the connection as a link to its
+    /// peer.
     fn complete_handshake(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get(&conn) else {
             return;
@@ -305,8 +309,7 @@ impl World {
     /// Writes `bytes`, occasionally split in the middle of a random frame.
     ///
     /// Some frames contain random client IDs, so frame lengths differ between runs with the same
-    /// seed. To stay deterministic, this chooses a frame by index instead of choosing a byte
-    /// offset.
+    /// seed. To stay deterministic, this picks a frame by its index rather than by a byte offset.
     fn write(&mut self, conn: u64, side: usize, bytes: Vec<u8>) {
         let mut frame_starts = vec![0];
         while let Some(length_prefix) = bytes
@@ -439,6 +442,7 @@ impl World {
                 consumed += length;
                 frames_left -= 1;
                 match frame {
+                    // The peer has chosen this connection as the one link between the two servers.
                     Frame::Adopt => adopted = true,
                     frame => {
                         if let Frame::Messages(batch) = &frame {
@@ -466,8 +470,8 @@ impl World {
         }
     }
 
-    /// Closes one side of a connection. That side's reader first handles any buffered data, and
-    /// then observes the close.
+    /// Closes one side of a connection. That side's reader handles any buffered data before it
+    /// notices the close.
     pub(crate) fn close_endpoint(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
             return;

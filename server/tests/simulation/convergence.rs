@@ -39,7 +39,8 @@ fn offers(server: &Server) -> Vec<(Arc<str>, Offer)> {
 }
 
 impl World {
-    /// Checks that all servers agree on membership, links and replicated state.
+    /// Checks that all servers agree on membership and replicated state, and that each pair of
+    /// servers shares exactly one link (TCP connection).
     fn check_converged(&self) -> Result<(), String> {
         let active = self.active_hosts();
         let id = |host: usize| {
@@ -108,8 +109,8 @@ impl World {
         }
     }
 
-    /// Checks that `host` has an up-to-date copy of `remote`'s subscriptions (its interest),
-    /// services and clients.
+    /// Checks that `host` has an up-to-date copy of `remote`'s subscriptions (`Interest`), services
+    /// and clients.
     fn check_replicas(&self, host: usize, remote: usize) -> Result<(), String> {
         let (Some(process), Some(other)) = (self.process(host), self.process(remote)) else {
             return Ok(());
@@ -305,7 +306,8 @@ impl World {
                     .get(&command_id)
                     .expect("a reply to the publish");
                 let subscribers = reply["ok"]["subscribers"].as_u64().expect("a number");
-                // A client on another server counts once for each of its matching patterns.
+                // The count may exceed `expected`, because a client on another server counts once
+                // for each of its matching patterns.
                 assert!(
                     subscribers >= expected as u64,
                     "{subscribers} subscribers reported on {channel}, expected at least {expected}"

@@ -22,9 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use uuid::Uuid;
 
+/// A link (the connection to a peer) is closed if it receives nothing for this long.
 const LINK_TIMEOUT_MS: u64 = 5_000;
-/// A longer gap between two heartbeat ticks means that this process was suspended. In that case,
-/// links are not timed out.
+/// If two heartbeat ticks are further apart than this, the process must have been suspended, so it
+/// does not time out its links.
 const PAUSE_THRESHOLD: Time = 2_500 * MS;
 
 /// A machine that runs one server at a time.
@@ -45,6 +46,7 @@ pub(crate) struct Process {
     /// The incarnation's number, which is unique within the simulation.
     pub incarnation: u64,
     pub server: Arc<Server>,
+    /// The sans-I/O state machine for membership and links.
     pub node: Node,
     /// The established links to other servers, by link ID. Each value holds the peer, the
     /// connection ID, and this server's side of the connection.
@@ -54,6 +56,7 @@ pub(crate) struct Process {
     pub suspended: bool,
     /// Events that became due while the process was suspended.
     pub deferred: Vec<Event>,
+    /// Whether a graceful shutdown is in progress.
     pub leaving: bool,
     last_link_id: u64,
     last_heartbeat: Time,
@@ -74,7 +77,8 @@ impl Process {
 }
 
 impl Host {
-    /// Returns the deadline of the next timer, unless the process is suspended.
+    /// Returns the deadline of the next timer, or `None` if no timer is set or the process is dead
+    /// or suspended.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.process
             .as_ref()
@@ -465,7 +469,7 @@ impl World {
     }
 
     /// Kills a process and closes its connections. If `host_dies` is set, the machine fails too, so
-    /// peers are not notified of the close.
+    /// peers receive neither a FIN nor a reset.
     pub(crate) fn kill(&mut self, host: usize, host_dies: bool) {
         let Some(process) = self.hosts[host].process.take() else {
             return;

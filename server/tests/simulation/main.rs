@@ -24,9 +24,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use world::World;
 
-/// The default number of seeds.
+/// The number of seeds to simulate, unless `HUBBUB_SEEDS` is set.
 const SEEDS: u64 = 1_000;
-/// Every nth seed runs twice, to check that the simulation is deterministic.
+/// One in this many seeds is simulated twice, to check that the simulation is deterministic.
 const REPEAT_EVERY: u64 = 10;
 const THREADS: usize = 2;
 

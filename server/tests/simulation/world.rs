@@ -26,8 +26,8 @@ pub(crate) const SEC: Time = 1_000_000;
 /// The wall-clock start time of every simulation, as Unix time in milliseconds.
 pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
 
-/// The host index and incarnation (process number) that an event belongs to, or `None` for network
-/// events.
+/// The server process that an event belongs to, as `(host index, incarnation)`, or `None` for
+/// network events. Every start of a server gets a new incarnation number.
 type Owner = Option<(usize, u64)>;
 
 /// A scheduled event. Connection events carry the connection ID and, where needed, the side: 0 for
@@ -44,9 +44,9 @@ pub(crate) enum Event {
     Accepted(u64),
     /// A server reads from a connection.
     Read(u64, usize),
-    /// A server's reader observes that the connection was closed locally.
+    /// A server's reader notices that the server itself has closed the connection.
     ReaderClosed(u64, usize),
-    /// A client sends protocol lines.
+    /// The client with the given index sends protocol lines.
     ClientInput(usize, String),
     /// A draining server stops waiting for its links to close.
     DrainTimeout,

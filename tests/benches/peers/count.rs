@@ -18,7 +18,7 @@ pub(crate) enum Framing {
     Lines,
     /// Each message has a four-byte length prefix.
     Frames,
-    /// The protocol's parser splits the input into units, each of which is a message or control
+    /// The protocol's parser splits the input into packets, each of which is a message or control
     /// traffic.
     Packets,
 }
@@ -70,8 +70,8 @@ impl Counter {
 
     /// Processes received bytes and returns the number of messages that they complete.
     ///
-    /// `packet_len` returns the length of the first protocol unit, and `payload` extracts a message's
-    /// payload. `filler` is the expected payload after the stamp.
+    /// `packet_len` returns the length of the first packet in its input, and `payload` extracts a
+    /// message's payload. `filler` is the expected payload after the stamp.
     pub(crate) fn feed(
         &mut self,
         bytes: &[u8],

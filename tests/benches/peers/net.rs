@@ -56,7 +56,7 @@ pub(crate) struct Conn {
     sent: usize,
     /// Whether the socket is believed to be writable. `false` until it is connected.
     pub writable: bool,
-    /// Received bytes that do not form a complete protocol unit (message, reply or packet) yet.
+    /// Received bytes that do not form a complete packet (message, reply or ping) yet.
     pub inbox: Vec<u8>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) enum ReadOutcome {
     More(usize),
     /// This many bytes were read, and the socket is now empty.
     Drained(usize),
-    /// The peer closed or reset the connection.
+    /// The remote end closed or reset the connection.
     Closed,
 }
 
@@ -360,7 +360,7 @@ impl Conn {
         self.sent == self.outbox.len()
     }
 
-    /// Appends `data` to the inbox and passes each complete unit to `on_packet`.
+    /// Appends `data` to the inbox and passes each complete packet to `on_packet`.
     pub(crate) fn for_each_packet(
         &mut self,
         data: &[u8],

@@ -1,8 +1,8 @@
 //! A minimal relay whose throughput approximates the limit set by the kernel.
 //!
-//! It forwards bytes without names, limits or history, and parses the channel number only if there
-//! are several channels. The benchmark runs its own executable as the relay for the `kernel`
-//! results.
+//! It only forwards bytes: it has no client names, limits or history, and parses the channel number
+//! only if there are several channels. The benchmark runs its own executable as the relay for the
+//! `kernel` results.
 
 use crate::net::{Net, ReadOutcome};
 use crate::peers::KERNEL_BARRIER as BARRIER;
@@ -38,7 +38,7 @@ struct Relay {
     channels: Vec<Vec<usize>>,
     caller: Option<usize>,
     service: Option<usize>,
-    /// Connections with staged output.
+    /// Connections with queued output.
     dirty: Vec<usize>,
 }
 

@@ -26,7 +26,7 @@ pub(crate) enum Outcome {
 /// The environment and parameters of an invocation.
 #[derive(Serialize)]
 pub(crate) struct Machine {
-    /// The [`FORMAT_VERSION`].
+    /// The [`FORMAT_VERSION`]. `shape` is its key in the JSON output.
     shape: u32,
     command: String,
     kernel: String,
@@ -61,8 +61,8 @@ pub(crate) struct Entry {
 pub(crate) struct Median {
     pub value: f64,
     pub cpu_us: Option<f64>,
-    /// The CPU time in microseconds on the publishers' server and on the subscribers' server of a
-    /// cluster.
+    /// In a cluster, the CPU microseconds per operation on the publishers' server and on the
+    /// subscribers' server.
     pub sides_us: Option<[f64; 2]>,
     /// The utilization of the load generator's core.
     pub load_busy: f64,
@@ -115,7 +115,7 @@ impl Machine {
 }
 
 impl Entry {
-    /// Returns the median CPU time of one server of a cluster.
+    /// Returns the median CPU time of server `index` of a cluster.
     fn server_cpu(&self, index: usize) -> Option<f64> {
         median(
             self.samples

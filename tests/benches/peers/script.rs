@@ -1,3 +1,5 @@
+//! A pre-encoded sequence of publishes, which a publisher sends in a loop.
+//!
 //! One pass through the loop is a *lap*. Each payload begins with a *stamp*, which holds the
 //! publisher's index and a sequence number. Only the sequence numbers change between laps, so a
 //! publish costs the load generator a few nanoseconds plus the kernel's copy.
@@ -10,9 +12,9 @@ use std::io;
 /// The size of one write, typical of a busy pipelining client.
 const SEND_BYTES: usize = 64 << 10;
 
-/// The number of messages to which a short lap is padded, to avoid small writes.
+/// A short lap is repeated until it has about this many messages, to avoid small writes.
 const LAP_MESSAGES: usize = 1024;
-/// The limit on payload bytes when padding a lap.
+/// The maximum total payload size of such a repeated lap.
 const LAP_BYTES: usize = 256 << 10;
 
 /// A publisher's encoded lap and its position in it.

@@ -1,3 +1,5 @@
+//! Measures the time from a message's arrival until it appears on the screen, while the user types.
+//!
 //! A message counts as arrived when a raw socket client receives it. If the hub writes to the
 //! terminal client first, the measured latency may be zero.
 
@@ -59,7 +61,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     })
 }
 
-/// Repeatedly types a draft and deletes it.
+/// Repeatedly types some text and deletes it.
 fn type_until_done(keyboard: &Keyboard, done: &AtomicBool) {
     for stroke in 0.. {
         let key = if (stroke / TEXT_LEN).is_multiple_of(2) {

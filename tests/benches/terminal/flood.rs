@@ -1,5 +1,5 @@
-//! Measures the terminal under a message flood: its output rate, CPU and memory use, and lag at the
-//! end.
+//! Measures the terminal UI under a message flood: its output rate, its CPU and memory use, and how
+//! long the last message takes to appear.
 
 use crate::publisher::{Flood, wait_subscribed};
 use crate::table::Table;

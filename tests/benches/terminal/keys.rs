@@ -1,4 +1,5 @@
-//! Measures keystroke echo latency, when idle and during a flood in the open channel.
+//! Measures how long a keystroke takes to appear on the screen, both when idle and while the open
+//! channel is flooded with messages.
 
 use crate::baseline::Baseline;
 use crate::publisher::{Flood, wait_subscribed};

@@ -1,5 +1,5 @@
-//! The MQTT and NATS fuzz harness, which feeds one connection's input to a complete server without
-//! sockets.
+//! The MQTT and NATS fuzz harness. It passes a connection's input directly to an in-process server,
+//! without using sockets.
 
 use hubbub_hub::{CloseReason, Hub, Now, TurnContext};
 use hubbub_server::auth::AccessControl;

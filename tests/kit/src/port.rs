@@ -77,6 +77,8 @@ fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
+/// Returns `true` if `port` is unused for both TCP and UDP.
+///
 /// If another thread forks during the check, the child keeps the probe socket open until it calls
 /// `exec`. The caller may bind the port in the meantime. To avoid a conflict, the probe does not
 /// listen, and UDP ports are looked up in `/proc` instead of being bound.

@@ -17,6 +17,9 @@ pub const INSTALL: &str = "run tests/interop/install";
 /// The remedy for a missing privilege.
 pub const ROOT: &str = "run the tests as root";
 
+/// Returns the value of a successful `probe`. If it failed, reports the test as skipped and returns
+/// `None`, or panics in CI.
+///
 /// Call this on the test's own thread, because the report takes the test's name from the thread. Do
 /// not cache a failure, or later tests are skipped without a report.
 pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display>) -> Option<T> {
@@ -39,7 +42,8 @@ pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display
     None
 }
 
-/// Requires a program in `PATH`, in an `sbin` directory, or relative to [`install_dir`].
+/// Returns a command for a required program, which is looked up in `PATH`, in [`install_dir`] and
+/// in the `sbin` directories.
 pub fn program(name: &str) -> Option<Command> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories =
@@ -63,6 +67,8 @@ pub fn install_dir() -> PathBuf {
         .join("clients")
 }
 
+/// Runs `command` to completion.
+///
 /// Fails if the command cannot start or exits unsuccessfully. In the latter case, the error is the
 /// first line of its standard error.
 pub fn succeeds(command: &mut Command) -> io::Result<()> {

@@ -46,7 +46,8 @@ pub fn run(test: impl Future<Output = ()>) {
         .expect("the test timed out");
 }
 
-/// An in-process server on a free port, without a database, signal handlers or peer links.
+/// An in-process server on a free port, without a database, signal handlers or connections to other
+/// servers.
 pub struct Hub {
     addr: String,
     pub server: Arc<Server>,
@@ -95,7 +96,8 @@ impl Hub {
         &self.addr
     }
 
-    /// Runs `f` with a new [`TurnContext`], then flushes the client output that `f` queued.
+    /// Runs `f` with a new [`TurnContext`], the state of one scheduling slice. Then flushes the
+    /// client output that `f` queued.
     fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
         let mut turn = TurnContext::new(Now::read());
         let result = f(&self.server.hub, &mut turn);
@@ -119,7 +121,8 @@ impl Hub {
         })
     }
 
-    /// Delivers a message as if it came from a peer. Skipping sequence numbers simulates loss.
+    /// Delivers a message as if it came from the peer identified by `origin`. Skipping sequence
+    /// numbers simulates loss.
     pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
         self.with_turn(|hub, turn| {
             let (at, items) = (turn.timestamp, [Item::new(Payload::Json(json))]);
@@ -151,8 +154,10 @@ impl Hub {
         });
     }
 
+    /// Adds fake peers at `addrs` to the membership list, each with the client limit `max_clients`.
+    ///
     /// This server has not measured its own load, so it counts as full. It therefore redirects
-    /// clients to those peers that have capacity, in the order of `addrs`.
+    /// clients to the peers that have capacity, in the order of `addrs`.
     pub fn set_peers(&self, addrs: &[&str], max_clients: u32) {
         let peer_status = |(n, addr): (usize, &&str)| MemberStatus {
             member: Member {
@@ -177,7 +182,8 @@ impl Hub {
             .set_members(addrs.iter().enumerate().map(peer_status).collect());
     }
 
-    /// Updates the ACL cache as a commit does, and re-authorizes all clients.
+    /// Applies `change` to the ACL cache, as if it had been committed to the database, and
+    /// re-authorizes all clients.
     fn change_acl(&self, change: impl FnOnce(&mut Changes)) {
         let mut changes = Changes::default();
         change(&mut changes);
@@ -390,7 +396,7 @@ async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBo
     }
 }
 
-/// Starts a mock server that writes the next of `responses` after each read from a client.
+/// Starts a mock server. After each read from a client, it sends the next entry of `responses`.
 ///
 /// Returns its address and a log of all received data. The word `gone` is appended to the log when
 /// a client disconnects.

@@ -56,7 +56,7 @@ impl Connect<'_> {
             0,
             self.expiry_s,
         ];
-        // The will's properties, which are only Will Delay Interval (0x18), then its topic and
+        // The will consists of one property, Will Delay Interval (0x18), followed by its topic and
         // payload.
         let will = self.will.map(|(topic, delay_s)| {
             [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat()

@@ -155,6 +155,7 @@ impl PendingCommands {
                     raw_text.starts_with("{\"re\":"),
                     "re is not the first key: {raw_text}"
                 );
+                // `re` holds the ID of the command that the reply belongs to.
                 let re = re.and_then(|raw| raw.get().parse::<u64>().ok());
                 // Replies to the `request` command may arrive out of order, so match by ID. An
                 // error without an ID belongs to no command.

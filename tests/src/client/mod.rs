@@ -132,8 +132,10 @@ impl Client {
         }
     }
 
-    /// Skips notices. Their number and position depend on timing if a server has been paused or
-    /// killed, or was slow to connect to its peers.
+    /// Returns the next message, skipping notices.
+    ///
+    /// The number and position of notices depend on timing if a server has been paused or killed,
+    /// or was slow to connect to its peers.
     pub fn message(&mut self) -> Event {
         loop {
             let event = self.event();

@@ -109,8 +109,9 @@ impl Socket {
         }
     }
 
-    /// Returns `None` at the end of the stream. A partial last line, which a killed server may
-    /// leave, is ignored.
+    /// Reads a line, including its line feed. Returns `None` at the end of the stream.
+    ///
+    /// A partial last line, which a killed server may leave, is ignored.
     pub fn line_or_eof(&mut self) -> Option<Vec<u8>> {
         let deadline = Instant::now() + self.timeout;
         loop {

@@ -144,9 +144,9 @@ impl Postgres {
     }
 
     fn spawn(dir: &tempfile::TempDir, port: u16, settings: &[String]) -> Child {
-        // When the shell's stdin closes, it stops the server and removes its files. That happens
-        // even if this process is killed. If the shell reads a line instead, it only waits for the
-        // server to exit.
+        // A shell supervises the server. When the shell's stdin closes, it stops the server and
+        // removes its files, even if this process is killed. Writing a line to its stdin disables
+        // both steps, so that it only waits for the server to exit.
         const SUPERVISOR: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
 

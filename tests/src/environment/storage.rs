@@ -104,7 +104,7 @@ impl Storage {
 
     /// Executes a statement and returns its rows, with columns separated by `|`.
     ///
-    /// The statement may use the tables and the `history` view.
+    /// The statement may refer to the hub's tables and its `history` view without a schema name.
     pub fn sql(&self, sql: &str) -> Vec<String> {
         if let Some((server, url)) = &self.database {
             let output = server.sql(url, &format!("SET search_path = hubbub; {sql}"));

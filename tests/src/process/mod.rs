@@ -109,8 +109,8 @@ impl Process {
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
-    /// Runs `round_trip` and returns how long this process stalled it: the CPU time that the
-    /// process used meanwhile, capped at the elapsed time.
+    /// Runs `round_trip` and measures how long this process delayed it. The result is the CPU time
+    /// that the process used meanwhile, capped at the elapsed time.
     ///
     /// Unlike latency, the result excludes time in which the machine ran other programs. The
     /// resolution is one clock tick, usually 10 ms.

@@ -17,17 +17,18 @@ pub fn script(name: &str) -> PathBuf {
 /// Python options for unbuffered UTF-8 output and no bytecode cache.
 pub const PYTHON_ARGS: [&str; 4] = ["-u", "-B", "-X", "utf8"];
 
-/// Starts a script that uses a Python library.
+/// Starts a script that uses a Python library. Returns `None` if the test is skipped.
 pub fn python(name: &str, args: &[&str]) -> Option<Program> {
     let mut python = program("python/bin/python")?;
     python.args(PYTHON_ARGS).arg(script(name)).args(args);
     Some(Program::start(python))
 }
 
-/// Starts a script that uses a Node library.
+/// Starts a script that uses a Node library. Returns `None` if the test is skipped.
 pub fn node(name: &str, args: &[&str]) -> Option<Program> {
     program("node/installed")?;
-    // Node resolves modules from the working directory only for a script passed with `--eval`.
+    // Pass the source with `--eval`, so that Node looks for the libraries in the working directory.
+    // For a script file, it would look next to the file.
     let source = std::fs::read_to_string(script(name)).expect("failed to read the script");
     let mut node = program("node")?;
     node.current_dir(install_dir().join("node"))

@@ -35,7 +35,7 @@ pub struct Terminal {
     master: Mutex<Box<dyn MasterPty + Send>>,
     pid: u32,
     home: PathBuf,
-    /// Owns the home directory, unless the test provided its own.
+    /// Owns the home directory, unless the test provided one.
     _temp_home: Option<tempfile::TempDir>,
 }
 
@@ -263,7 +263,8 @@ impl Terminal {
         self.shared.view().xterm().clipboard.clone()
     }
 
-    /// Returns the modes that the program has enabled. A shell expects [`Modes::default`].
+    /// Returns the modes that the program has enabled. After a clean exit, they equal
+    /// [`Modes::default`].
     pub fn modes(&self) -> Modes {
         self.shared.view().modes()
     }

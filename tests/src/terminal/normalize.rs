@@ -44,7 +44,8 @@ const RULES: &[Rule] = &[
     // Test ports have five digits.
     rule("127.0.0.1:00000", "127.0.0.1:ppppp", true),
     rule("[::1]:00000", "[::1]:ppppp", true),
-    // The variable suffix of a message's `origin` field, such as `alpha-ad608d`.
+    // The variable suffix of a message's `origin` field, which identifies the publishing server's
+    // process, such as `alpha-ad608d`.
     rule("-hhhhhh", "-xxxxxx", false),
 ];
 
@@ -52,8 +53,8 @@ const WEEKDAYS: &[&str] = &["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 const MONTHS: &[&str] = &[
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
 ];
-/// Duration units. The number before a unit is replaced along with its padding, because the width
-/// of a right-aligned number varies.
+/// Duration units. Both the number before a unit and its leading spaces are replaced, because the
+/// width of a right-aligned number varies.
 const UNITS: &[&str] = &[" ms", " µs", " us", " ns"];
 
 /// Replaces IDs, dates, times, ports, durations and the version number with placeholders.

@@ -160,7 +160,8 @@ fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duratio
     })
 }
 
-/// Discards the input of `sockets` in the background until all are closed.
+/// Reads and discards everything that `sockets` receive, on a background thread, until all are
+/// closed.
 fn drain(mut sockets: Vec<Socket>) {
     for socket in &sockets {
         socket

@@ -60,6 +60,7 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
         &[&text("a"), NO_PROPERTIES, b"\xff\xfe"],
     ));
     let event = native.event();
+    // JSON clients receive a binary payload in Base64.
     assert_eq!(
         (event.get("data"), &event.get("headers")["encoding"]),
         (&json!("//4="), &json!("base64"))
@@ -69,7 +70,8 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
 
 hubbub_tests::on_every_store!(binary_payload_is_stored_and_forwarded_unchanged);
 
-/// The payload is large enough to be queued by reference instead of copied.
+/// The payload is large enough that the server shares one buffer between subscribers instead of
+/// copying it.
 fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
     let beta = storage
         .hub_named("beta")

@@ -1,5 +1,5 @@
 //! Differential tests: a script must print the same output against the hub and against the
-//! reference broker.
+//! reference broker (mosquitto or nats-server).
 
 use crate::LISTENER_ARGS;
 use crate::wire::{ANONYMOUS_V3_CONNECT, CONNACK, CONNECT, PUBLISH_QOS_1_RETAINED, SUCCESS};

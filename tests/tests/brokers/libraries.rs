@@ -34,9 +34,11 @@ fn start_fixture() -> Fixture {
     cluster.wait_joined();
     let mut admin = cluster.hub(0).operator();
     admin.call("account add root role=admin").ok();
-    // The harness lists the servers anonymously, which needs at least one permission.
+    // The harness lists the servers as an anonymous client, so anonymous clients need at least one
+    // permission.
     admin.call("allow everyone lobby read").ok();
     admin.call("deny everyone >").ok();
+    // `%24` is the escaped `$` of the NATS subject `$SRV`.
     let permissions = ["team.>", "_INBOX.>", "%24SRV.>", "service:>"]
         .map(|subject| format!("read-write={subject}"))
         .join(",");
@@ -55,9 +57,10 @@ fn start_fixture() -> Fixture {
     }
 }
 
-/// Runs the MQTT client `script` with the interpreter `start`, and checks its output. When the
-/// script prints `restart` or `kill`, the test publishes a message for its offline session, and
-/// then restarts or kills the first server.
+/// Runs the MQTT client `script` with `interpreter`, and checks its output.
+///
+/// When the script prints `restart` or `kill`, the test publishes a message for the script's
+/// offline session, and then restarts or kills the first server.
 fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: &str) {
     let Fixture {
         cluster,
@@ -70,8 +73,8 @@ fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: 
         return;
     };
     let mut input = client.stdin();
-    // The lines are separated by `|`. A message is printed as its topic, payload, QoS and retain
-    // flag. `denied` precedes the reason codes for a forbidden topic, and 135 is Not Authorized.
+    // A message is printed as its topic, payload, QoS and retain flag. The number 135 is the reason
+    // code Not Authorized. `session true` means that the client has resumed its session.
     let expected_lines = "wrong password 135|denied 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
          21 2 0|team/ask/t ? 0 0|team/answer 22 0 0|team/will gone 1 0|restart|session \
          true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
@@ -176,6 +179,7 @@ fn mosquitto_tools_complete_scenario() {
     drop(sensor);
     assert_eq!(watcher.expect_line(), "gone");
 
+    // A persistent session (`-c`) survives the restart of its server, and then the server's crash.
     run_to_exit(cluster, 0, "mosquitto_sub -c -i app -q 2 -t team/t/# -E").ok();
     cluster.terminate(0);
     cluster.restart(0);
@@ -196,7 +200,7 @@ fn mosquitto_tools_complete_scenario() {
     );
 }
 
-/// Checks the output of a NATS client, and acts on the lines that are prompts.
+/// Checks the output of a NATS client, and acts on the prompts in that output.
 ///
 /// `start` launches the client, given the certificate's path and the port. It returns a closure
 /// that reads the client's next line.
@@ -226,8 +230,9 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
         return;
     };
     let mut admin = cluster.hub(1).operator();
-    // The client prints `closed` when a publish has been denied, and `moved` when it has
-    // reconnected to the other server.
+    // Three lines are prompts. At `call`, the test calls the client's service. At `kill`, it kills
+    // the client's server. At `moved`, the client has reconnected to the other server, and the test
+    // publishes a message.
     for expected in
         "wrong password|denied|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
     {

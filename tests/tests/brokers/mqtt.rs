@@ -42,6 +42,7 @@ fn keep_alive_timeout_closes_client_and_publishes_will() {
         ..Connect::default()
     }
     .connect(&hub);
+    // The test client's will message always has the payload "gone".
     assert_eq!(
         (
             idle_client.expect(DISCONNECT)[0],
@@ -370,6 +371,7 @@ fn mqtt_31_client_resumes_qos_2_exchange() {
 
 #[test]
 fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
+    // `--keep` makes the channel `kept` durable.
     let hub = Hub::with(["--keep", "kept=1d"]);
     let mut writer = Connect::default().connect(&hub);
     let publish = |n: u8| {

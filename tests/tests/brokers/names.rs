@@ -1,4 +1,4 @@
-//! Unicode channel names across protocols.
+//! Tests that Unicode channel names are handled consistently by all protocols.
 
 use crate::LISTENER_ARGS;
 use crate::wire::{
@@ -176,7 +176,8 @@ fn alternative_spellings_do_not_bypass_acl() {
             .contains("Permissions Violation")
     );
 
-    // In MQTT these spellings are distinct topics, so they must not reach the denied channels.
+    // MQTT treats these spellings as different topics. Publishing to them succeeds, but the
+    // messages must not appear in the denied channels.
     let mut mqtt = Connect::default().connect(&hub);
     assert_eq!(mqtt.publish("home/büro", "x", NO_RETAIN), NOT_AUTHORIZED);
     for topic in ["home/b%C3%BCro", "home/bu\u{308}ro", "home/a%20b"] {

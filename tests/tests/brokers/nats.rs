@@ -107,6 +107,8 @@ fn flush_waits_for_durable_commit() {
 fn large_message_carries_sid_of_each_subscription() {
     let hub = Hub::with(LISTENER_ARGS);
     let (mut subscriber, mut publisher) = (Nats::connect(&hub, ""), Nats::connect(&hub, ""));
+    // `SUB` takes a subject, an optional queue group and a subscription ID (SID). `UNSUB 10 1` ends
+    // subscription 10 after one message.
     subscriber
         .exchange("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
     let payload = "x".repeat(50_000);
@@ -221,8 +223,8 @@ fn slow_consumer_is_disconnected_at_queue_limit() {
     let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::connect(&hub, ""));
     subscriber.exchange("SUB a 1");
     let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));
-    // Allow for several megabytes in kernel buffers. nats-server would queue 64 MiB before it
-    // disconnects.
+    // The loop sends at most 60 MB, which leaves a margin for kernel buffers. That is still less
+    // than the 64 MiB that nats-server would queue before it disconnects.
     assert!(
         (0..60).any(|_| publisher.exchange(&message).is_empty() && hub.stat("slow_consumers") == 1)
     );

@@ -7,8 +7,8 @@ use crate::wire::{
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::{Client, Cluster, Hub};
 
-/// Starts a hub where `ann` and `bob` may read and write `team.>`, and returns it with an admin
-/// client.
+/// Starts a hub where `ann` and `bob` have read-write access to `team.>`. Returns the hub and an
+/// admin client.
 fn team_hub() -> (Hub, Client) {
     let hub = Hub::with(LISTENER_ARGS);
     let mut admin = hub.operator();
@@ -87,7 +87,8 @@ fn acl_applies_to_mqtt_clients() {
         assert_eq!(client.subscribe(filter, QOS_0), NOT_AUTHORIZED, "{filter}");
     }
 
-    // `team/#` also matches `team`, which Ann may not read, whether retained or live.
+    // `team/#` also matches the topic `team`, which Ann may not read. She must receive neither its
+    // retained message nor its live messages.
     root.publish("team", "retained", RETAIN);
     assert_eq!(client.subscribe("team/#", QOS_0), QOS_0);
     root.publish("team", "live", NO_RETAIN);
@@ -118,7 +119,8 @@ fn persistent_session_does_not_bypass_acl() {
             .map(|name| admin.call(&format!("publish team.{name} x")).json()["subscribers"].clone())
     };
     publish(&mut admin);
-    // Another account cannot resume Ann's session, and neither can a narrower token of hers.
+    // Ann's session cannot be resumed by another account, nor with a token of hers that has fewer
+    // permissions.
     assert!(
         !Connect {
             token: &create_token(&mut admin, "bob"),
@@ -317,6 +319,7 @@ fn restricted_member_of_shared_subscription_does_not_starve_others() {
 
 #[test]
 fn offline_session_queues_only_permitted_messages() {
+    // `--keep` makes the channels `*.kept` durable.
     let hub = Hub::with(["--keep", "*.kept=1d"]);
     let mut admin = hub.operator();
     admin.call("account add root role=admin").ok();

@@ -1,7 +1,8 @@
 //! A new subscription receives the retained message and then live messages, without a gap or a
 //! duplicate.
 //!
-//! The tests delay live messages, either by a database commit or by forwarding from another server.
+//! To provoke a race, one test delays live messages with a database commit, and the other routes
+//! them through a second server.
 
 use crate::wire::{DISCONNECT, MIN_ERROR_CODE, QOS_1, RETAIN};
 use hubbub_tests::client::brokers::Connect;

@@ -91,6 +91,7 @@ fn durable_message_is_queued_for_session_before_puback(storage: &Storage) {
     }
 }
 
+/// A durable message and its copy for each subscribed session are stored in one transaction.
 fn durable_message_commits_with_its_session_copies(storage: &Storage) {
     const NO_LOCAL: u8 = 4;
     let hub = storage.hub().args(["--keep", "a=1d"]).start();
@@ -154,6 +155,7 @@ fn in_flight_messages_resume_after_restart(storage: &Storage) {
     let mut hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     app.subscribe("a", QOS_2);
+    // The client sends PUBREC for the first message only.
     let [half_acked, unacked] = ["1", "2"].map(|n| {
         hub.client(Encoding::Text)
             .call(&format!("publish a {n}"))
@@ -206,6 +208,7 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
         ..APP
     };
     drop(short_lived.connect(&hub));
+    // The test client's will message always has the payload "gone".
     assert_eq!(reader.receive_and_ack(), "will/short gone");
     assert!(!short_lived.connect(&hub).session_present);
     let mut app = APP.connect(&hub);

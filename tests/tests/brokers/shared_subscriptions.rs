@@ -1,4 +1,7 @@
 //! Redelivery of a shared subscription's messages when a member's session ends (MQTT 5.0 §4.8.2).
+//!
+//! A shared subscription is MQTT's equivalent of a NATS queue group. Its subscribers are the
+//! *members*.
 
 use crate::wire::{
     NO_RETAIN, PUBACK, PUBLISH_QOS_2, PUBREC, QOS_0, QOS_1, QOS_2, RECEIVE_MAXIMUM,
@@ -34,8 +37,8 @@ fn receive_unacked(member: &mut Mqtt) -> String {
     message.text
 }
 
-/// Waits until `count` redeliveries have failed an attempt and been rescheduled. Each redelivery is
-/// a row of the `job` table.
+/// Waits until `count` redeliveries have failed and been rescheduled. Each redelivery is a row of
+/// the `job` table.
 fn wait_for_postponed_redeliveries(storage: &Storage, count: usize) {
     let select = "SELECT count(*) FROM job WHERE attempts > 0 AND NOT is_leased";
     wait::until("the jobs to be postponed", || {
@@ -70,6 +73,7 @@ fn queue_of_ended_session_moves_to_another_member(storage: &Storage) {
     other.subscribe(JOBS, QOS_1);
     other.assert_no_packets();
     other.disconnect();
+    // A clean start ends the first member's session.
     assert!(
         !Connect {
             expiry_s: 0,
@@ -124,6 +128,7 @@ fn unacked_messages_are_redelivered_within_group_across_servers() {
     let mut other = Connect::default().connect(cluster.hub(1));
     other.subscribe(JOBS, QOS_1);
     drop(member);
+    // The rejected message and the message that was already sent with QoS 2 are not redelivered.
     assert_eq!(
         [receive_unacked(&mut other), receive_unacked(&mut other)],
         ["jobs/a begun", "jobs/a waiting"]
@@ -146,6 +151,7 @@ fn unacked_messages_are_redelivered_within_group_across_servers() {
         [first.text, receive_unacked(&mut third)],
         ["jobs/a begun", "jobs/a waiting"]
     );
+    // The other group receives each of the four messages exactly once.
     for _ in 0..4 {
         watcher.receive_and_ack();
     }

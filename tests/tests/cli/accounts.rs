@@ -24,7 +24,8 @@ fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
     program.finish()
 }
 
-/// Runs `hubbub` as the operator, with access to the server's runtime directory.
+/// Runs `hubbub` as the operator, who is authenticated by having access to the server's runtime
+/// directory.
 fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
     let run_dir = hub.run_dir().to_str().unwrap();
     run_as_user(
@@ -35,8 +36,8 @@ fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
     )
 }
 
-/// Starts a hub that denies anonymous access, with the admin `ann` and the user `bob`, who can read
-/// and write `team.>`.
+/// Starts a hub that denies anonymous access and has two accounts. `ann` is an admin, and `bob` has
+/// read-write access to `team.>`.
 fn team_hub() -> Hub {
     let hub = hub::builder().start();
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();

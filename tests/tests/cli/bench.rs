@@ -1,4 +1,4 @@
-//! The counts that `hubbub bench` reports. Its timings are not checked.
+//! Tests the counts that `hubbub bench` reports. Its timings are not checked.
 
 use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};
@@ -71,6 +71,7 @@ fn bench_sub_counts_messages_from_other_clients() {
 fn bench_request_counts_responses_and_reports_missing_service() {
     let hub = Hub::start();
     let result = bench(&hub, &["request", "echo", "--msgs", "100"]);
+    // `answered_us` holds the response latencies in microseconds.
     assert_eq!(
         (&result["answered_us"]["count"], &result["failed"]),
         (&100.into(), &0.into()),

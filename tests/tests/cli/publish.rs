@@ -1,4 +1,5 @@
-//! `hubbub pub` and `hubbub msg`.
+//! Tests for `hubbub pub`, which publishes to a channel, and `hubbub msg`, which sends a direct
+//! message.
 
 use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program, hubbub};

@@ -4,8 +4,8 @@ use crate::EXIT_REJECTED;
 use hubbub_tests::{Client, Encoding, Hub, hubbub};
 use serde_json::{Value, json};
 
-/// Starts a hub with three messages in `ops` and the client `bob`, which subscribes to `ops` and
-/// provides `upper`.
+/// Starts a hub with three messages in `ops`. Also returns the client `bob`, which subscribes to
+/// `ops` and provides the service `upper`.
 fn populated_hub() -> (Hub, Client) {
     let hub = Hub::with(["--name", "alpha"]);
     let mut bob = hub.named(Encoding::Json, "bob");
@@ -240,7 +240,8 @@ fn builtin_services_accept_plain_arguments() {
     assert_eq!(request(&["palindrome", "was it a cat i saw"]), "true");
     assert_eq!(request(&["normalize", "DR. MÜLLER,  anna"]), "Anna Müller");
     assert!(request(&["points"]).starts_with("{\"bytes\":\""));
-    // The result is too large for any JSON library's number type.
+    // The result has too many digits for any JSON library's number type, but must be printed in
+    // full.
     for args in [
         &["fibonacci", "121212"][..],
         &["fibonacci", "121212", "--json"],

@@ -1,4 +1,5 @@
-//! `hubbub sub` misses no messages with `--since`, with `--resume` or across server failures.
+//! Tests that `hubbub sub` misses no messages when it replays history (`--since`), continues from a
+//! saved cursor (`--resume`), or loses its server.
 
 use crate::EXIT_USAGE;
 use hubbub_tests::process::program::hubbub_command;
@@ -7,8 +8,7 @@ use std::collections::HashMap;
 use std::io::Write;
 use std::path::Path;
 
-/// Starts `hubbub sub ops --raw …` with `state` as its state directory, and waits until it has
-/// subscribed.
+/// Starts `hubbub sub ops` with `state` as its state directory, and waits until it has subscribed.
 fn start_subscriber(servers: &str, state: &Path, args: &[&str]) -> Program {
     let mut command = hubbub_command();
     command

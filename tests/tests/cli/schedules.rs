@@ -1,4 +1,4 @@
-//! `hubbub pub --at` and `--in`, and `hubbub schedules`.
+//! Scheduled messages: `hubbub pub --at`, `hubbub pub --in` and `hubbub schedules`.
 
 use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, hubbub};
@@ -14,7 +14,7 @@ fn delayed_message_is_published() {
             "-n", "bob", "pub", "ops", "standup", "--in", "300ms", "-H", "a=b",
         ],
     );
-    // The output continues with "today" or "tomorrow".
+    // The final "t" is the start of either "today" or "tomorrow".
     assert!(
         output.ok().starts_with("will be published to ops t") && output.ok().contains("(schedule "),
         "{output:?}"

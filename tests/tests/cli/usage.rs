@@ -13,10 +13,11 @@ fn run(args: &[&str]) -> Finished {
     Program::start(command).finish()
 }
 
-/// The `--timeout` for commands that retry a refused connection. Their retries end after 700 ms.
+/// The `--timeout` for commands that retry a refused connection.
 ///
-/// The value is longer than that because it also limits each attempt. An attempt that timed out
-/// would exit with `EXIT_TIMEOUT` instead of `EXIT_NO_CONNECTION`.
+/// The commands give up retrying after 700 ms. The timeout is longer because it also limits each
+/// attempt, and an attempt that timed out would exit with `EXIT_TIMEOUT` instead of
+/// `EXIT_NO_CONNECTION`.
 const RETRY_TIMEOUT: &str = "1500ms";
 
 const SUBCOMMANDS: &[&str] = &[
@@ -161,6 +162,7 @@ fn rejection_exits_1_and_prints_error_code() {
         );
         assert_eq!(finished.stdout, "", "{args:?}");
     }
+    // Local clients may share a name, so the conflict needs a remote client.
     let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
         return;
     };
@@ -250,8 +252,8 @@ fn broken_pipe_exits_silently() {
     assert_eq!(finished.stderr, "");
 }
 
-/// Runs `command` with a standard output whose reader has exited. Asserts that the command exits
-/// with `code` and prints no error.
+/// Runs `command` with its standard output connected to a closed pipe. Asserts that the command
+/// exits with `code` and prints no error.
 fn expect_silent_on_closed_pipe(command: &mut Command, code: i32) {
     let (_, writer) = std::io::pipe().unwrap();
     let output = command.stdout(writer).output().unwrap();

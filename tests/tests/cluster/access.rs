@@ -19,6 +19,8 @@ fn login_with_new_token(cluster: &Cluster, index: usize, account: &str) -> (Clie
     (client, field("id"))
 }
 
+/// Denies anonymous clients all access, and adds the account `ann`, which may read and write
+/// `team.>`.
 fn deny_anonymous_access(cluster: &Cluster) {
     let mut admin = cluster.hub(0).operator();
     for line in [

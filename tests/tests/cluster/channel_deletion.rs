@@ -27,7 +27,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
         .call("publish plans hi")
         .ok();
 
-    // The third server misses the deletion.
+    // The third server is suspended during the deletion.
     cluster.hub(2).pause();
     bob.call("delete plans").ok();
     cluster.hub(2).process().resume();

@@ -5,8 +5,8 @@ use hubbub_tests::{Client, Cluster, Encoding};
 
 #[test]
 fn concurrent_history_requests_do_not_displace_messages() {
-    // The test reads from the requesters one at a time, so the later ones go unread for a long
-    // time. Raise the stall timeout to keep them connected.
+    // The test reads from the requesters one at a time, so the later ones look like stalled
+    // consumers. Raise the stall timeout to keep them connected.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--stall-timeout", "5m"]));
     cluster.wait_joined();
     let mut writer = cluster.client(1, Encoding::Json);

@@ -17,7 +17,7 @@ use hubbub_tests::{Client, Cluster, Encoding, Event, wait};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Waits until every server can resolve the client `name@server`.
+/// Waits until every server can resolve `name`, which has the form `client@server`.
 fn wait_resolvable(cluster: &Cluster, name: &str) {
     for hub in cluster.hubs() {
         let mut client = hub.client(Encoding::Text);
@@ -54,7 +54,7 @@ fn sys_events(watcher: &mut Client) -> Vec<String> {
         .collect()
 }
 
-/// Prints a timing, which `cargo test -- --nocapture` shows.
+/// Prints a measured duration. Run `cargo test -- --nocapture` to see it.
 fn report_time(label: &str, time: Duration) {
     println!("{label}: {time:?}");
 }

@@ -172,11 +172,12 @@ fn maximally_nested_payload_appears_in_remote_history() {
         .json();
     assert_eq!(ann.event().get("data").to_string(), deep);
     let history = bob.call("history room");
+    // `missing` lists the servers that did not respond.
     assert!(missing(&history.json()["missing"]).is_empty());
     assert_eq!(history.json()["messages"][0]["data"].to_string(), deep);
 }
 
-/// Returns the rows of the list `key`, sorted and without time-dependent fields.
+/// Returns the rows of `reply[key]`, sorted and without time-dependent fields.
 fn normalized_rows(reply: &Value, key: &str) -> Vec<Value> {
     assert!(reply.get("missing").is_none(), "{reply}");
     let mut rows = reply[key]
@@ -384,6 +385,7 @@ fn pipelined_commands_get_complete_replies_in_order() {
             ("ok pong", "ok published ops to 4"),
             "{lines:#?}"
         );
+        // `clients` and `who` list three rows each, `whois` more than five, and `history` one.
         assert!(
             rows[..2] == [3, 3] && rows[2] > 5 && rows[3..] == [0, 0, 0, 1, 0],
             "{rows:?} {lines:#?}"

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 /// Number of `room.*` channels.
 const ROOM_CHANNELS: u64 = 3;
-/// Number of `join.*` channels, which each [`Role::Joiner`] subscribes to one by one.
+/// Number of `join.*` channels. Each [`Role::Joiner`] subscribes to them one by one.
 const JOIN_CHANNELS: u64 = 12;
-/// The request timeout. It is longer than a short pause of the provider's server.
+/// The request timeout. It is long enough to outlast a short pause of the provider's server.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
 /// If the client thread does not run for this long, the machine is overloaded, and the servers may
 /// have been starved of CPU too.
@@ -38,7 +38,7 @@ enum Role {
     SlowSubscriber,
     /// Periodically subscribes to one more channel.
     Joiner,
-    /// Joins a group, by channel name or by pattern.
+    /// Subscribes as a member of a group, to either a channel name or a pattern.
     GroupMember,
     /// Subscribes to `$sys` events.
     Watcher,
@@ -74,7 +74,7 @@ struct Client {
 }
 
 struct Connection {
-    /// The connection's ID in the history.
+    /// The ID by which the checker identifies this connection.
     conn: usize,
     stream: TcpStream,
     input: Vec<u8>,

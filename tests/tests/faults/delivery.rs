@@ -1,5 +1,5 @@
-//! Checks message delivery: who must receive each message, how often and in which order, and
-//! whether losses are detectable.
+//! Checks message delivery: which clients must receive each message, how often and in which order,
+//! and whether losses are detectable.
 //!
 //! Each message has a sequence number, `seq`, which is consecutive per channel and origin. The
 //! origin is the server process that accepted the message.
@@ -81,7 +81,7 @@ struct Subscriber<'a> {
 pub(crate) struct DeliveryChecker {
     messages: BTreeMap<u64, Message>,
     inboxes: HashMap<usize, Inbox>,
-    /// Maps `seq` to message id, keyed by origin and channel.
+    /// For each origin and channel, the message id that belongs to each `seq`.
     ids_by_seq: HashMap<(String, String), BTreeMap<u64, u64>>,
     /// Total number of messages checked.
     pub checked: u64,
@@ -107,6 +107,7 @@ impl DeliveryChecker {
             {
                 self.inboxes.entry(*conn).or_default().gap_notices.push(at);
             }
+            // In a reply, `re` is the `id` of the command.
             Entry::Received { conn, object } if object.get("re").is_some() => {
                 self.on_reply(at, *conn, object, violations);
             }

@@ -133,7 +133,8 @@ impl EventChecker {
 }
 
 impl Watcher {
-    /// Applies an event. Returns the violation if it contradicts earlier events.
+    /// Applies an event. If it contradicts earlier events, returns the violated guarantee and a
+    /// description.
     fn apply(
         &mut self,
         event: &str,

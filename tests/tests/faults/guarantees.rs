@@ -117,7 +117,8 @@ impl Violations {
     }
 }
 
-/// Checks a history entry by entry, retaining only the state that later checks need.
+/// Checks the history of a test run entry by entry, retaining only the state that later checks
+/// need.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     pub history: History,

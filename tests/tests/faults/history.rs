@@ -11,9 +11,9 @@ pub(crate) type Time = Duration;
 
 /// Generous upper bound on how long a message can have been in flight when a fault starts.
 const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
-/// The link between two servers survives a pause shorter than this. A link times out after 5 s
-/// (docs/guides/high-availability.md), but heartbeats may already have been late when the pause
-/// began.
+/// The connection (link) between two servers survives a pause shorter than this. A link times out
+/// after 5 s (docs/guides/high-availability.md), but heartbeats may already have been late when the
+/// pause began.
 const SHORT_PAUSE: Duration = Duration::from_millis(3500);
 /// Time within which all servers converge after a fault heals (docs/guides/high-availability.md).
 pub(crate) const CONVERGENCE_TIME: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ pub(crate) struct Conn {
     pub closed: Option<Time>,
 }
 
-/// The period affected by a fault, from its start until all servers converge.
+/// A fault and its timeline. Its effects may last after it has healed, until the servers converge.
 #[derive(Debug)]
 struct Incident {
     fault: Fault,
@@ -262,8 +262,8 @@ impl History {
             .any(|incident| self.in_effect(incident, since))
     }
 
-    /// Returns the start time of the `fault` (a kill or a drain) that terminated the client's
-    /// server, if there was one.
+    /// Returns when the given `fault` (a kill or a drain) began on the client's server, or `None`
+    /// if no such fault terminated that server.
     pub(crate) fn termination_time(&self, fault: Fault, client: &Conn) -> Option<Time> {
         let mut incidents = self
             .incidents

@@ -13,7 +13,7 @@ pub(crate) struct Step {
     pub server: usize,
     /// The peers affected by the fault: one for a partial partition, otherwise all.
     pub peers: Vec<usize>,
-    /// Offset from the start of the schedule.
+    /// When the fault begins, relative to the start of the schedule.
     pub start: Time,
     pub end: Time,
 }

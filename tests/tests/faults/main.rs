@@ -28,8 +28,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The seed used unless `HUBBUB_SEED` is set. Its first round has four different faults, with or
-/// without network namespaces.
+/// The seed used unless `HUBBUB_SEED` is set. With this seed, the first round has four different
+/// kinds of fault, whether or not network namespaces are available.
 const DEFAULT_SEED: u64 = 639;
 /// The number of faults in a round. The cluster must recover fully after each round.
 const FAULTS_PER_ROUND: usize = 4;

@@ -39,8 +39,8 @@ struct Provider {
 pub(crate) struct ReplyChecker {
     /// Commands awaiting a reply, keyed by connection and `id`.
     pending: BTreeMap<(usize, u64), PendingCommand>,
-    /// The publishes that were still unacknowledged when the server closed their connection
-    /// gracefully, as `(connection, id, close time)`.
+    /// The publishes that were still unacknowledged when a draining server closed their connection,
+    /// as `(connection, id, close time)`.
     unacked_publishes: Vec<(usize, u64, Time)>,
     providers: HashMap<usize, Provider>,
 }
@@ -108,6 +108,7 @@ impl ReplyChecker {
         object: &Value,
         violations: &mut Violations,
     ) {
+        // In a reply, `re` is the `id` of the command.
         let pending = object["re"]
             .as_u64()
             .and_then(|id| self.pending.remove(&(conn, id)));
@@ -287,7 +288,8 @@ impl ReplyChecker {
     }
 }
 
-/// Checks that a `closing` event was caused by a drain and has valid reconnect advice.
+/// Checks that a `closing` event was caused by a drain, and that its reconnect delay (`retry_ms`)
+/// and suggested servers (`try`) are valid.
 fn check_closing(
     history: &History,
     client: &Conn,

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// Client 1 publishes on server 0. Client 2 is subscribed on server 1.
+/// The steps that precede every history. Client 1 connects to server 0 and is the publisher. Client
+/// 2 connects to server 1 and subscribes.
 const PRELUDE: &str = r#"
 open 1 0
 open 2 1
@@ -30,6 +31,9 @@ open 2 1
 /// - `system C EVENT SEQ ID`: client C receives a `$sys` event about a server or client.
 /// - `fault KIND S`, `exited S`, `healed S` or `converged`: the corresponding [`Entry`].
 /// - `wait T`: T seconds pass.
+///
+/// The servers have the addresses `a` and `b`. In the JSON, `re` is the `id` of the command that a
+/// reply belongs to, and `try` lists the servers that a client should reconnect to.
 const INVALID: &[(Guarantee, &str)] = &[
     (guarantees::ONE_REPLY, r#"1 > {"op":"ping","id":9}"#),
     (

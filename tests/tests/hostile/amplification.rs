@@ -9,7 +9,7 @@ use std::time::Duration;
 #[test]
 fn many_wildcard_subscriptions_do_not_slow_publishing() {
     let hub = Hub::with(["--max-subscriptions", "1000"]);
-    // 100 clients with 1,000 patterns each, at no more than 1 KiB per pattern.
+    // Allow 1 KiB for each of the 100,000 patterns: 100 clients subscribe to 1,000 each.
     run_attack(&hub, MEMORY_SLACK + (100_000 << 10), |hub| {
         let mut clients: Vec<Client> = Vec::new();
         for c in 0..100 {

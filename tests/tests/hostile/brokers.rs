@@ -41,8 +41,8 @@ const MALFORMED_MQTT: &[(&[u8], u8)] = &[
     (b"\xe0\x07\0\x05\x11\0\0\0\x01", 0x82),
 ];
 
-/// Malformed input, each with the expected error prefix. `None` means that the connection closes
-/// without an error.
+/// Malformed NATS input, each with the expected prefix of the error message. `None` means that the
+/// connection closes without an error.
 const MALFORMED_NATS: &[(&[u8], Option<&str>)] = &[
     (b"PUB a -1\r\n", None),
     (b"PUB a 99999999999999999999\r\n", None),

@@ -36,7 +36,8 @@ fn resources_return_to_baseline_after_churn() {
         .args(["--max-channels", "500", "--history-total-bytes", "1MiB"])
         .start();
     let mut baseline = None;
-    // Waits until all clients and their descriptors are gone, and returns the table sizes.
+    // Waits until all clients have disconnected and their descriptors are closed, and returns the
+    // numbers of subscriptions, patterns and open requests.
     let mut wait_for_stats = |description: &str| {
         wait::until(description, || (hub.stat("clients") == 1).then_some(()));
         let stats = |key| hub.stat(key);
@@ -89,7 +90,8 @@ fn resources_return_to_baseline_after_churn() {
 
 #[test]
 fn closed_client_list_is_bounded() {
-    // Replies are truncated to a fraction of the queue limit, so raise it to get the whole list.
+    // The maximum size of a reply is a fraction of the queue limit, so raise that limit to get the
+    // whole list.
     let hub = Hub::with(["--max-queue", "64MiB"]);
     let mut watcher = hub.client(Encoding::Json);
     for batch in 0..11 {

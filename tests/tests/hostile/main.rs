@@ -27,7 +27,7 @@ use hubbub_tests::{Canary, Hub, wait};
 const MEMORY_SLACK: u64 = 32 << 20;
 
 /// Runs `attack`, then asserts that the canary was unaffected, that peak memory grew by at most
-/// `bound` bytes, and that the hub still serves new clients.
+/// `max_growth` bytes, and that the hub still serves new clients.
 fn run_attack<T>(hub: &Hub, max_growth: u64, attack: impl FnOnce(&Hub) -> T) -> T {
     let canary = Canary::start(hub);
     let before = hub.process().rss();

@@ -171,8 +171,8 @@ fn random_input_never_hangs_connection() {
         for round in 0..300 {
             let length = 1 + next() as usize % 3000;
             let mut noise: Vec<u8> = (0..length).map(|_| next() as u8).collect();
-            // The first byte selects the encoding, so also try prefixes that select JSON and
-            // frames.
+            // The first byte selects the encoding, so also try prefixes that select JSON lines and
+            // length-prefixed frames.
             match round % 3 {
                 0 => {}
                 1 => noise[0] = b'{',

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 const LIMIT: u64 = 192 << 20;
 
-/// An attack that makes the hub retain as much memory as possible. Returns its clients and the
-/// number of rejections.
+/// An attack that makes the hub retain as much memory as possible. It takes the round number, and
+/// returns the attacking clients and the number of rejected commands.
 type Attack = fn(&Hub, usize) -> (Vec<Client>, usize);
 
 /// Sends `commands` and returns the number of rejections, counting a `closing` event as one.

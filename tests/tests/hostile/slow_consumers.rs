@@ -82,7 +82,7 @@ fn stalled_reader_is_disconnected_after_stall_timeout() {
         let slow = stalled_subscriber(hub, "flood");
         let mut writer = hub.client(Encoding::Json);
         let payload = "x".repeat(50_000);
-        // More than the kernel buffers, but less than the queue limit.
+        // More than the kernel buffers hold, but less than the queue limit.
         for _ in 0..120 {
             writer.call(&format!("publish flood {payload}")).ok();
         }
@@ -157,7 +157,7 @@ fn pipelined_large_replies_do_not_delay_others() {
     let _clients: Vec<_> = (0..900)
         .map(|n| hub.named(Encoding::Json, &format!("listener-{n}")))
         .collect();
-    // 72 KB of commands, about 350 MB of replies.
+    // The 72 KB of commands below produce about 350 MB of replies.
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut greedy = hub.socket();
         greedy.send("clients all\n".repeat(6_000));

@@ -1,11 +1,12 @@
-//! Even the largest operations must yield to other clients instead of stalling them.
+//! Even the largest operations must yield the executor thread, so that they do not stall other
+//! clients.
 //!
 //! These tests use generous limits and catch only unbounded work. The `latency` benchmark enforces
 //! the real limits.
 
 use hubbub_tests::workloads::{Clock, Protocol, Workload};
 
-/// How much slower a debug build may be than the limits, which are set for a release build.
+/// The factor by which a debug build may exceed the limits, which are set for a release build.
 const DEBUG_FACTOR: u32 = 30;
 
 fn assert_no_stall(workloads: &[Workload]) {

@@ -1,4 +1,4 @@
-//! File attachments.
+//! Uploading and downloading file attachments.
 //!
 //! Error codes follow ntfy: the HTTP status, followed by two digits that identify the cause.
 

@@ -1,7 +1,8 @@
 //! Requests from browsers and through reverse proxies.
 //!
-//! In particular, a cross-origin page must not be able to read from or write to a hub that runs on
-//! the visitor's machine.
+//! In particular, a cross-origin page must not be able to access a hub that runs on the visitor's
+//! machine. Five-digit error codes follow ntfy: the HTTP status, followed by two digits that
+//! identify the cause.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::client::codec::frame;
@@ -17,8 +18,8 @@ fn cross_origin_requests_are_rejected() {
         &["Origin: null"],
         &["Sec-Fetch-Site: cross-site"],
         &["Host: evil.example:7411"],
-        // A token must not exempt the request, because this hub has no accounts to check it
-        // against.
+        // Sending a token must not bypass the origin check, because this hub has no accounts and
+        // cannot verify the token.
         &[
             "Origin: http://evil.example",
             "Authorization: Bearer tk_guess",
@@ -76,6 +77,7 @@ fn request_body_is_never_executed_as_commands() {
                     || method == "HEAD",
                 "{method}: {response:?}"
             );
+            // The listener for the legacy `blob` protocol must reject HTTP requests too.
             let mut legacy = hub.legacy("blob");
             legacy.send(
                 [
@@ -220,7 +222,8 @@ fn login_throttling_uses_forwarded_address() {
     fastrand::seed(1);
     let publish_from = |ip: &str, credentials: &str| {
         let login = format!("Authorization: Basic {credentials}");
-        // The client forges the earlier values. The proxy appends the real address last.
+        // The client can forge all values except the last, which is the real address appended by
+        // the proxy.
         let forwarded = [
             &*format!("X-Forwarded-For: {}", fastrand::u32(..)),
             &format!("X-Forwarded-For: 10.9.9.9, {ip}"),

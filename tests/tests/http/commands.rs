@@ -36,7 +36,7 @@ fn arguments_come_from_query_or_json_body() {
         hub.http("GET /v1/health", &[], "").ok(),
         json!({"healthy": true})
     );
-    // `once` is the idempotency key.
+    // The field `once` holds the idempotency key.
     let idempotent = r#"{"channel":"once","data":1,"once":"k-1"}"#;
     let [first, duplicate] =
         [(); 2].map(|()| hub.http("POST /v1/publish", &[], idempotent).ok()["seq"].clone());

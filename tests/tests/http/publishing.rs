@@ -1,4 +1,7 @@
-//! Publishing over HTTP, and how the messages appear to subscribers.
+//! Publishing through the ntfy-compatible HTTP API, and how the messages appear to subscribers.
+//!
+//! A *topic* is ntfy's name for a channel. Error codes also follow ntfy: the HTTP status, followed
+//! by two digits that identify the cause.
 
 use hubbub_tests::client::http::{read, request_on};
 use hubbub_tests::{Encoding, Hub};
@@ -74,6 +77,7 @@ fn message_comes_from_body_header_query_or_json() {
         ("POST /a", &["X-Message: two\\nlines"], "", "two\nlines"),
         ("PUT /a?message=from+the+query", &[], "", "from the query"),
         ("GET /a/publish?m=by%20link", &[], "", "by link"),
+        // "triggered" is ntfy's default text for an empty message.
         ("POST /a", &[], "", "triggered"),
         (
             "POST /a",
@@ -230,6 +234,7 @@ fn messages_can_be_scheduled_deleted_and_cleared() {
     );
     assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 2);
 
+    // The path segment `door` is ntfy's sequence ID, by which later requests refer to the message.
     hub.http("PUT /ops/door", &[], "open").ok();
     hub.http("DELETE /ops/door", &[], "").ok();
     hub.http("PUT /ops/door/clear", &[], "").ok();

@@ -112,6 +112,7 @@ fn native_commands_work_over_websocket() {
     let mut first = frame(TEXT, "{\n\"op\":\"ping\",");
     first[0] = TEXT; // Clear the FIN bit.
     socket.send([first, frame(CONTINUATION, "\n\"id\":4}")].concat());
+    // `re` is the `id` of the command that the reply belongs to.
     assert_eq!(read_json(&mut socket)["re"], 4);
 
     hub.client(Encoding::Text).call("publish ops hi").ok();

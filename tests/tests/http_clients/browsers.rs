@@ -1,4 +1,5 @@
-//! Chromium: the web client, and cross-origin attacks on a hub that runs on the visitor's machine.
+//! Tests in Chromium: the web client, and cross-origin attacks on a hub that runs on the visitor's
+//! machine.
 
 use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
 use hubbub_tests::{Encoding, Hub, Program, prerequisite};
@@ -28,8 +29,8 @@ fn collect_lines(mut program: Program) -> Vec<String> {
 /// payloads that it published.
 ///
 /// The page attacks from three origins: another site (`other-site`), another port of localhost
-/// (`other-port`), and a DNS rebinding host (`rebinder`). It prints the name of each, followed by
-/// one line for each method that read a message.
+/// (`other-port`), and a DNS rebinding host (`rebinder`). For each origin, it prints the name, and
+/// then one line per technique that succeeded in reading a message.
 fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
     let hub = Hub::with(args);
     let mut chromium = browser_script(&script("evil_page.py"))?;

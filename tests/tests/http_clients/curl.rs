@@ -1,4 +1,4 @@
-//! Typical curl invocations.
+//! Tests typical curl invocations against the HTTP API.
 
 use super::{hub_with_accounts, program, url};
 use hubbub_tests::process::program::Finished;

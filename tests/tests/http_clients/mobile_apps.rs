@@ -1,5 +1,5 @@
-//! Compatibility with ntfy's mobile apps and the services that publish to them, using their exact
-//! requests. A *topic* is ntfy's name for a channel.
+//! Compatibility with ntfy's mobile apps and with the services that publish to them. The tests send
+//! the same requests as those programs. A *topic* is ntfy's name for a channel.
 //!
 //! The apps fail silently on unexpected responses: they miss messages or reconnect in a loop.
 
@@ -281,7 +281,7 @@ fn auth_status_indicates_whether_login_is_required() {
         let response = hub.http(&format!("GET {path}"), headers, "");
         assert_eq!(response.status, status, "{path} {headers:?}: {response:?}");
         if status != 200 {
-            // Home Assistant fails on any other key.
+            // Home Assistant fails if the error has any key besides these three.
             let keys: Vec<String> = response
                 .json()
                 .as_object()
@@ -330,8 +330,8 @@ fn unified_push_discovery_and_publish_work() {
         hub.http("GET /upAbCdEfGhIjKl?up=1", &[], "").ok(),
         discovery
     );
-    // A UnifiedPush application server sends encrypted payloads without logging in. After most
-    // errors, it drops the device's registration.
+    // A UnifiedPush application server sends encrypted payloads without logging in. The request
+    // must succeed, because most errors make that server drop the device's registration.
     let push = [
         "Content-Encoding: aes128gcm",
         "Authorization: vapid t=eyJ0, k=BA1H",

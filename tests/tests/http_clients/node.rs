@@ -1,4 +1,4 @@
-//! The npm packages `ntfy` and `eventsource`.
+//! Compatibility with the npm packages `ntfy` and `eventsource`.
 
 use super::{hub_with_accounts, node, url};
 use hubbub_tests::{Hub, hub};

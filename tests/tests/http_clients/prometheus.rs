@@ -1,4 +1,4 @@
-//! Validates the metrics, and the alerts and dashboard in `docs/monitoring`.
+//! Validates the `/metrics` output, as well as the alerts and the dashboard in `docs/monitoring`.
 
 use super::program;
 use hubbub_tests::process::program::Finished;

@@ -1,4 +1,5 @@
-//! Python: Apprise, Home Assistant's library, websockets and httpx-sse.
+//! Compatibility with Python clients: Apprise, Home Assistant's ntfy library, websockets and
+//! httpx-sse.
 
 use super::{hub_with_accounts, program, python, url};
 use hubbub_tests::process::program::Finished;
@@ -142,6 +143,7 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
     assert_eq!(next(&mut ntfy)["event"], "open");
 
     native.feed("{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n");
+    // `re` is the `id` of the command that the reply belongs to.
     assert_eq!(next(&mut native)["re"], 1);
     let mut frames = [next(&mut native), next(&mut native)];
     // The reply and the message may arrive in either order. Put the reply first.

@@ -1,4 +1,5 @@
-//! Legacy clients cannot log in, so the ACL for `everyone` applies to them.
+//! Access control for the legacy protocols. Their clients cannot log in, so the ACL for `everyone`
+//! applies to them.
 
 use hubbub_shared::legacy::points::RESPONSE_LEN;
 use hubbub_tests::client::codec::frame;

@@ -1,5 +1,5 @@
-//! The `blob` protocol at the byte level: JSON, either bare or prefixed with a 4-byte little-endian
-//! length.
+//! Byte-level tests of the legacy protocol named `blob`. Each connection carries one JSON request,
+//! which is either bare or prefixed with a 4-byte little-endian length.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::{Hub, Socket, port, wait};
@@ -12,7 +12,7 @@ fn framed(json: &str) -> Vec<u8> {
     bytes
 }
 
-/// Sends `bytes` on a new connection and returns all output up to its close.
+/// Sends `bytes` on a new connection, and returns everything received until the server closes it.
 fn exchange(hub: &Hub, bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let mut socket = hub.legacy("blob");
     socket.send(bytes);
@@ -282,6 +282,7 @@ fn blob_clients_appear_in_client_list() {
     let closed = wait::until("the client to be listed as closed", || {
         find_blob_client(&mut ann, "closed")
     });
+    // The reason `answered` means that the server closed the connection after its response.
     assert_eq!(
         (&closed["client_id"], &closed["reason"]),
         (&open["client_id"], &"answered".into())

@@ -1,4 +1,5 @@
-//! The `points` protocol at the byte level: the server sends 81 bytes and closes the connection.
+//! Byte-level tests of the legacy protocol named `points`, in which the server sends 81 bytes and
+//! closes the connection.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::wait;
@@ -43,5 +44,6 @@ fn requests_count_in_service_statistics() {
         let rows = ann.call("clients closed").rows().to_vec();
         (rows.iter().filter(|row| row.contains("points")).count() == 3).then_some(rows)
     });
+    // The reason `answered` means that the server closed the connection after its response.
     assert!(closed[0].contains("answered"), "{closed:?}");
 }

@@ -1,6 +1,9 @@
-//! The original clients of the legacy protocols were also written in Python. These scripts use only
-//! the standard library, and were written from the protocol descriptions alone. They exit with 1
-//! after an error response, 2 after a connection failure, and 64 for invalid arguments.
+//! Runs the Python clients in `interop/legacy` against the legacy protocols, whose original clients
+//! were also written in Python.
+//!
+//! The scripts use only the standard library, and were written from the protocol descriptions
+//! alone. They exit with 1 after an error response, 2 after a connection failure, and 64 for
+//! invalid arguments.
 
 use super::with_legacy;
 use hubbub_shared::Encoding;
@@ -507,6 +510,7 @@ fn request_fails_over_when_worker_is_killed() {
         return;
     }
     let hub = Hub::start();
+    // With `--hold`, a worker accepts requests but never responds.
     let mut unresponsive = start_worker(&hub, &["--hold"]);
     // Start the second worker now and connect it later, so that its startup does not count toward
     // the request timeout.

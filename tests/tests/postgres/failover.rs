@@ -49,14 +49,16 @@ fn failover_loses_no_acknowledged_message() {
     }
 }
 
-/// Kills the primary after `messages_before_kill` messages, promotes the replica, and checks that no
-/// acknowledged message is lost. If `replica_lags` is set, replication is paused before the kill.
+/// Kills the primary after `messages_before_kill` messages, promotes the replica, and checks that
+/// no acknowledged message is lost. If `replica_lags` is set, replication is paused before the
+/// kill.
 fn fail_over(messages_before_kill: u64, replica_lags: bool) {
     let Some((mut primary, replica, url)) = start_replicated() else {
         return;
     };
     primary.enable_synchronous_replication();
     let (cluster, load) = (start_cluster(&url), &Load::default());
+    // The level `two-machines` means that replication is synchronous.
     assert_eq!(
         wait_for_durability(cluster.hub(0), "two-machines")["healthy"],
         true
@@ -137,8 +139,8 @@ fn publish_is_not_acknowledged_until_replicated() {
             .unwrap(),
     );
     wal_receiver.pause();
-    // Cancel the wait for the replica, twice. The second attempt must also fail, although the
-    // primary has already committed the message locally.
+    // Publish twice, and cancel the primary's wait for the replica each time. The retry must fail
+    // too, although the primary has already committed the message locally.
     for _ in 0..2 {
         let reply = thread::scope(|scope| {
             let publishing = scope.spawn(|| bob.call_json(keyed_publish("second")));
@@ -221,9 +223,9 @@ fn caches_reload_after_failover_despite_equal_versions() {
         "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)",
     );
 
-    // Each of these caches has a version counter: retained messages, channels, groups and ACLs.
-    // Change each once in both databases, so that the versions are equal although the contents
-    // differ.
+    // The server caches retained messages, channels, groups and ACLs, each under a version number.
+    // Change each of them once in both databases, so that the versions are equal although the
+    // contents differ.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
         // MQTT reason codes below 0x80 indicate success.
         assert!(

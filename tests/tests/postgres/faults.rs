@@ -13,8 +13,9 @@ use std::thread;
 
 /// Starts a proxy to PostgreSQL and returns its port.
 ///
-/// The proxy breaks the first connection that sends `marker`. It drops the response to that
-/// connection's next `COMMIT` and closes the hub's side, but keeps PostgreSQL's side open.
+/// The proxy breaks the first connection that sends `marker`: it drops the response to that
+/// connection's next `COMMIT` and closes the socket to the hub, but keeps the socket to PostgreSQL
+/// open.
 fn start_faulty_proxy(pg: &Postgres, marker: &'static str) -> u16 {
     let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), pg.port());
     let (port, marker_seen) = (
@@ -72,7 +73,7 @@ fn forward(
 }
 
 /// Installs a trigger that runs `statement` before inserting a durable message whose payload
-/// contains `marker`.
+/// contains `marker`. Durable messages have `origin = 1`.
 fn on_insert(pg: &Postgres, url: &str, marker: &str, statement: &str) {
     let sql = format!(
         "CREATE FUNCTION trouble() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {statement}; RETURN new; END $$;
@@ -216,13 +217,13 @@ fn channel_lock_is_released_if_server_hangs_in_transaction() {
         "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = \
          current_database()",
     );
-    // The server is now waiting for the row lock. Suspend it and release the lock, so that it hangs
-    // while holding the lock.
+    // The server is now waiting for the row lock. Suspend it and then end the `psql` session, so
+    // that the server acquires the lock while it is suspended.
     hanging.process().pause();
     drop(input);
 
-    // The suspended server was also responsible for messages published with the SQL function
-    // `hubbub_publish`, so the other server must take that over.
+    // The suspended server was also responsible for delivering messages published with the SQL
+    // function `hubbub_publish`. The other server must take over that job.
     let mut eve = subscriber(&other, "orders");
     pg.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
     assert_eq!(

@@ -20,7 +20,7 @@ use hubbub_tests::{Client, Cluster, Encoding, Hub, hub, wait};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Configures a server to use the database at `url`, with `logs.>` as durable channels.
+/// Configures a server to use the database at `url` and to make the channels `logs.>` durable.
 fn with_postgres(url: &str, hub: hub::Builder) -> hub::Builder {
     hub.args(["--store", url, "--keep", "logs.>=forever"])
 }
@@ -49,7 +49,8 @@ fn history(hub: &Hub, channel: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Returns a command that publishes `text` to `logs.shop`, with `text` as its idempotency key.
+/// Returns a command that publishes `text` to `logs.shop`, with `text` as its idempotency key
+/// (`once`).
 fn keyed_publish(text: &str) -> Value {
     json!({"op": "publish", "channel": "logs.shop", "data": text, "once": text})
 }
@@ -66,7 +67,8 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     accepted.expect("the database did not recover")
 }
 
-/// Waits until the health endpoint reports the given durability `level`, and returns the response.
+/// Waits until the health endpoint reports the given durability `level` in its `promise` field, and
+/// returns the response.
 fn wait_for_durability(hub: &Hub, level: &str) -> Value {
     let health = || hub.http("GET /v1/health", &[], "").ok();
     wait::until(level, || {

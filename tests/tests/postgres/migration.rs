@@ -103,6 +103,7 @@ fn migration_round_trip_preserves_all_data() {
     assert!(migrate("--to").failed(2).contains("stop it first"));
     stop(hub);
 
+    // The file `store` records which database the data directory uses.
     let store_file = std::fs::read(dir.path().join("store")).unwrap();
     let migration = migrate("--to");
     assert!(

@@ -119,8 +119,9 @@ fn outage_delays_only_durable_messages() {
 
     start_outage(pg, &url, &hub);
 
-    // A cursor records the position in durable channels separately, so the server can replay them
-    // later. A plain message ID does not, so it is rejected during the outage.
+    // A cursor includes the subscriber's position among the durable messages, so the server can
+    // replay them once the database is back. A plain message ID lacks that position, so it is
+    // rejected during the outage.
     assert_eq!(
         bob.call(&format!("subscribe * logs.* since={}", cursor.id))
             .code(),
@@ -156,7 +157,8 @@ fn message_reusing_sequence_number_is_delivered_after_restore() {
     assert_eq!(next_texts(&subscription), ["saved", "lost"]);
 
     let (addr, _) = hub.kill();
-    // Simulate restoring a backup that was taken before the second message.
+    // Simulate restoring a backup that was taken before the second message. Durable messages have
+    // `server = 0`, and `place` is their position in the global order.
     let restore =
         "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
         UPDATE hubbub.channel SET last_seq = 1 WHERE name = 'logs.shop';

@@ -118,6 +118,8 @@ fn retention_is_removed_only_by_explicit_keep_none() {
     };
     let url = pg.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
+    // Each expected row holds `kept` (whether the channel is durable) and `keep_ms` (its
+    // retention).
     for (hub, line, expected_row) in [
         (&alpha, "create o keep=1h", "t|3600000"),
         (&beta, "create o hi", "t|3600000"),
@@ -145,6 +147,7 @@ fn resumed_server_delivers_new_channel_from_first_message() {
     let mut reader = subscriber(&beta, "logs.>");
     beta.process().pause();
     publish_with_retry(&mut alpha.client(Encoding::Json), "first");
+    // Keep beta suspended until the message is six seconds old.
     pg.wait_for(
         &url,
         "SELECT 1 FROM hubbub.history WHERE message = 'first' AND time < now() - interval '6s'",

@@ -210,6 +210,7 @@ fn list_is_truncated_at_limit() {
 
 #[test]
 fn list_larger_than_outbox_is_truncated_without_disconnect() {
+    // `--max-queue` limits the size of each client's outbox.
     let hub = Hub::with(["--max-queue", "64KiB"]);
     let _others: Vec<Client> = (0..300)
         .map(|n| hub.named(Encoding::Json, &format!("client-00{n}")))

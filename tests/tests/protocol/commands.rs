@@ -1,4 +1,5 @@
-//! Every command and alias in every encoding, and the error codes that a single server can return.
+//! Tests every command and alias in every encoding, and the error codes that a standalone server
+//! can return.
 
 use hubbub_shared::protocol::command::{COMMANDS, Encodings};
 use hubbub_tests::transcript::play;
@@ -371,6 +372,7 @@ fn stats_reflect_client_activity(encoding: Encoding) {
     }
     assert_eq!(number("subscriptions"), 2.0);
     assert_eq!(number("patterns"), 1.0);
+    // `refusals` counts the commands that failed.
     assert_eq!(number("refusals"), 1.0);
     assert_eq!(number("clients"), 1.0);
     assert_eq!(number("pid"), f64::from(hub.process().0));

@@ -1,5 +1,5 @@
-//! The three encodings on one port: detection, the greeting, line endings, fragmentation, size
-//! limits and invalid input.
+//! Tests of the three encodings (text, JSON lines and frames), which share one port: detection, the
+//! greeting, line endings, fragmentation, size limits and invalid input.
 
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Client, Encoding, Hub, Socket, in_every_encoding};
@@ -195,8 +195,8 @@ fn invalid_utf8_is_rejected_without_disconnect(encoding: Encoding) {
 }
 
 /// Browsers and connection pools open connections that stay idle for a while. The server must not
-/// greet them early, because a client of the frame encoding would misread the greeting as a length
-/// prefix.
+/// send the text greeting on such a connection, because a client that uses frames would misread it
+/// as a length prefix.
 #[test]
 fn nothing_is_sent_before_encoding_is_detected() {
     let hub = Hub::start();
@@ -237,7 +237,8 @@ fn blank_line_triggers_greeting() {
 #[test]
 fn every_first_byte_gets_reply_in_detected_encoding() {
     let hub = Hub::start();
-    // A pause after leading whitespace triggers the greeting, so skip notices.
+    // Skip notices, because the server sends its greeting if the client pauses after leading
+    // whitespace.
     let next_reply = |socket: &mut hubbub_tests::Socket| {
         std::iter::repeat_with(|| socket.expect_line())
             .find(|line| !line.starts_with("* "))
@@ -258,7 +259,7 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
                 assert!(reply.contains(code), "{byte}: {reply}");
             }
             0x10 => {
-                // An MQTT CONNECT with protocol version 9, which a CONNACK rejects.
+                // An MQTT CONNECT with protocol version 9, which the server rejects in its CONNACK.
                 socket.send(b"\x10\x07\0\x04MQTT\x09");
                 assert_eq!(
                     socket.read_to_end(),

@@ -119,6 +119,7 @@ fn client_events_have_sequence_numbers() {
             next.get("seq").as_u64(),
             first.get("seq").as_u64().map(|s| s + n)
         );
+        // `origin` identifies the server incarnation that published the event.
         assert_eq!(next.get("origin"), &hub.ready()["origin"]);
         for key in ["client_id", "name", "ip", "port"] {
             assert!(next.get("data").get(key).is_some(), "no {key} in {next:?}");

@@ -34,6 +34,7 @@ fn id_is_echoed_verbatim() {
         "18446744073709551616",
     ] {
         let reply = raw_reply(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
+        // The `re` field of a reply contains the command's ID.
         assert!(
             reply.starts_with(&format!(r#"{{"re":{id},"ok":{{"#)),
             "{id}: {reply}"

@@ -1,4 +1,5 @@
-//! The example session in the README, and the `list`, `get` and `set` commands in every client.
+//! Tests the example session in the README, and the two-word aliases that start with `list`, `get`
+//! or `set`, over TCP and in the CLI and terminal clients.
 
 use hubbub_tests::transcript::{matches, play};
 use hubbub_tests::{Encoding, Hub, Program, Terminal, hubbub, in_every_encoding};
@@ -110,8 +111,8 @@ fn help_shows_two_word_aliases() {
 fn plain_and_full_screen_terminals_accept_two_word_aliases() {
     for mode in [Some("--plain"), None] {
         let hub = Hub::with(["--name", "alpha"]);
-        // Subscribe from another client: joining in the terminal would switch windows and hide
-        // earlier replies.
+        // Subscribe from another client, because subscribing in the terminal would switch windows
+        // and hide earlier replies.
         let mut subscriber = hub.client(Encoding::Text);
         subscriber.call("subscribe ops").ok();
         let terminal = Terminal::builder()

@@ -5,7 +5,9 @@ use hubbub_tests::{Client, Encoding, Hub, wait};
 
 pub(crate) const PASSWORD: &str = "correct-horse";
 
-/// Adds the admin account `ann` and returns an operator connection.
+/// Adds the admin account `ann`, and returns the operator connection that added it.
+///
+/// Once a hub has an account, it denies anonymous access by default.
 pub(crate) fn add_admin(hub: &Hub) -> Client {
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
@@ -21,7 +23,8 @@ pub(crate) fn create_token(issuer: &mut Client, arguments: &str) -> String {
         .to_owned()
 }
 
-/// Adds an account with these rules and [`PASSWORD`], and returns a token for it.
+/// Adds an account with the ACL `rules` and the password [`PASSWORD`], and returns a token for the
+/// account.
 #[track_caller]
 pub(crate) fn add_account(operator: &mut Client, name: &str, rules: &str) -> String {
     operator

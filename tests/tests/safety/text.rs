@@ -5,7 +5,8 @@ use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// Latin-1, valid UTF-8, and a byte that is printable in neither.
+/// Text with a Latin-1 character, a valid UTF-8 character, and a byte that is printable in neither
+/// encoding.
 const RAW: &[u8] = b"backup of M\xfcller \xe2\x9c\x97 \x81";
 const DECODED: &str = "backup of Müller ✗ \u{fffd}";
 

@@ -3,7 +3,7 @@
 
 use hubbub_tests::{Encoding, Hub};
 
-/// Headers that browsers send when a link, image or prefetch triggers a request.
+/// Sets of headers that browsers send when a link, image or prefetch triggers a request.
 const BROWSER_TRIGGERED_HEADERS: [&[&str]; 7] = [
     &[
         "Sec-Fetch-Site: same-origin",

@@ -24,7 +24,7 @@ fn start_peer(storage: &Storage, first: &Hub) -> Hub {
     second
 }
 
-/// Adds the admin `ann` and the user `eve`, and returns the operator's connection and a token of
+/// Adds the admin `ann` and the user `eve`. Returns the operator's connection and a token for
 /// `eve`.
 fn add_accounts(hub: &Hub) -> (Client, String) {
     let mut operator = hub.operator();
@@ -82,6 +82,7 @@ fn concurrent_changes_preserve_last_admin_and_unique_names(storage: &Storage) {
     let beta = start_peer(storage, &alpha);
     add_accounts(&alpha);
     let mut operators = [alpha.operator(), beta.operator()];
+    // Sends one command to each server simultaneously, and returns how many succeeded.
     let mut race = |commands: [&str; 2]| {
         for (operator, command) in operators.iter_mut().zip(commands) {
             operator.send(command);
@@ -134,9 +135,9 @@ fn restored_backup_is_reloaded_and_anonymous_access_stays_denied(storage: &Stora
     let (mut operator, token) = add_accounts(&hub);
     let mut eve = login(&hub, &token).unwrap();
 
-    // Simulate restoring a backup that lacks the token. A different change then reuses the latest
-    // version number, so only its nonce differs. The server is not notified, and has to detect this
-    // itself.
+    // Simulate restoring a backup that lacks the token, followed by an unrelated change. That
+    // change reuses the latest version number, and differs from the original only in its nonce. The
+    // server is not notified, and has to detect the difference itself.
     storage.sql("DELETE FROM token");
     storage.sql(
         "UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)",
@@ -175,6 +176,7 @@ fn welcome_and_token_last_use_survive_restart(storage: &Storage) {
 fn failed_commit_changes_nothing(storage: &Storage) {
     let hub = storage.hub().start();
     let (mut operator, token) = add_accounts(&hub);
+    // `once` is the wire name of the idempotency key.
     let message = json!({"op": "msg", "to": "ann", "data": "hi", "once": "k1"});
 
     // Both commands use this table.

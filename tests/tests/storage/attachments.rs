@@ -18,7 +18,7 @@ on_every_store!(
     upload_fails_if_database_loses_chunk,
 );
 
-/// Returns `size` bytes in a pattern that makes every stored chunk different.
+/// Returns `size` bytes of test data. The pattern makes every database chunk of a file different.
 fn content(size: usize) -> Vec<u8> {
     (0..size).map(|n| (n % 251) as u8).collect()
 }
@@ -110,7 +110,7 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
         .start();
     let old = upload(&hub, "ops", &[7; 500_000]);
     let content = content(900_000);
-    // Waits until the database has this many attachments and 256 KiB chunks.
+    // Waits until the database has `files` attachments and `chunks` chunks. A chunk holds 256 KiB.
     let wait_for_rows = |files: usize, chunks: usize| {
         let rows =
             "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
@@ -125,7 +125,8 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
         ));
         socket
     };
-    // Sends three chunks and part of a fourth, which together with the old file exceed the limit.
+    // Sends enough data for three database chunks and part of a fourth. Together with the old file,
+    // this exceeds the `--files` limit.
     let begin_upload = |framing: &str| {
         let mut socket = request(framing);
         if framing == CHUNKED {
@@ -149,7 +150,8 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
         BODY_TOO_LARGE
     );
 
-    // The upload completes, and then its message is rejected.
+    // The file is uploaded completely, but the message that would carry it is rejected as too
+    // large.
     let message = format!("Message: {}", "x".repeat(10_000));
     assert_eq!(
         hub.http("PUT /new", &["Filename: a", &message], "x").code(),

@@ -13,7 +13,7 @@ fn start(dir: &TempDir) -> Hub {
     hub::builder().name("alpha").data_dir(dir.path()).start()
 }
 
-/// Runs `hubbubd` with `args` and `dir` as the data directory.
+/// Runs `hubbubd` with `args`, using `dir` as the data directory.
 fn hubbubd(dir: &Path, args: &[&OsStr]) -> Finished {
     let mut command = Command::new(binaries::hubbubd());
     command.args(args).arg("--data-dir").arg(dir);
@@ -26,8 +26,8 @@ fn backup_of_running_hub_can_be_restored() {
     let hub = start(&dir);
     let mut bob = hub.named(Encoding::Json, "bob");
     bob.call("create ops deploys").ok();
-    // A schedule is committed before it is acknowledged, whereas ordinary messages are flushed
-    // later.
+    // Test with a schedule, because it is committed before it is acknowledged. Ordinary messages
+    // are flushed later.
     bob.call("schedule ops 1h later").ok();
     let copy = dir.path().join("copy.db");
     let first = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);

@@ -42,6 +42,8 @@ fn job(metadata: &str) -> NewJob<'_> {
     }
 }
 
+/// Claims up to `jobs` jobs. Each is leased, that is, hidden from other claims, for the duration
+/// `lease`.
 fn claim(database: &mut dyn Database, id: QueueId, jobs: usize, lease: Duration) -> Vec<Job> {
     commit(database, |sql| {
         queue::claim(
@@ -187,7 +189,7 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
     });
 }
 
-/// A position is a durable message's place in the order across all channels. Deleting messages must
+/// A position orders a durable message among the messages of all channels. Deleting messages must
 /// not cause positions to be reused.
 fn last_position_survives_message_deletion(storage: &Storage) {
     let database = &mut *storage.open("alpha");

@@ -126,7 +126,7 @@ fn expired_retained_messages_free_quota(storage: &Storage) {
     });
 }
 
-/// Starts two linked servers on one database.
+/// Starts a cluster of two servers that share one database.
 fn start_pair(storage: &Storage) -> Cluster {
     let args = storage.store_args();
     let cluster = Cluster::with(2, move |_, builder| builder.args(args.clone()));
@@ -400,7 +400,7 @@ fn queued_message_and_packet_id_are_stored_atomically() {
     app.socket.read_to_end();
     storage.sql("DROP TRIGGER outage");
 
-    // The first resend is stored, and the second one is dropped.
+    // The first retransmission is stored, and the second is dropped as a duplicate.
     let resend = |hub: &Hub| {
         let mut app = APP.connect(hub);
         app.socket.send(qos2_publish("live", "x", false));

@@ -48,7 +48,7 @@ fn accepts_token(hub: &Hub, token: &str) -> bool {
         .is_some()
 }
 
-/// Uploads a file, and returns its path.
+/// Uploads a file, and returns the path of its URL.
 fn upload(hub: &Hub, token: &str, content: &str) -> String {
     let reply = hub
         .http(
@@ -75,6 +75,7 @@ fn hubbubd(args: &[&str], home: &Path) -> Finished {
     Program::start(command).finish()
 }
 
+/// A transient message is one that is published with the ntfy header `Cache: no`.
 #[test]
 fn transient_message_is_delivered_live_but_never_stored() {
     let cluster = Cluster::with(2, |_, hub| hub.args(["--keep", "kept=1d"]));
@@ -233,7 +234,8 @@ fn start_replacement(storage: &Storage, run_dir: &Path, generation: usize) -> Hu
     }
 }
 
-/// Publishes until the connection fails, and returns the acknowledged payloads.
+/// Publishes until the connection fails, and returns the acknowledged payloads. Sets `has_started`
+/// after ten acknowledgments.
 fn publish_until_killed(
     hub: std::net::SocketAddr,
     token: &str,

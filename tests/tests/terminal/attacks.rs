@@ -1,5 +1,5 @@
-//! A corpus of hostile message content, and a scanner that detects its leakage into terminal
-//! output.
+//! A corpus of hostile message content, and a scanner that detects whether any of it reaches the
+//! terminal unescaped.
 //!
 //! The UI emits escape sequences of its own. To be distinguishable from those, an attack contains
 //! the parameter `7777` or the word `owned`.

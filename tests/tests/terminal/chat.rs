@@ -1,4 +1,4 @@
-//! Chat in channels and direct conversations, and the slash commands.
+//! Chatting in the terminal UI: channels, direct messages and slash commands.
 
 use crate::support::{
     MEMBER_LIST_COLUMN, MESSAGES_COLUMN, MESSAGES_WIDTH, SIDEBAR_WIDTH, start_user, text_client,
@@ -57,6 +57,7 @@ fn direct_messages_open_conversations() {
     let (ann, bob) = (start_user(&hub, "ann"), start_user(&hub, "bob"));
     let mut build = text_client(&hub, "build");
     build.call("msg bob disk is full").ok();
+    // The third sidebar entry shows one unread message. The `!` marks it as needing attention.
     wait_for_sidebar_entry(&bob, 3, "@build 1!");
     ann.type_line("/msg bob psst");
     ann.wait_for_text("sent to bob");

@@ -19,6 +19,7 @@ fn start_with_home(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
 #[test]
 fn user_config_applies_unless_overridden_by_flag() {
     let hub = Hub::with(["--name", "alpha"]);
+    // The setting `people` controls the member list.
     let home = home_with_config(
         "name = 'robert'\njoin = ['ops', 'dev']\npeople = false\ntime = ''\n[keys]\nswitcher = \
          'ctrl-g'",

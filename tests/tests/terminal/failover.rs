@@ -1,4 +1,4 @@
-//! The UI during server failures: notices, preserved drafts and failover.
+//! The UI during server failures: notices, failover, and preserving unsent input (*drafts*).
 
 use crate::support::{
     BuilderExt, MESSAGES_COLUMN, MESSAGES_WIDTH, ops_terminal, status_line, text_client,

@@ -1,4 +1,4 @@
-//! Harness features that the UI tests do not exercise.
+//! Tests the features of the terminal emulator that the UI tests do not exercise.
 
 use hubbub_tests::Terminal;
 

@@ -1,6 +1,8 @@
-//! Untrusted content cannot move the cursor, change the title, ring the bell or corrupt the layout.
+//! Tests that untrusted content cannot move the cursor, change the title, ring the bell or corrupt
+//! the layout.
 //!
-//! Each attack is sent as text, as JSON, as a topic, as a direct message and as a welcome text.
+//! Each attack is sent as text, as JSON, as a channel topic, as a direct message and as a welcome
+//! text, which is the profile text that `/whois` shows.
 
 use crate::attacks::{attacks, find_leaks, is_hidden, truncate};
 use crate::support::{BuilderExt, home_with_config, ops_terminal};
@@ -9,7 +11,7 @@ use serde_json::{Value, json};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The draft that stays in the input line during the attacks. No attack contains it.
+/// The unsent text that stays in the input line during the attacks. No attack contains it.
 const DRAFT: &str = "still typing";
 /// The maximum length of a topic or welcome text, in bytes.
 const MAX_TOPIC: usize = 1024;
@@ -18,8 +20,8 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(300);
 /// The nesting depth of JSON payloads, which is more than any screen can show.
 const DEPTH: usize = 30;
 
-/// What a display mode must look like: the vertical borders that must stay intact, and the special
-/// characters that it may write.
+/// The expectations for one display mode: which vertical borders must stay intact, and which
+/// special characters may be written unescaped.
 pub(crate) struct Layout {
     /// The columns that contain a border.
     pub columns: &'static [u16],
@@ -40,7 +42,7 @@ const LINE_MODE: Layout = Layout {
 };
 
 impl Layout {
-    /// Describes the first border cell that contains something else.
+    /// Describes the first border cell that no longer contains a border glyph.
     fn find_damage(&self, screen: &vt100::Screen) -> Option<String> {
         self.rows
             .clone()

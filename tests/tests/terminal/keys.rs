@@ -55,8 +55,8 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.type_text("/whois mal");
     bob.press("tab");
     bob.wait_for_input("› /whois mallory");
-    // If the client already knew the name before it received the client list, the completion popup
-    // is open. In that case the first Enter only closes the popup.
+    // The completion popup may or may not be open, depending on when the client list arrived. If it
+    // is open, the first Enter only closes it.
     bob.press("enter");
     bob.press("enter");
     bob.wait_for_text("name: mallory");

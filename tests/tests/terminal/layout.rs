@@ -15,7 +15,8 @@ fn publish(client: &mut Client, data: Value) {
         .ok();
 }
 
-/// Starts a terminal for `bob` that shows every kind of message in `#ops`, and a short draft.
+/// Starts a terminal for `bob` that shows every kind of message in `#ops` and has unsent text in
+/// its input line.
 fn sample_conversation(hub: &Hub) -> Terminal {
     let mut clients = ["ann", "eve", "kenji"].map(|name| hub.named(Encoding::Json, name));
     for client in &mut clients {
@@ -192,7 +193,7 @@ fn colors(terminal: &Terminal) -> Vec<vt100::Color> {
         .collect()
 }
 
-/// Returns the color of the sender `name` in front of the message `text`.
+/// Returns the color of the sender's `name` in the row that shows the message `text`.
 fn sender_color(terminal: &Terminal, name: &str, text: &str) -> vt100::Color {
     let row = terminal.row_of(&format!("{name} │ {text}"));
     let name_column = (0..terminal.size().1).find(|column| {
@@ -302,8 +303,8 @@ fn documentation_screenshot_is_current() {
     }
 }
 
-/// Asserts that `document` contains the screen `tour.txt`, or updates it if `UPDATE_SCREENS` is
-/// set.
+/// Asserts that `document` contains the snapshot `tour.txt`. If `UPDATE_SCREENS` is set, updates
+/// the document instead.
 fn check_screenshot(document: &str) {
     const START: &str = "<!-- screen -->\n";
     const END: &str = "<!-- /screen -->";

@@ -54,6 +54,7 @@ fn mentions_ring_bell_and_update_title() {
     wait_for_bells(&bob, 1);
     wait_for_title(&bob, "(1) ops · hubbub");
     eve.call("publish dev an OUTAGE").ok();
+    // The entry shows three unread messages, of which two need attention (`!`).
     wait_for_sidebar_entry(&bob, 3, "dev 3 2!");
     wait_for_title(&bob, "(2) ops · hubbub");
     bob.press("alt-3");
@@ -173,6 +174,7 @@ fn away_status_lasts_until_next_key() {
     let (hub, home) = (Hub::start(), home_with_config(""));
     let bob = start_bob(&hub, &home);
     let mut eve = text_client(&hub, "eve");
+    // `/away` temporarily replaces the welcome text, which is the profile text that `whois` shows.
     let mut wait_for_welcome = |expected: &str| {
         wait::until(&format!("the welcome {expected:?}"), || {
             eve.call("whois bob")

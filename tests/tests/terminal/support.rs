@@ -14,7 +14,8 @@ pub(crate) const MESSAGES_WIDTH: u16 = 60;
 /// The escape sequence with which the UI switches to the alternate screen.
 pub(crate) const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h";
 
-/// Starts a terminal of 24 rows and 100 columns, and waits until it shows `#ops`.
+/// Starts a terminal of 24 rows and 100 columns for the user `name`, and waits until it shows
+/// `#ops`.
 pub(crate) fn start_user(hub: &Hub, name: &str) -> Terminal {
     ops_terminal(hub, name).start_in_ops()
 }
@@ -76,8 +77,8 @@ pub(crate) fn wait_for_header(terminal: &Terminal, text: &str) {
 
 /// Waits until the sidebar entry `number` reads `text`.
 ///
-/// An entry consists of the conversation's name and its unread counts, as in `dev 3 2!`. The count
-/// with `!` covers the messages that need attention, such as mentions.
+/// For example, `dev 3 2!` is the conversation `dev` with three unread messages, of which two need
+/// attention, such as mentions.
 #[track_caller]
 pub(crate) fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");

@@ -56,7 +56,8 @@ fn pinned_fingerprint_survives_reissue_but_not_key_change() {
     assert_ne!(fingerprint(&reissued), pinned);
     connect(&reissued).unwrap();
 
-    // An attacker can append the pinned certificate to a chain of their own.
+    // An attacker can append the pinned certificate to their own chain, so the client must not
+    // accept it there.
     let (certificate, key) = Authority::new(dir.path(), "other").issue("impostor", &["localhost"]);
     let chain = [
         fs::read(&certificate).unwrap(),

@@ -1,5 +1,5 @@
-//! A TLS client fails over only to TLS servers, and trusts the fingerprints that its first server
-//! advertised.
+//! Tests that a TLS client fails over only to TLS servers, and trusts the certificate fingerprints
+//! that the first server advertises for its peers.
 
 use crate::fingerprint;
 use futures::executor::{block_on, block_on_stream};

@@ -43,7 +43,7 @@ fn self_signed_certificate(hub: &Hub) -> PathBuf {
     hub.data_dir().join("tls-cert.pem")
 }
 
-/// Returns the last fingerprint in a hub's log.
+/// Returns the certificate fingerprint that the hub logged most recently.
 fn fingerprint(hub: &Hub) -> String {
     let log = hub.wait_for_log("SHA256:");
     let start = log.rfind("SHA256:").unwrap();

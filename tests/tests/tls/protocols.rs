@@ -22,6 +22,7 @@ fn every_encoding_works_over_tls() {
         &hub,
         "{\"op\":\"ping\",\"id\":7}\n{\"op\":\"close\",\"id\":8}\n",
     );
+    // The `re` field of a reply contains the command's ID.
     assert!(
         json.contains("\"re\":7") && json.contains("\"re\":8"),
         "{json}"

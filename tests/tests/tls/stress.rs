@@ -186,7 +186,7 @@ fn malformed_handshakes_are_rejected() {
         let _ = socket.try_send(bytes);
         let _ = socket.try_send(bytes);
         let response = socket.read_to_end();
-        // An alert, or nothing if the connection was reset.
+        // The response is a TLS alert (0x15), or nothing if the connection was reset.
         assert!(response.is_empty() || response[0] == 0x15, "{response:?}");
     }
 

@@ -1,7 +1,8 @@
-//! HTTP streams of the hub and of nchan, as server-sent events or over a WebSocket.
+//! Configurations of the hub and of nchan in which subscribers use server-sent events or a
+//! WebSocket.
 //!
-//! Both accept publishes as `POST /CHANNEL`. nginx is configured with the same stream paths as the
-//! hub.
+//! Both servers accept publishes as `POST /CHANNEL`. nginx is configured with the same stream paths
+//! as the hub.
 
 use super::{Feature, Launch, Peer, Protocol, Role, hubbub};
 use crate::count::Framing;
@@ -117,7 +118,8 @@ impl Protocol for WebSocket {
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
-        // A subscriber has just encoded its stream request, whose `open` event acts as the barrier.
+        // A barrier is a request whose response confirms the client's setup. A subscriber needs no
+        // extra request, because its stream begins with an `open` event.
         if out.is_empty() {
             push_frame(&[br#"{"op":"ping","id":"barrier"}"#], out);
         }
@@ -237,7 +239,7 @@ impl Protocol for Http {
     }
 }
 
-/// Returns `true` if `unit` is an HTTP response, as opposed to a frame or an event.
+/// Returns `true` if `packet` is an HTTP response, as opposed to a frame or an event.
 pub(super) fn is_response(packet: &[u8]) -> bool {
     packet.starts_with(b"HTTP/")
 }

@@ -1,4 +1,4 @@
-//! `hubbubd` and the three encodings of its native protocol.
+//! How the benchmark starts `hubbubd` and uses the three encodings of its native protocol.
 //!
 //! Publishers suppress replies, with `quiet on` or by omitting `id`, except in the durable
 //! scenarios.
@@ -205,7 +205,7 @@ impl Json {
         }
     }
 
-    /// Strips the length prefix, if any, from `unit`.
+    /// Strips the length prefix, if any, from `packet`.
     fn object<'a>(&self, packet: &'a [u8]) -> &'a [u8] {
         if self.frames {
             packet.get(4..).unwrap_or_default()

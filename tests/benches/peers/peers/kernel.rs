@@ -1,6 +1,8 @@
-//! Messages are as long as in the hub's text encoding. They are delivered exactly as published, so
-//! the relay neither parses nor encodes them. The commands are single letters: `S` subscribes, `V`
-//! registers the service, and `Q` registers the caller.
+//! The protocol of the minimal relay, which approximates the kernel's throughput limit.
+//!
+//! Messages have the same length as in the hub's text encoding. They are delivered exactly as
+//! published, so the relay neither parses nor encodes them. The commands are single letters: `S`
+//! subscribes, `V` registers the service, and `Q` registers the caller.
 
 use super::{Feature, Launch, Peer, Protocol, RequestReply, Role};
 use crate::count::Framing;

@@ -172,7 +172,7 @@ pub(crate) const BASELINES: &[Peer] = &[
 
 /// Encodes and parses one protocol.
 ///
-/// A *unit* is a protocol data unit sent by the server: a message, a reply or a control packet.
+/// A *packet* is any complete item sent by the server: a message, a reply or control traffic.
 /// Encoding methods append to `out`.
 pub(crate) trait Protocol {
     /// Encodes a request, such as a WebSocket upgrade, whose response must arrive before anything
@@ -197,10 +197,10 @@ pub(crate) trait Protocol {
     /// Encodes a request whose response proves that the server has processed all earlier input.
     fn barrier(&self, out: &mut Vec<u8>);
 
-    /// Returns `true` if `unit` is the response to [`Protocol::barrier`].
+    /// Returns `true` if `packet` is the response to [`Protocol::barrier`].
     fn is_barrier(&self, packet: &[u8]) -> bool;
 
-    /// Returns the length of the first unit in `unread`, or `None` if it is incomplete.
+    /// Returns the length of the first packet in `unread`, or `None` if it is incomplete.
     fn packet_len(&self, unread: &[u8]) -> Option<usize>;
 
     /// Encodes a publish. The payload is printable ASCII, or arbitrary bytes with
@@ -210,7 +210,7 @@ pub(crate) trait Protocol {
     /// Returns how messages with `payload` bytes are delimited on a subscriber's connection.
     fn framing(&self, channel: &str, payload: usize) -> Framing;
 
-    /// Returns the payload if `unit` is a message.
+    /// Returns the payload if `packet` is a message.
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]>;
 
     /// Returns `true` if every publish gets a response, which must be read.
@@ -245,10 +245,10 @@ pub(crate) trait RequestReply {
     /// Encodes a request to the service.
     fn request(&self, seq: u64, payload: &[u8], out: &mut Vec<u8>);
 
-    /// If `unit` is a request, encodes a response that echoes its payload and returns `true`.
+    /// If `packet` is a request, encodes a response that echoes its payload and returns `true`.
     fn respond(&self, packet: &[u8], out: &mut Vec<u8>) -> bool;
 
-    /// Returns the payload if `unit` is a response.
+    /// Returns the payload if `packet` is a response.
     fn response_payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]>;
 }
 
@@ -264,7 +264,7 @@ pub(crate) trait DurablePublish {
     /// Encodes a publish that requests an acknowledgment.
     fn store(&self, client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
-    /// Returns `true` if `unit` acknowledges that a message was stored.
+    /// Returns `true` if `packet` acknowledges that a message was stored.
     fn is_stored(&self, packet: &[u8]) -> bool;
 }
 
@@ -274,7 +274,7 @@ pub(crate) trait PersistentSession: DurablePublish {
     /// acknowledged.
     fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
 
-    /// If `unit` is a delivery, encodes its acknowledgment and returns `true`.
+    /// If `packet` is a delivery, encodes its acknowledgment and returns `true`.
     fn acknowledge(&self, packet: &[u8], out: &mut Vec<u8>) -> bool;
 }
 

@@ -1,5 +1,6 @@
-//! mosquitto and MQTT 3.1.1, at QoS 0 unless the scenario needs acknowledgments. MQTT 3.1.1 has no
-//! request/reply.
+//! How the benchmark starts mosquitto and uses MQTT 3.1.1.
+//!
+//! Messages have QoS 0 unless the scenario needs acknowledgments. MQTT 3.1.1 has no request/reply.
 
 use super::{
     DurablePublish, Feature, Launch, Peer, PersistentSession, Protocol, Role, SESSION_NAME,
@@ -50,8 +51,8 @@ impl Protocol for Mqtt {
         let is_persistent = name == SESSION_NAME;
         let mut body = b"\x00\x04MQTT\x04".to_vec();
         body.extend([if is_persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
-        // An empty client ID makes the server assign a unique one. Publishers, whose names start
-        // with `p`, are already unique.
+        // An empty client ID makes the server assign a unique one. Publishers send their names
+        // instead, which start with `p` and are already unique.
         push_string(
             if is_persistent || name.starts_with('p') {
                 name

@@ -1,4 +1,5 @@
-//! nats-server and the NATS protocol: plain, with TLS, with JetStream, and over a WebSocket.
+//! How the benchmark starts nats-server and uses the NATS protocol: plain, with TLS, with
+//! JetStream, and over a WebSocket.
 
 use super::http::{UPGRADE, frame_head, is_response, push_frame, response_len};
 use super::{
@@ -173,7 +174,7 @@ impl Protocol for Nats {
 }
 
 /// NATS over a WebSocket. A frame may contain several messages, so each frame header is parsed as a
-/// separate unit.
+/// separate packet.
 struct WebSocket;
 
 impl Protocol for WebSocket {

@@ -1,5 +1,6 @@
-//! redis-server and RESP2. Redis pub/sub has no request/reply, and the durable scenarios use
-//! streams.
+//! How the benchmark starts redis-server and uses its protocol, RESP2.
+//!
+//! Redis pub/sub has no request/reply, and the durable scenarios use Redis streams.
 
 use super::{DurablePublish, Feature, Launch, Peer, Protocol, Role, line_len, parse_number};
 use crate::count::Framing;

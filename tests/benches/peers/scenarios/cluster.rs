@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The interval between probe messages. It is far below the seconds that the servers may take to
-/// connect.
+/// The interval between probe messages. It is short compared with the seconds that the servers may
+/// take to connect.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One probe channel for each direction.
@@ -17,8 +17,8 @@ impl Bench<'_> {
     /// Waits until a probe reaches a new subscriber on the other server. Does nothing for a single
     /// server.
     ///
-    /// Subscriptions propagate in order, so all earlier ones are then active too. If
-    /// `bidirectional`, also probes toward the publishers' server.
+    /// Subscriptions propagate in order, so all earlier subscriptions are then active too. If
+    /// `bidirectional` is set, also probes the opposite direction.
     pub(super) fn wait_linked(&mut self, bidirectional: bool) -> Result<()> {
         if !self.deployment.is_cluster() {
             return Ok(());

@@ -35,7 +35,7 @@ impl Bench<'_> {
             .to_vec())
     }
 
-    /// Connects a publisher and a subscriber, sends warm-up messages, and returns their number.
+    /// Connects a publisher and a subscriber, sends warm-up messages, and returns how many it sent.
     pub(super) fn warm_up(&mut self, protocol: &dyn Protocol) -> Result<u64> {
         self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
         self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| {

@@ -265,8 +265,9 @@ macro_rules! rows {
 
 /// All scenarios, in report order.
 ///
-/// The numeric arguments of [`throughput`] are the publishers, channels, subscribers and payload
-/// bytes.
+/// The numeric arguments of [`throughput`] are the numbers of publishers, channels, subscribers and
+/// payload bytes. In a title, `1 → 10` means one publisher and ten subscribers. In a key, `nobody`
+/// means no subscribers, `crowd` many clients, `cross` two servers, and `kept` HTTP keep-alive.
 pub(crate) const SCENARIOS: &[Scenario] = &[
     throughput(
         "fan-10",
@@ -678,7 +679,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 /// connections.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How much longer a churn run lasts than other runs, so that it reaches a steady state.
+/// The duration of a churn run relative to other runs. It needs longer to reach a steady state.
 const CHURN_DURATION_FACTOR: f64 = 3.0;
 
 /// The hub's limit on subscriptions per client.
@@ -896,7 +897,7 @@ impl Measurement {
     }
 }
 
-/// Passes each complete protocol unit (message, reply or control packet) received on `conn` to
+/// Passes each complete packet (message, reply or control traffic) received on `conn` to
 /// `on_packet`.
 fn for_each_packet(
     protocol: &dyn Protocol,

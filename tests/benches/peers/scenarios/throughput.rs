@@ -1,3 +1,5 @@
+//! Measures throughput, with publishers that send as fast as the server allows.
+//!
 //! Each publisher loops over a pre-encoded sequence of publishes; one pass is a *lap*. Every
 //! delivery is counted, each subscriber's total is checked, and a sample of the payloads is
 //! verified.

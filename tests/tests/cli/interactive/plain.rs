@@ -221,7 +221,7 @@ fn input_history_persists_without_secrets() {
     restarted.wait_for_text("/topic ops a memorable line");
 }
 
-/// Returns all files below `dir`, recursively.
+/// Returns all files in `dir` and its subdirectories.
 fn files_under(dir: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir)
         .unwrap()

@@ -1,4 +1,5 @@
-//! `hubbub legacy blob`: the client for the blob protocol, and starting and stopping its server.
+//! `hubbub legacy blob`: the client for the legacy protocol named `blob`, and the commands that
+//! start and stop a server for it.
 
 use crate::{EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
@@ -28,6 +29,7 @@ fn blob(hub: &Hub, args: &str) -> Finished {
 #[test]
 fn requests_work_with_and_without_length_prefix() {
     let hub = start_hub();
+    // `--bare` sends the request without a length prefix.
     for bare in ["", " --bare"] {
         assert_eq!(blob(&hub, &format!("factor 75{bare}")).ok(), "[3, 5, 5]\n");
         assert_eq!(
@@ -134,7 +136,7 @@ fn concurrent_clients_all_receive_correct_responses() {
     );
 }
 
-/// Runs `hubbub legacy blob` with runtime and data directories below `dir`.
+/// Runs `hubbub legacy blob` with its runtime and data directories inside `dir`.
 fn blob_in(dir: &Path, args: &[&str]) -> Finished {
     blob_in_with_env(dir, args, &[])
 }
@@ -311,7 +313,8 @@ fn server_ignores_inherited_hubbub_variables() {
         &env,
     );
     let server = ServerGuard::from_output(&started);
-    // If the server had inherited `HUBBUB_UNTIL_STDIN_ENDS`, it would exit during these requests.
+    // If the server had inherited `HUBBUB_UNTIL_STDIN_ENDS`, it would exit as soon as its standard
+    // input closed, and these requests would fail.
     let addr = started.json()[0]["address"].as_str().unwrap().to_owned();
     for _ in 0..20 {
         blob_in(dir.path(), &["factor", "75", "--at", &addr]).ok();

@@ -1,4 +1,4 @@
-//! `hubbub legacy points`: the client and load test for the points protocol.
+//! `hubbub legacy points`: the client and load test for the legacy protocol named `points`.
 
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Finished, Hub, Program, hub};
@@ -60,6 +60,7 @@ fn serves_500_concurrent_clients() {
     ];
     let report = points(&hub, &args).json().remove(0);
     // The report compares the hub (under the key `door`) with a simple blocking server.
+    // `most_at_once` is the peak number of concurrent connections.
     assert_eq!(
         (&report["door"]["served"], &report["door"]["most_at_once"]),
         (&500.into(), &500.into())

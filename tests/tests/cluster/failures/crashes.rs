@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Waits until each watcher's server lists exactly `count` clients of `server`.
+/// Waits until every watcher's `clients` command lists exactly `count` clients on `server`.
 ///
 /// Call this before killing `server`. Otherwise, the harness's own connections may still be open
 /// and would be reported as lost too.
@@ -89,7 +89,7 @@ fn crash_is_reported_once_and_clients_fail_over() {
         expect_lost_events(watcher, "alpha", &["lib", "sub", "kim", "lou"]);
     }
     let mut lines = std::iter::from_fn(|| kim.socket().line_or_eof());
-    // The plain client does not reconnect. It receives nothing after the greeting.
+    // Kim uses a raw socket, so does not reconnect and receives nothing after the greeting.
     assert_eq!(lines.find(|line| !line.starts_with(b"* welcome to ")), None);
 
     let mut bob = cluster.named(1, Encoding::Json, "bob");
@@ -157,8 +157,8 @@ fn crash_is_reported_once_and_clients_fail_over() {
     }
 }
 
-/// Suspends the last of three servers for `duration`, and checks that its peers declare it dead
-/// only if `expect_dead` is set.
+/// Suspends the last of three servers for `duration`, and checks that its peers declare it dead if
+/// and only if `expect_dead` is set.
 fn check_suspended_server(duration: Duration, expect_dead: bool) {
     let cluster = Cluster::with_default_peer_timeout(3);
     let names = ["ann", "bob", "carl"];

@@ -50,7 +50,7 @@ fn first_messages_of_new_server_reach_all_subscribers() {
                 );
             }
         });
-        // Dropping the server killed it, which its peers report as a gap.
+        // Dropping `hub` killed the server, so its peers send gap notices.
         for listener in &mut listeners {
             expect_gap_notice(listener, "gamma", "the server is down");
         }
@@ -79,14 +79,14 @@ fn starting_with_unreachable_peer_reports_gap() {
 
 #[test]
 fn subscription_not_confirmed_by_peer_gets_gap_notice() {
-    // A subscription waits for peers to confirm it, for up to a quarter of the peer timeout. Raise
-    // the timeout, so that the second subscription below is confirmed even on a busy machine.
+    // The server waits up to a quarter of the peer timeout for its peers to confirm a subscription.
+    // Raise the timeout, so that the second subscription below is confirmed even on a busy machine.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "3s"]));
     cluster.wait_joined();
     let mut client = cluster.client(0, Encoding::Json);
     cluster.pause(1);
-    // Pause for longer than the heartbeat interval, but for much less than the 5 s after which the
-    // servers would reconnect.
+    // Keep the peer suspended for longer than the heartbeat interval, but for much less than 5 s,
+    // after which the servers would drop their connection.
     std::thread::sleep(Duration::from_millis(1_200));
     let started = Instant::now();
     client.call("subscribe room").ok();
@@ -117,7 +117,7 @@ fn subscribe_waits_longer_if_peer_timeout_is_longer() {
     let mut client = cluster.client(0, Encoding::Json);
     cluster.pause(1);
     client.send("subscribe room");
-    // With the default peer timeout, the subscription would stop waiting after half this time.
+    // With the default peer timeout, the server would stop waiting for its peer after 250 ms.
     std::thread::sleep(Duration::from_millis(500));
     cluster.resume(1);
     client.reply("subscribe room").ok();

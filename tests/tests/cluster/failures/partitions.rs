@@ -44,8 +44,8 @@ impl Participants {
         }
     }
 
-    /// Asserts that every client receives from every other, and that each server lists each client
-    /// once.
+    /// Asserts that every client receives messages from every other client, and that every server
+    /// lists each client exactly once.
     fn assert_connected(&mut self, hubs: &[Hub]) {
         wait::until("messages to reach everyone", || {
             let reaches_all =
@@ -101,8 +101,8 @@ fn check_partition(partition: impl Fn(&Network)) {
         let mut client = hubs[index].client(Encoding::Json);
         wait::until("the other side to be declared dead", || {
             let view = view(&mut client);
-            // Wait until suspected peers are declared dead. The isolated server is exempt: if it
-            // still receives packets from its peers, it keeps suspecting them.
+            // Wait until suspected peers are declared dead. Do not require this of the isolated
+            // server: as long as it still receives their packets, it only suspects them.
             let is_settled = index == 2
                 || view
                     .not_alive

@@ -30,6 +30,7 @@ fn draining_server_redirects_clients_to_peers() {
     };
     assert_eq!(closing["code"], "draining");
 
+    // `try` lists the addresses that the client should reconnect to.
     let mut suggested: Vec<&str> = closing["try"]
         .as_array()
         .unwrap()
@@ -130,6 +131,7 @@ fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> AckTimes 
 /// The deliveries that one subscriber received.
 #[derive(Default)]
 struct Received {
+    /// The arrival time of each message, keyed by origin and sequence number.
     messages: BTreeMap<(String, u64), Instant>,
     /// The number of messages reported as missed, by origin.
     gaps: BTreeMap<String, u64>,
@@ -140,11 +142,12 @@ struct Received {
 impl Received {
     /// Returns `true` if a disconnect explains why a message is missing.
     ///
-    /// The disconnect must lie between the arrivals of the previous and the next message from the
-    /// same origin. It must also be close in time to the message's acknowledgment.
+    /// The disconnect must fall after the arrival of the previous message from the same origin, and
+    /// before the arrival of the next one. It must also be close in time to the message's
+    /// acknowledgment.
     fn outage_explains_loss(&self, origin: &str, seq: u64, acked_at: Instant) -> bool {
-        // The first message has no predecessor and the last has no successor, so the order alone
-        // would excuse too many losses.
+        // The first message has no predecessor and the last has no successor, so without a time
+        // limit, too many losses would be excused.
         const MARGIN: Duration = Duration::from_secs(3);
         let key = |seq| (origin.to_owned(), seq);
         let previous = self.messages.range(key(0)..key(seq)).next_back();

@@ -132,7 +132,7 @@ fn differently_named_clusters_stay_separate() {
     let blue_hubs = [cluster.hub(0), cluster.hub(2)];
     wait_converged(&blue_hubs, DEFAULT_TIMEOUT);
     wait_converged(&[cluster.hub(1), cluster.hub(3)], DEFAULT_TIMEOUT);
-    // Even an explicit `--join` does not cross clusters.
+    // Even an explicit `--join` does not connect servers of different clusters.
     let join = cluster.hub(0).peer_addr().to_string();
     let outsider = hub::builder()
         .name("outsider")

@@ -13,6 +13,7 @@ const MAX_RSS_GROWTH: u64 = 32 << 20;
 #[test]
 fn unauthenticated_peer_connections_get_no_response() {
     let mut cluster = Cluster::joined(2);
+    // The canary is a well-behaved client that must see no loss or long delay.
     let canary = Canary::start(cluster.hub(0));
     let before = cluster.hub(0).process().rss();
     let attacks: Vec<(&str, Vec<u8>)> = vec![
@@ -191,8 +192,8 @@ fn replayed_datagrams_do_not_revive_dead_server() {
             .unwrap();
     }
     wait_converged(&[cluster.hub(0), cluster.hub(1)], wait::DEFAULT_TIMEOUT);
-    // A joining server triggers gossip, which would spread any remaining record of the killed
-    // server.
+    // Start another server. Its join triggers gossip, which would spread any remaining record of
+    // the killed server.
     cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
 

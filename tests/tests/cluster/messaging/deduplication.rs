@@ -96,8 +96,8 @@ fn retry_on_another_server_is_deduplicated() {
         .map(|n| first.call_json(publish(n, false)).json().clone())
         .collect();
 
-    // The second server has no subscribers, so these messages and their keys were not forwarded to
-    // it. It must query its peers to detect the duplicates.
+    // The second server has no subscribers, so these messages and their idempotency keys were not
+    // forwarded to it. It must query its peers to detect the duplicates.
     let mut second = cluster.client(1, Encoding::Json);
     for n in [2, 3, 4, 1] {
         let reply = second.call_json(publish(n, true));

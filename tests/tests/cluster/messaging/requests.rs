@@ -9,7 +9,7 @@ in_every_encoding!(
     request_fails_over_when_provider_disconnects,
 );
 
-/// Extracts the ID from a request event of the form `request ID normalize bob: text`.
+/// Extracts the ID from a request event of the form `request ID SERVICE CALLER: TEXT`.
 fn request_id(event: &Event, service: &str) -> String {
     let words: Vec<&str> = event.line.split(' ').collect();
     assert!(words[0] == "request" && words[2] == service, "{event:?}");

@@ -95,7 +95,8 @@ fn remote_group_members_share_messages_without_duplicates() {
     );
 }
 
-/// The fields of a message event that the ordering test needs, borrowed for speed.
+/// The fields of a message event that the ordering test needs. They are borrowed to keep parsing
+/// fast.
 #[derive(Deserialize)]
 struct MessageView<'a> {
     origin: &'a str,

@@ -1,8 +1,8 @@
 //! Compares what the hub has acknowledged with what clients have observed. Performs no I/O.
 //!
 //! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. A
-//! client may observe an item before the hub acknowledges it. To bound memory, items are dropped
-//! after [`RETAINED_ROUNDS`] rounds.
+//! client may observe an item before the hub acknowledges it. The test runs in rounds of faults and
+//! recovery; to bound memory, items are dropped after [`RETAINED_ROUNDS`] rounds.
 
 use crate::guarantees::{Guarantee, Violations, define_guarantees};
 use crate::history::Time;
@@ -133,8 +133,8 @@ struct Item {
     kind: Option<Kind>,
     /// The path of an attachment, or the secret of a token.
     path_or_secret: String,
-    /// The subscribers or servers that have confirmed the item, by index. If a kind has only one
-    /// observer, its index is 0.
+    /// The indexes of the subscribers or servers that have confirmed the item. Jobs, schedules and
+    /// MQTT messages need only one confirmation, which is recorded as index 0.
     observers: BTreeSet<usize>,
     /// The highest attempt number with which a job was delivered.
     last_attempt: u32,
@@ -146,7 +146,8 @@ struct Item {
     stale_servers: BTreeSet<String>,
 }
 
-/// An acknowledged item that an observer has not confirmed.
+/// An acknowledged item, paired with an observer (a subscriber or server) that has yet to confirm
+/// it.
 #[derive(Debug)]
 pub(crate) struct Outstanding {
     pub kind: Kind,

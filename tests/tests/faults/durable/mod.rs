@@ -26,8 +26,8 @@ use workload::Workload;
 
 /// The seed used unless `HUBBUB_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
-/// The time allowed for delivering everything after the faults. It covers clock skew and the expiry
-/// of job leases on a busy machine.
+/// The time allowed for delivering everything after the faults. It is long enough for job leases to
+/// expire, even with skewed clocks and on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Passes observations from all threads to the checker, and writes them to the current round's

@@ -18,11 +18,11 @@ const MAX_SKEW_S: i64 = 20;
 /// A fault. A server is identified by its slot: an index that its replacement takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// SIGKILL. The replacement has a new name and an empty data directory.
+    /// SIGKILL, followed by the start of a replacement with a new name and an empty data directory.
     Replace(usize),
     /// SIGSTOP.
     Freeze(usize),
-    /// PostgreSQL is stopped, or the test holds SQLite's write lock.
+    /// A database outage: PostgreSQL is stopped, or the test holds SQLite's write lock.
     Outage,
 }
 
@@ -49,8 +49,8 @@ impl Plan {
             let slot = rng.usize(..SERVERS);
             let first = fault(kind, slot);
             let second = fault(rng.usize(..3), (slot + rng.usize(1..SERVERS)) % SERVERS);
-            // Half of the episodes last longer than five seconds. That is the timeout for links
-            // between servers, for leases, and for acquiring SQLite's lock.
+            // Half of the episodes last longer than five seconds. After that long, connections
+            // between servers time out, leases expire, and attempts to acquire SQLite's lock fail.
             let total_ms = if rng.bool() {
                 rng.u64(500..3_000)
             } else {

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 
 /// Histories that violate exactly one guarantee, in the syntax of [`parse_observations`].
 ///
-/// The servers are `s0`, `s1` and `s2`, and the first number in a step is the item's id. A step
-/// that starts with a [`Kind`] is an acknowledgment by the hub.
+/// A history is a comma-separated list of steps, and the first number in a step is the item's id. A
+/// step that starts with a [`Kind`] means that the hub acknowledged the item. The servers are `s0`,
+/// `s1` and `s2`.
 const INVALID: &[(Guarantee, &str)] = &[
     (checker::CURSOR, "Message 1, received 1 0, received 1 2"),
     (checker::DELIVERED_ONCE, "received 1 0, received 1 0"),

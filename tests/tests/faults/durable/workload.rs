@@ -58,7 +58,7 @@ impl Drop for StopGuard<'_> {
 }
 
 impl<'a> Workload<'a> {
-    /// Creates the persistent MQTT session, which lasts for all rounds.
+    /// Creates the workload and subscribes its persistent MQTT session, which lasts for all rounds.
     pub(super) fn new(recorder: &'a Recorder, addrs: [SocketAddr; SERVERS], token: String) -> Self {
         wait::until("the MQTT session", || {
             Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token)
@@ -174,8 +174,8 @@ impl<'a> Workload<'a> {
         threads
     }
 
-    /// Connects a client that fails over from the server in `slot` to the others, and retries for
-    /// longer than any fault lasts.
+    /// Connects a client to the server in `slot`. It fails over to the other servers, and keeps
+    /// retrying for longer than any fault lasts.
     fn client(&self, slot: usize) -> Client {
         let addrs: Vec<_> = (0..SERVERS)
             .map(|n| self.addrs[(slot + n) % SERVERS].to_string())
@@ -193,7 +193,7 @@ impl<'a> Workload<'a> {
         block_on(options.connect_timeout(wait::DEFAULT_TIMEOUT).connect()).unwrap()
     }
 
-    /// Connects a client that never reconnects or fails over.
+    /// Connects to the server in `slot` with a client that never reconnects or fails over.
     fn connect_once(&self, slot: usize, token: &str) -> Result<Client, Error> {
         let options = Options::new(self.addrs[slot].to_string())
             .token(token)
@@ -302,7 +302,8 @@ impl<'a> Workload<'a> {
             );
             self.recorder
                 .record(Observation::JobDelivered { id, attempt });
-            // Abandon the first attempt of some jobs, so that their lease must expire.
+            // Abandon the first attempt of some jobs, so that the hub has to redeliver them after
+            // the ack timeout.
             if attempt == 1 && id % 50 == 0 {
                 continue;
             }
@@ -411,10 +412,10 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Creates, uses and revokes a token, each on a random server.
+    /// Creates a token, logs in with it and revokes it. Each step uses a random server.
     fn revoke(&self, rng: &mut Rng) -> Result<(), Error> {
-        // Some deletions fail, so let tokens expire before they exhaust the account's quota. The
-        // checker stops tracking a token before it expires.
+        // Some deletions fail, so give tokens an expiry to keep them from exhausting the account's
+        // quota. The expiry is longer than the time for which the checker tracks a token.
         let create = json!({"action": "create", "of": "bob", "expires": "15m"});
         let token: TokenReply = block_on(
             self.connect_once(rng.usize(..SERVERS), &self.token)?

@@ -1,7 +1,8 @@
-//! `hubbub legacy fleet`: the disk benchmark client and the report commands.
+//! `hubbub fleet` (short for `hubbub legacy fleet`): the disk benchmark client and the report
+//! commands.
 //!
-//! The client registers with a coordinator, which is either the hub or a fake, and writes files
-//! from a subprocess called the writer. No test may leave a directory or process behind.
+//! The client registers with a coordinator, which is either the hub or a fake. It then starts a
+//! subprocess, the *writer*, that writes files. No test may leave a directory or process behind.
 
 use super::coordinator::Watcher;
 use crate::with_legacy;
@@ -22,8 +23,8 @@ use tempfile::TempDir;
 /// A temporary parent for the client's working directory.
 pub(crate) struct ScratchDir(TempDir);
 
-/// The path of a tmpfs, and the free bytes that it needs to hold two files for each of several
-/// concurrent clients.
+/// The path of a tmpfs, and the free space that the tests need on it, in bytes. That space holds
+/// two files each for several concurrent clients.
 ///
 /// The tests prefer a tmpfs because other tests affect the speed of a real disk.
 const TMPFS: (&str, u64) = ("/dev/shm", 400_000_000);

@@ -175,6 +175,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
     for position in 1..=3 {
         let mut client = hub.legacy("fleet");
         client.send("get_cid\n");
+        // `place` is the client's position in the queue.
         assert_eq!(watcher.wait_for("waiting")["place"], position);
         waiting.push(client);
     }
@@ -260,7 +261,7 @@ fn invalid_lines_are_ignored_without_ending_run() {
         "ready\nstart\nstart\nready\nsend_stats:nan:1\nsend_stats:1:inf\nsend_stats:-1:1\ndone\n",
     );
     assert_eq!(client.read_to_end(), b"");
-    // The `nonsense` event reports an invalid line.
+    // The `nonsense` event reports an invalid line, and its `why` field holds the reason.
     let event = watcher.wait_for("nonsense");
     assert!(
         event["why"]

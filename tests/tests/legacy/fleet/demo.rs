@@ -1,5 +1,5 @@
-//! `hubbub fleet demo`, which runs a coordinator and three clients and must leave no directory or
-//! process behind.
+//! `hubbub fleet demo` runs a disk benchmark with a coordinator and three clients. It must leave no
+//! directory or process behind.
 
 use super::client::{ScratchDir, children_of};
 use crate::{EXIT_SIGINT, EXIT_USAGE};

@@ -1,4 +1,4 @@
-//! The fleet protocol: its coordinator, test client and demo.
+//! The legacy `fleet` protocol for disk benchmarks: its coordinator, client and demo.
 
 pub(crate) mod client;
 pub(crate) mod coordinator;

@@ -1,5 +1,5 @@
-//! Malformed input to the legacy `persistent` protocol produces an error. The connection stays open
-//! as long as the framing is intact.
+//! Tests that malformed input in the legacy protocol named `persistent` produces an error. The
+//! connection stays open as long as the framing is intact.
 
 use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;

@@ -1,5 +1,5 @@
-//! The client library's `persistent` module and the `hubbub persistent` command, against a real
-//! hub.
+//! Tests the two clients of the legacy protocol named `persistent` against a real hub: the client
+//! library's module and the `hubbub persistent` command.
 
 use super::{Connection, FORMATS, Format};
 use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED};

@@ -1,6 +1,7 @@
-//! The legacy protocol named `persistent`, which is served on the client port.
+//! The legacy protocol named `persistent`, which shares a port with the native protocol.
 //!
-//! The tests work at the byte level, in both of its message formats: plain JSON and jsonpickle.
+//! The tests work at the byte level, in both of the protocol's message formats: plain JSON and
+//! jsonpickle.
 
 mod hostile;
 mod library;

@@ -1,5 +1,5 @@
-//! How connections of the legacy `persistent` protocol are closed by the idle timeout, a drain or a
-//! shutdown, and who may request a shutdown.
+//! Tests for the legacy protocol named `persistent`: how an idle timeout, a drain or a shutdown
+//! closes its connections, and which clients may request a shutdown.
 
 use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;

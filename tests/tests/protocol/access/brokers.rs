@@ -40,7 +40,7 @@ fn assert_permissions(rows: &[Row]) {
             "root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>"
         )
     };
-    // Each entry has a label, the role that it should act as in the matrix, and a token.
+    // Each entry has a label, the role in the matrix whose permissions it should have, and a token.
     let principals = [
         ("anonymous", "anonymous", String::new()),
         ("no-rules", "anonymous", token("target")),
@@ -111,7 +111,7 @@ impl Attempt<'_> {
         self.has_message()
     }
 
-    /// Tries to replace a retained message. An empty payload deletes it.
+    /// Tries to replace a retained message with `payload`. An empty payload deletes the message.
     fn mqtt_retain(&self, payload: &str) -> bool {
         let (mut admin, topic) = (self.mqtt(&self.hub.token()), self.topic());
         admin.publish(&topic, "old", true);
@@ -141,10 +141,11 @@ impl Attempt<'_> {
         self.has_message()
     }
 
-    /// Subscribes to `filter`, in which `@` stands for this attempt's topic, and expects a message.
+    /// Subscribes to `filter`, in which `@` stands for this attempt's topic, and checks that a
+    /// message arrives only if the subscription is allowed.
     ///
-    /// If `is_retained` is set, the message is a retained one that is published before the
-    /// subscription.
+    /// If `is_retained` is set, the message is published as a retained message before the client
+    /// subscribes.
     fn mqtt_subscribe(&self, filter: &str, is_retained: bool) -> bool {
         let (mut admin, mut client) = (self.mqtt(&self.hub.token()), self.mqtt(self.token));
         let topic = format!("{}/x", self.topic());

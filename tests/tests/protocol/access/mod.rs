@@ -18,8 +18,8 @@ in_every_encoding!(
 /// Returns example arguments for `command`, and a space-separated list of the roles that may run
 /// it.
 ///
-/// The roles are `anonymous`, `reader`, `writer` and `admin`. The reader can read and the writer
-/// can write `team.>`, `service:>` and `person:>`.
+/// The roles are `anonymous`, `reader`, `writer` and `admin`. On `team.>`, `service:>` and
+/// `person:>`, `reader` has read permission and `writer` has write permission.
 fn permission_matrix(command: &str) -> (&'static str, &'static str) {
     match command {
         "publish" => ("team.x hi", "writer admin"),
@@ -75,6 +75,7 @@ fn restricted_hub() -> Hub {
     restrict(Hub::start())
 }
 
+/// Adds the accounts and rules that [`restricted_hub`] describes to `hub`.
 fn restrict(hub: Hub) -> Hub {
     let mut admin = hub.operator();
     for line in [
@@ -321,7 +322,8 @@ fn token_expires_with_its_creator_and_can_revoke_itself() {
         .iter()
         .map(|token| token["expires_at"].as_str())
         .collect();
-    // The new token's expiry is capped at that of the token that created it, so two are equal.
+    // A token cannot outlive the token that created it, so two of the three expire at the same
+    // time.
     assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
 
     writer.call(&format!("login {scoped_token}")).ok();
@@ -519,11 +521,12 @@ fn offline_messages_are_delivered_on_login() {
     let mut admin = hub.operator();
     let sent = admin.call("msg reader call me");
     assert_eq!(sent.json()["delivered_to"], json!([]));
-    // The server suffix is ignored while the recipient is offline.
+    // While the recipient is offline, the `@server` suffix is ignored.
     let server = hub.ready()["name"].as_str().expect("a name");
     admin
         .call(&format!("msg reader@{server} it is urgent"))
         .ok();
+    // `once` is the wire name of the idempotency key, so only one message is stored.
     for _ in 0..2 {
         admin
             .call_json(json!({"op": "msg", "to": "reader", "data": "once", "once": "k1"}))
@@ -582,6 +585,7 @@ fn token_scope_is_evaluated_like_acl_rules() {
         .json()["token"]
         .clone();
     let mut scoped_client = hub.client(Encoding::Text);
+    // An offline message must wait for a login with an unscoped token.
     admin.call("msg root for a person").ok();
     scoped_client
         .call(&format!("login {}", token.as_str().unwrap()))

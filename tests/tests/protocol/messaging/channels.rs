@@ -242,6 +242,7 @@ fn overlapping_patterns_deliver_one_copy(encoding: Encoding) {
     let event = reader.event();
     assert_eq!(event.line, "[a.b] writer: hi");
     if encoding != Encoding::Text {
+        // `via` names the wildcard pattern that matched.
         assert_eq!(
             event.json.get("via"),
             None,

@@ -42,6 +42,7 @@ fn job_is_redelivered_until_acked(encoding: Encoding) {
     members[0].call(&format!("nack {delivery}")).ok();
     let (delivery, attempt, _) = next_job(&mut members[0]);
     assert_eq!(attempt, 2);
+    // `working` extends the acknowledgment timeout.
     members[0].call(&format!("working {delivery}")).ok();
     members[0].assert_no_events();
 

@@ -1,4 +1,5 @@
-//! Deduplication of retried publishes, direct messages and requests by idempotency key (`once`).
+//! Deduplication of retried publishes, direct messages and requests by their idempotency key, whose
+//! wire name is `once`.
 
 use hubbub_tests::{Encoding, Hub};
 use serde_json::{Value, json};
@@ -19,7 +20,8 @@ fn assert_duplicate_gets_original_reply(encoding: Encoding) {
     );
     bob.call("publish ops 2").ok();
 
-    // Retry on a new connection, as a client would after reconnecting.
+    // Retry on a new connection, as a client would after reconnecting. `repeat` marks the command
+    // as a retry.
     let mut reconnected = hub.client(encoding);
     let mut command = publish("ops", 1, "a1");
     command["repeat"] = json!(true);

@@ -56,7 +56,8 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
         let (source, n) = line.split_once(": ").unwrap();
         let n: i64 = n.parse().unwrap();
         let previous = last_payloads.insert(source.to_owned(), n);
-        // Each publisher alternates between two channels, so its counter advances by 2 on each.
+        // Each publisher alternates between two channels, so its consecutive payloads on one
+        // channel differ by 2.
         assert!(
             previous.is_none_or(|previous| previous == n - 2),
             "{line} after {previous:?}"
@@ -137,8 +138,8 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
     );
 }
 
-/// Reads `count` messages and returns them by channel, asserting gapless sequence numbers and
-/// per-publisher order.
+/// Reads `count` messages and returns them grouped by channel. Asserts that sequence numbers have
+/// no gaps and that each publisher's messages are in order.
 fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>> {
     let mut channels: HashMap<String, Vec<String>> = HashMap::new();
     let mut last_payloads: HashMap<(String, String), i64> = HashMap::new();
@@ -230,6 +231,7 @@ fn message_event_matches_documented_format() {
     let ok = published.json().clone();
     assert_eq!((&ok["seq"], &ok["subscribers"]), (&json!(1), &json!(3)));
 
+    // `origin` identifies the server process: it is the server's name plus a random suffix.
     let line = reader.socket().expect_line();
     let start = r#"{"event":"message","channel":"ops","from":"bob","seq":1,"origin":"alpha-"#;
     assert!(line.starts_with(start), "{line}");
@@ -343,8 +345,7 @@ fn evicted_channel_does_not_reuse_sequence_numbers() {
     for n in 0..50 {
         bob.call(&format!("publish other.{n} hi")).ok();
     }
-    // If the channel's messages were already written to the database, they are deleted
-    // asynchronously.
+    // Eviction is asynchronous if the channel's messages must be deleted from the database.
     let is_evicted =
         || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
     hubbub_tests::wait::until("the channel to be evicted", is_evicted);
@@ -367,8 +368,8 @@ fn restart_changes_origin() {
     assert_eq!(published.json()["seq"], 1);
 }
 
-/// The parser recognizes repeated publishes to a channel by caching the previous command's prefix.
-/// A rejected publish must not update that cache.
+/// The parser caches the start of the previous `publish` command, so that it need not parse the
+/// same channel name again. A rejected publish must not update that cache.
 fn rejected_publish_does_not_corrupt_prefix_cache(encoding: Encoding) {
     let hub = Hub::start();
     let mut ann = hub.client(Encoding::Text);

@@ -10,8 +10,8 @@ use std::process::Command;
 const FORGED: &str =
     "x\n{\"level\":\"info\",\"msg\":\"forged\"}\n2026 info forged\u{1b}[31m\u{202e}";
 
-/// Sends [`FORGED`] in every client-controlled field, stops the server, and returns it with its
-/// log.
+/// Sends [`FORGED`] in every client-controlled field, then stops the server. Returns the server and
+/// its log.
 ///
 /// Asserts that the log contains no control characters.
 fn attempt_log_injection(format: &str) -> (Hub, String) {

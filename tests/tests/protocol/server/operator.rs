@@ -60,7 +60,8 @@ fn ten_wrong_tokens_close_connection(encoding: Encoding) {
     other.call(&format!("operator {}", hub.token())).ok();
 }
 
-/// Asserts that every client is closed with `draining` and that the server exits cleanly.
+/// Asserts that every connection is closed with the code `draining`, and that the server exits
+/// cleanly.
 fn assert_drained(mut hub: Hub, clients: Vec<Client>) {
     for mut client in clients {
         let reason = client.expect_close("draining");
@@ -105,6 +106,7 @@ fn closing_event_includes_retry_delay_and_other_servers() {
     let closing = std::iter::from_fn(|| client.next_event())
         .find(|e| e.get("event") == "closing")
         .unwrap();
+    // `try` lists the addresses of other servers that the client can reconnect to.
     let keys: Vec<&String> = closing.json.as_object().unwrap().keys().collect();
     assert_eq!(keys, ["code", "event", "message", "retry_ms", "try"]);
     assert!(closing.get("retry_ms").as_u64().unwrap() > 0 && closing.get("try").is_array());
@@ -126,8 +128,8 @@ fn drain_delivers_acknowledged_messages() {
     // could otherwise be processed before any publish.
     let mut acknowledged = u64::from(next_reply_is_ok(&mut writer).unwrap());
     operator.send("drain");
-    // The subscriber has not read yet, so messages that overflow its socket buffer are still in its
-    // outbox.
+    // The subscriber has not read anything yet, so the messages that did not fit in its socket
+    // buffer are still in its outbox on the server.
     while let Some(is_ok) = next_reply_is_ok(&mut writer) {
         acknowledged += u64::from(is_ok);
     }

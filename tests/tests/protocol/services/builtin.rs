@@ -132,7 +132,7 @@ fn large_responses_arrive_intact(encoding: Encoding) {
     socket.timeout = RESPONSE_TIMEOUT;
     for (n, digits) in [(2_000, 418), (20_000, 4_180), (121_212, 25_332)] {
         if encoding == Encoding::Text && n > 20_000 {
-            continue; // the text encoding cannot extend the timeout
+            continue; // the text encoding has no way to set a longer timeout
         }
         let command = format!(
             r#"{{"op":"request","id":"x","service":"fibonacci","data":{n},"timeout_ms":60000}}"#
@@ -158,7 +158,7 @@ fn large_responses_arrive_intact(encoding: Encoding) {
         let response = match encoding {
             Encoding::Frame => socket.frame().unwrap(),
             Encoding::Text if n > 2_000 => {
-                // The greeting follows the first reply, so it precedes the second one.
+                // The server sends its greeting after the first reply, so skip it here.
                 assert!(socket.expect_line().starts_with("* welcome to "));
                 socket.expect_line().into_bytes()
             }

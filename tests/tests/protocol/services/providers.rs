@@ -421,7 +421,7 @@ fn half_closed_requester_receives_responses() {
             .call_json(json!({"op": "respond", "request_id": id, "data": "here"}))
             .ok();
     }
-    // The greeting may follow.
+    // Ignore the server's greeting, which may follow the responses.
     assert_eq!(
         requester.read_lines_to_end()[..2],
         ["ok slow: here", "ok slow: here"]

@@ -103,6 +103,7 @@ fn account_names_cannot_be_probed() {
 fn cli_authenticates_with_operator_token_across_restart() {
     let mut cluster = Cluster::start(1);
     add_admin(cluster.hub(0));
+    // `--run-dir` lets the CLI find the operator token.
     let run_dir = &format!("--run-dir={}", cluster.run_dir().display());
     let mut subscriber = Program::hubbub(cluster.hub(0), [run_dir, "sub", "ops", "--raw"]);
 

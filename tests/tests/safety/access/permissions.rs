@@ -1,4 +1,5 @@
-//! Read and write access grant nothing beyond reading and publishing.
+//! Tests that read and write permissions allow only reading and publishing, and cannot be used to
+//! interfere with other accounts.
 
 use crate::fixture::{
     add_account, add_admin, create_token, history, login, pipeline, proxied_request,
@@ -18,6 +19,7 @@ fn cancel_requires_write_access_and_ownership() {
     operator.call("allow everyone status read").ok();
     let [bob, eve] = ["bob", "eve"].map(|name| add_account(&mut operator, name, "write=status"));
     let read_only = create_token(&mut operator, "bob can=read=status");
+    // Creates a schedule, and returns the command that cancels it.
     let create_schedule = |client: &mut Client| {
         format!(
             "cancel {}",
@@ -232,6 +234,7 @@ fn idempotency_keys_are_scoped_to_account_and_target() {
     let mut recipients =
         ["one", "two"].map(|name| login(&hub, &add_account(&mut operator, name, "read=>")));
 
+    // `once` is the wire name of the idempotency key.
     for name in ["eve", "bob"] {
         let tokens = [
             add_account(&mut operator, name, "write=>"),
@@ -367,7 +370,8 @@ fn losing_write_access_removes_member_from_shared_group() {
 
     operator.call("allow eve jobs read").ok();
     pipeline(&mut operator, &["publish jobs x"; 12]);
-    // The read-only members no longer compete with the worker, which receives all 12 messages.
+    // Members without write access are moved to a private group per account. They no longer compete
+    // with the worker, which receives all 12 messages.
     let counts = [worker, demoted, read_only].map(|mut client| client.drain_events().len());
     assert_eq!(
         counts,

@@ -138,6 +138,8 @@ fn logout_and_password_change_spare_tokens_issued_for_other_accounts() {
     ann.call("publish ops x").ok();
     assert!(try_login(&hub, &ci_token).is_some());
 
+    // A password reset by the operator, however, also revokes the tokens that ann issued for other
+    // accounts.
     operator.call("account change ann reset-by-operator").ok();
     assert!(try_login(&hub, &ci_token).is_none());
     assert_eq!(operator.call("access").json()["tokens"], json!([]));
@@ -351,7 +353,7 @@ fn queued_mqtt_messages_are_authorized_on_delivery() {
     let hub = Hub::start();
     let mut operator = add_admin(&hub);
     let token = add_account(&mut operator, "eve", "read=>");
-    // A Receive Maximum of 1 leaves all but the first message in the queue.
+    // A Receive Maximum (property 0x21) of 1 leaves all but the first message in the queue.
     let mut device = Connect {
         token: &token,
         properties: &[0x21, 0, 1],
@@ -375,7 +377,8 @@ fn queued_mqtt_messages_are_authorized_on_delivery() {
     );
 }
 
-/// Starts a hub with a `deploy` request pending at the first of two providers.
+/// Starts a hub with two providers of the `deploy` service, and sends a request that the first
+/// provider receives but does not respond to.
 ///
 /// Returns the hub, the operator, the providers, the caller and the request ID.
 fn start_with_pending_request() -> (Hub, Client, [Client; 2], Client, String) {

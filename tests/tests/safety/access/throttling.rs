@@ -26,7 +26,8 @@ fn hub_with_accounts() -> Hub {
     hub
 }
 
-/// Sends all logins before reading any reply. Returns the error codes, or `ok`.
+/// Sends all logins before reading any reply. Returns the error code of each login, or `ok` if it
+/// succeeded.
 fn concurrent_logins(
     hub: &Hub,
     credentials: impl IntoIterator<Item = impl AsRef<str>>,

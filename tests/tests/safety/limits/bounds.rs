@@ -87,6 +87,7 @@ fn only_attachments_may_exceed_max_frame_size() {
 
 #[test]
 fn message_larger_than_outbox_after_escaping_is_rejected() {
+    // `--max-queue` limits the size of each client's outbox.
     let hub = Hub::with(["--max-queue", "128KiB", "--nats", "127.0.0.1:0"]);
     let mut bob = hub.named(Encoding::Text, "bob");
     bob.call("subscribe ops").ok();
@@ -357,7 +358,7 @@ fn number_of_patterns_per_replay_is_limited() {
 fn large_schedules_due_simultaneously_are_paced() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
-    // This encodes to 1.2 MB, more than an eighth of the outbox limit.
+    // After escaping, this message is 1.2 MB, which is more than an eighth of the outbox limit.
     let schedule =
         json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
     for _ in 0..3 {

@@ -34,8 +34,8 @@ fn extreme_values() -> Vec<String> {
         .collect()
 }
 
-/// Returns a valid value for `arg`, so that the command gets as far as evaluating the argument
-/// `tested`. Returns `None` if `arg` can be omitted.
+/// Returns a valid value for `arg`, so that the command is not rejected before the server evaluates
+/// the argument under test, `tested`. Returns `None` if `arg` can be omitted.
 fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
     let needs_group = ["ack", "in_flight", "wait", "attempts"].contains(&tested.name);
     Some(match (arg.name, arg.kind) {
@@ -194,6 +194,7 @@ fn mqtt_and_nats_tolerate_extreme_numbers() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
     let mut operator = hub.operator();
     for value in extreme_values() {
+        // Each `N` is replaced by the extreme value.
         for line in [
             "PUB a N",
             "PUB a N 0\r\n",
@@ -209,7 +210,7 @@ fn mqtt_and_nats_tolerate_extreme_numbers() {
                 format!("SUB a 1\r\n{line}\r\nPUB a 1\r\nx\r\n"),
             );
         }
-        // Any publisher can set the headers that carry MQTT's properties.
+        // MQTT properties are stored in message headers, which any publisher can set to any value.
         let mut subscriber = Connect::default().connect(&hub);
         subscriber.subscribe("a", 2);
         for name in ["mqtt-qos", "mqtt-expires", "mqtt-correlation", "encoding"] {

@@ -1,4 +1,5 @@
-//! List truncation never hides rows that the caller needs, whether they are local or on a peer.
+//! Tests that truncating a long list reply never hides rows that the caller needs, whether those
+//! rows come from the local server or from a peer.
 
 use hubbub_tests::{Cluster, Encoding, wait};
 use serde_json::json;
@@ -36,7 +37,8 @@ fn lists_are_filtered_before_they_are_truncated() {
         .then_some(())
     });
 
-    // The hidden rows sort first, and overflow every list.
+    // The rows named `hidden`, which the tokens cannot read, sort first and are enough to truncate
+    // every list.
     let padding = "x".repeat(1000);
     for n in 0..100 {
         admin

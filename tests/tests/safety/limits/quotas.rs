@@ -163,8 +163,9 @@ fn proxied_clients_have_separate_quotas() {
 
 #[test]
 fn only_trusted_proxies_set_client_address() {
-    // `banned` is the index of the forwarded address that the hub treats as the client's, so that
-    // banning it blocks the request.
+    // `expected_index` identifies the `X-Forwarded-For` entry that the hub should treat as the
+    // client's address. The test finds that entry by banning each address until the request is
+    // blocked.
     for (trusted, expected_index) in [
         ("none", None),
         ("127.0.0.1", Some(1)),
@@ -362,7 +363,7 @@ fn worker_time_is_divided_among_accounts_not_connections() {
         .call("login root battery-staple")
         .ok();
     other.send_json(request(100_000));
-    // The harness cannot parse a number of this size.
+    // Read the raw line, because the harness cannot parse a number this large.
     assert!(
         other
             .socket()
@@ -435,8 +436,8 @@ fn pipelining_and_wills_do_not_bypass_rate_limit() {
             json!({"op": "publish", "channel": "ops", "data": 1, "id": id})
         )
     };
-    // Publish once first, because the first publish determines how many pipelined messages the
-    // server batches for this channel.
+    // Publish one message beforehand, because the server sets its batch size for pipelined messages
+    // when it processes the first publish to a channel.
     client.call("publish ops x").ok();
     client
         .socket()

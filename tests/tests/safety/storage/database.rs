@@ -236,6 +236,8 @@ fn switching_to_postgres_requires_migration() {
 
 fn invalid_access_record_prevents_startup(storage: &Storage) {
     let token = create_restricted_hub(storage);
+    // The `access` table holds records in an earlier version's format. Each of these has a typo or
+    // the wrong type.
     for (key, entry) in [
         ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
         ("rule/everyone/hr", r#""Used""#),
@@ -284,6 +286,7 @@ fn orphaned_rule_still_denies_anonymous_access(storage: &Storage) {
     create_restricted_hub(storage);
     storage.sql("DELETE FROM account");
     storage.sql("DELETE FROM account_name");
+    // The remaining rule now applies to the deleted account (`who`) instead of everyone.
     storage.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
     assert_eq!(
         storage

@@ -147,6 +147,7 @@ fn user_cannot_erase_stored_messages_of_uncached_channel(storage: &Storage) {
     let mut operator = add_admin(&hub);
     let mut eve = login(&hub, &add_account(&mut operator, "eve", "read-write=>"));
 
+    // Write directly to the database, so that the server has neither channel in its cache.
     let mut database = storage.open("beta");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     let record = hubbub_store::Record {

@@ -1,5 +1,5 @@
-//! Replays lose no messages, either at the switch to live delivery or when they exceed the
-//! subscriber's outbox.
+//! Tests that a replay loses no messages, either when it switches to live delivery or when it is
+//! larger than the subscriber's outbox (`--max-queue`).
 
 use crate::fixture::{add_account, add_admin};
 use hubbub_shared::message::id::MessageId;
@@ -78,9 +78,9 @@ fn overlapping_replay_and_live_subscription_are_both_complete() {
             let mut lines =
                 std::iter::repeat_with(|| socket.expect_line().parse::<Value>().unwrap());
 
-            // The reply to the second `subscribe` ends the replay. Until then, each message belongs
-            // only to the subscription that its `via` field names. After the reply, one copy serves
-            // both subscriptions.
+            // The reply to the second `subscribe` ends the replay. Until then, each message counts
+            // only for the subscription that its `via` field names. After the reply, the server
+            // sends a single copy of each message for both subscriptions.
             let (mut live_seqs, mut replay_seqs) = (Vec::new(), vec![seq]);
             for message in lines.by_ref().take_while(|line| line["re"] != 1) {
                 let is_live = message["via"].as_str().unwrap_or("k.a") == live;
@@ -150,8 +150,8 @@ fn ids_ascend_with_sequence_numbers_on_several_threads() {
     });
 }
 
-/// Publishes 8 KB messages round-robin through `hubs`, and asserts that a replay delivers each
-/// exactly once.
+/// Publishes `count` messages of 8 KB, round-robin across servers and channels, and asserts that a
+/// replay delivers each message exactly once.
 fn assert_replays_all(hubs: &[Hub], channel_count: usize, count: usize) {
     let mut publishers: Vec<_> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for n in 0..count {
@@ -181,7 +181,7 @@ fn publish(publisher: &mut Client, channel: &str, number: usize, bytes: usize) {
         .ok();
 }
 
-/// Returns the `number` of each message from [`publish`] received so far.
+/// Returns the `number` that [`publish`] put in each message received so far.
 fn received_numbers(subscriber: &mut Client) -> Vec<usize> {
     subscriber
         .drain_events()

@@ -16,8 +16,8 @@ on_every_store!(
     dead_letter_retention_is_configurable,
 );
 
-/// Starts a hub, runs `commands` as the operator, and shuts down, which flushes and trims every
-/// modified channel.
+/// Starts a hub, runs `commands` as the operator, and shuts the hub down. The shutdown flushes
+/// every modified channel and applies its retention.
 fn run_and_stop(storage: &Storage, options: &[&str], commands: &[&str]) {
     let mut hub = storage.hub().args(options.iter().copied()).start();
     pipeline(&mut hub.operator(), commands);
@@ -33,7 +33,7 @@ fn stored_messages(storage: &Storage, channel: &str) -> usize {
         .len()
 }
 
-/// Returns each durable channel with its retention in hours.
+/// Returns the name and the retention, in hours, of each durable (`kept`) channel.
 fn durable_channels(storage: &Storage) -> Vec<String> {
     storage.sql("SELECT name, keep_ms / 3600000 FROM channel WHERE kept ORDER BY name")
 }
@@ -163,7 +163,7 @@ fn stored_keep_rule_applies_when_channels_exceed_cache(storage: &Storage) {
             "publish other x",
         ],
     );
-    // Durable messages are stored with the server number 0.
+    // Durable messages have 0 in the `server` column.
     assert_eq!(
         storage.sql("SELECT count(*) FROM message WHERE server = 0"),
         ["32"]
@@ -251,7 +251,8 @@ fn dead_letters_are_delivered_without_database() {
 fn omitted_attachment_budget_keeps_stored_value() {
     let storage = Backend::Sqlite.storage().unwrap();
     run_and_stop(&storage, &["--files", "100GiB"], &[]);
-    // Insert a 2 GiB attachment, which exceeds the default budget.
+    // Insert a complete (`state` 1) attachment that counts as 2 GiB, which exceeds the default
+    // budget.
     storage.sql(
         "INSERT INTO attachment (name, state, owner, created_ms, size, charged)
         VALUES ('large.bin', 1, 'a7', unixepoch() * 1000, 0, 2 << 30)",

@@ -98,8 +98,8 @@ fn ids_follow_fastest_clock_but_time_filters_use_timestamps(storage: &Storage) {
     let slow = start(storage, "alpha");
     let mut bob = slow.client(Encoding::Json);
     let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
-    // Simulate a write by a server whose clock was a year ahead. A new server initializes its clock
-    // from this value.
+    // Simulate a write by a server whose clock was a year ahead. `last_place` is the clock value of
+    // the channel's latest message, from which a new server initializes its clock.
     storage.sql(&format!(
         "UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'",
         now.hlc + YEAR
@@ -260,7 +260,8 @@ fn gap_is_reported_before_expired_messages_are_deleted(storage: &Storage) {
     }
 }
 
-/// Publishes to new channels until `--max-channels 20` has evicted all idle ones.
+/// Publishes to enough new channels that a hub with `--max-channels 20` evicts all of its idle
+/// channels.
 fn flood(client: &mut Client) {
     for n in 0..60 {
         client.call(&format!("publish flood.{n} x")).ok();

@@ -172,6 +172,7 @@ fn retention_rules_delete_old_messages(storage: &Storage) {
 }
 
 fn idempotency_key_survives_crash(storage: &Storage) {
+    // `once` is the wire name of the idempotency key.
     let publish = json!({"op": "publish", "channel": "audit.a", "data": "once", "once": "k1"});
     let ids = [0, 1].map(|_| {
         start(storage)
@@ -184,12 +185,12 @@ fn idempotency_key_survives_crash(storage: &Storage) {
     assert_eq!(history_texts(&start(storage), "audit.a"), ["once"]);
 }
 
-/// The acknowledged publishes of one publisher. Maps the counter in each payload to the message ID
+/// The acknowledged publishes of one publisher. Maps the integer in each payload to the message ID
 /// and sequence number in the reply.
 type Acknowledged = Arc<Mutex<BTreeMap<u64, (String, u64)>>>;
 
-/// Publishes a counter, starting at `next`, until the connection closes. Returns the next unused
-/// value.
+/// Publishes consecutive integers, starting at `next`, until the connection closes. Returns the
+/// first unused integer.
 fn publish_until_closed(hub: &Hub, name: &str, mut next: u64, acknowledged: &Acknowledged) -> u64 {
     let mut socket = hub.socket();
     loop {
@@ -253,6 +254,7 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
 
     let hub = start(storage);
     drop(hub);
+    // `place` is the column that orders the messages.
     let rows = storage
         .sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
     let mut stored: Vec<BTreeMap<u64, (String, u64)>> = vec![BTreeMap::new(); PUBLISHERS];
@@ -300,8 +302,8 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
     );
 }
 
-/// Makes every publish with an idempotency key fail, or succeed again, by renaming the `once` table
-/// that stores the keys.
+/// While `is_failing` is set, makes every publish that has an idempotency key fail. This works by
+/// renaming the `once` table, which stores the keys.
 fn set_failing(storage: &Storage, is_failing: bool) {
     let (from, to) = if is_failing {
         ("once", "unavailable")

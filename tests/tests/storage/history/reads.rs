@@ -288,8 +288,8 @@ fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
             .pop()
     });
 
-    // `short` and the last message would fit in the limit together. `short` must be evicted anyway,
-    // because the message between them is, and the history must have no gaps.
+    // `short` and the last message would fit within the limit together. However, the message
+    // between them is evicted, so `short` must be evicted too, or the history would have a gap.
     let texts = ["a", "b"].map(|letter| letter.repeat(900));
     let lines = texts.each_ref().map(|text| {
         format!(

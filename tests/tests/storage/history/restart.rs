@@ -104,7 +104,8 @@ fn retention_counts_flushed_and_unflushed_messages(storage: &Storage) {
     hub.terminate();
     assert!(hub.wait_exit().success());
 
-    // The database is at the limit for both channels, and new messages start out in memory only.
+    // Both channels are already at their limits in the database, while new messages are at first
+    // held only in memory.
     let hub = start();
     let mut bob = hub.named(Encoding::Json, "bob");
     for n in 11..=15 {

@@ -19,7 +19,8 @@ on_every_store!(
 
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// Returns the message with this sequence number, accepted `seq` milliseconds after [`NOW_MS`].
+/// Returns a message with the sequence number `seq`, timestamped `seq` milliseconds after
+/// [`NOW_MS`].
 fn record(seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + seq as i64;
     let hlc = MessageId::hlc_at(at_ms);
@@ -49,8 +50,8 @@ fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
     transaction.commit().unwrap();
 }
 
-/// Replays in pages of 20. Returns the sequence numbers, and the number of channel names that were
-/// examined.
+/// Replays the non-durable messages in pages of 20. Returns their sequence numbers, and how many
+/// times a channel name was passed to `accept`.
 fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
     let mut seqs = Vec::new();
     let examined = Cell::new(0);
@@ -165,6 +166,7 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
     }
 }
 
+/// Runs the database's cleanup until nothing is left to delete.
 fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<Budget>) {
     while database.clean(expiry, budget.take(), 3).unwrap() {}
 }
@@ -173,7 +175,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
     const DAY_MS: i64 = 86_400_000;
     let mut database = storage.open("alpha");
     let at = |day: i64| NOW_MS + day * DAY_MS;
-    // For each message, the day encoded in its ID and the day of its timestamp. The first and
+    // Each pair holds the day encoded in a message's ID and the day of its timestamp. The first and
     // fourth messages were accepted by servers whose clocks were ahead.
     let days = [(0, 365), (1, 1), (5, 5), (365, 365), (366, 2), (367, 6)];
     let mut messages = Vec::new();
@@ -196,6 +198,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
         }
     }
     save(&mut *database, &messages);
+    // `kept` marks a channel as durable.
     storage.sql("UPDATE channel SET kept = true WHERE name <> 'recent'");
     storage.sql(&format!(
         "UPDATE channel SET keep_ms = {} WHERE name = 'durable'",

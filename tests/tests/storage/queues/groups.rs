@@ -41,7 +41,7 @@ fn list_groups(client: &mut Client) -> Value {
     client.call("groups").json()["groups"].clone()
 }
 
-/// Returns the number of waiting and leased jobs of the only group.
+/// Returns the number of jobs, waiting or in flight, in the hub's only group.
 fn job_count(client: &mut Client) -> u64 {
     let groups = list_groups(client);
     groups[0]["waiting"].as_u64().unwrap() + groups[0]["in_flight"].as_u64().unwrap()
@@ -209,7 +209,7 @@ fn dead_letters_do_not_cycle_between_groups() {
                 .ok();
             member
         });
-    // A publisher cannot forge the headers that record a dead letter's route.
+    // The server records a dead letter's route in these headers. Forging them must have no effect.
     let headers = json!({"channel": "$dead.a", "original-channel": "$dead.b"});
     for data in ["first", "second"] {
         hub.operator()
@@ -223,6 +223,7 @@ fn dead_letters_do_not_cycle_between_groups() {
     }
 }
 
+/// Returns a `publish` command with an idempotency key (`once`) derived from `data`.
 fn keyed_publish(data: &str) -> Value {
     json!({"op": "publish", "channel": "jobs", "data": data, "once": format!("{data}-1")})
 }
@@ -445,7 +446,8 @@ fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
         operator.call(line).ok();
     }
 
-    // Three jobs fit in half of the quota.
+    // The quota is divided equally between eve's two groups, and each half holds three of these
+    // jobs.
     let mut publisher = hub.operator();
     for n in 0..8 {
         publisher
@@ -483,7 +485,8 @@ fn legacy_queues_of_several_servers_are_merged(storage: &Storage) {
     hub.kill();
     // Simulate an upgrade from a version in which each server had its own queue. One server had
     // already processed the message `done`. The other stored none of this channel's history, but
-    // has a pending job.
+    // has a pending job. The `seen` column holds the position (`place`) of the last message that a
+    // queue has processed.
     let message = json!({"channel": "jobs", "from": "bob", "seq": 1, "origin": "beta-1d1369",
         "at": "2020-01-01T00:00:00.000Z", "id": "Veolm9q00Gew", "data": "saved"});
     for values in [

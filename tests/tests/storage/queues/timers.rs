@@ -13,7 +13,7 @@ on_every_store!(
     anonymous_quota_usage_survives_restart,
 );
 
-/// Returns one field of all listed schedules.
+/// Lists all schedules, and returns the value of `field` for each.
 fn list_schedules(client: &mut Client, field: &str) -> Vec<Value> {
     let reply = client.call("schedules");
     reply.json()["schedules"]
