@@ -211,7 +211,7 @@ fn print_ratios() {
     );
     println!(
         "{:8} {:6} {:>10} {:>10} {:>7}",
-        "dialect", "", "typed", "plain", "ratio"
+        "dialect", "", "typed", "untyped", "ratio"
     );
     let mut worst: f64 = 0.0;
     let mut row = |dialect: Dialect, operation: &str, (typed, untyped): (Duration, Duration)| {
@@ -235,7 +235,7 @@ fn print_ratios() {
         row(dialect, "encode", encode_times);
         row(
             dialect,
-            "load",
+            "decode",
             medians(|| decode_typed(dialect, &frame), || decode_untyped(&json)),
         );
     }

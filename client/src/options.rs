@@ -106,7 +106,8 @@ impl Options {
     /// use hubbub_client::Options;
     ///
     /// let fingerprint = text.parse().expect("a fingerprint");
-    /// let client = Options::new("tls://hub.example.org:7411").fingerprint(fingerprint).connect().await?;
+    /// let options = Options::new("tls://hub.example.org:7411").fingerprint(fingerprint);
+    /// let client = options.connect().await?;
     /// # drop(client);
     /// # Ok::<(), hubbub_client::Error>(())
     /// # }).unwrap();

@@ -29,8 +29,8 @@ fn main() {
     divan::main();
 }
 
-const PAYLOAD: &str = "Build 512 of hubbub failed on arm64: see the log, 128 bytes of payload as the comparison \
-     with other hubs uses, to the last byte.";
+const PAYLOAD: &str = "Build 512 of hubbub failed on arm64: see the log. This payload is exactly \
+                       128 bytes long, as in the comparison of other brokers.";
 const MESSAGES: usize = 400;
 
 fn limits() -> Limits {
@@ -107,7 +107,7 @@ fn encode(bencher: Bencher, encoding: Encoding) {
     let payload = match encoding {
         Encoding::Text => Payload::Text(PAYLOAD),
         _ => Payload::Json(
-            "\"Build 512 failed on arm64: see the log; a payload that was checked when it came\"",
+            "\"Build 512 failed on arm64: see the log; this payload has already been validated\"",
         ),
     };
     let message = MessageRef {

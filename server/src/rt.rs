@@ -1,7 +1,8 @@
 //! The async runtime facade. All use of async-std and async-io goes through this module, so that
 //! the runtime can be replaced in one place.
 
-#![allow(clippy::disallowed_types, clippy::disallowed_methods)] // the only place where they are allowed
+// This is the only module that may use the runtime's types and functions directly.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use std::future::Future;
 use std::io;

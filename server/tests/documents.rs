@@ -60,11 +60,9 @@ fn option_table(is_legacy: bool) -> String {
         .iter()
         .filter(|option| option.is_legacy == is_legacy)
     {
-        let (value, default, about) = (
-            escape_cell(option.placeholder),
-            escape_cell(option.default),
-            escape_cell(option.about),
-        );
+        let value = escape_cell(option.placeholder);
+        let default = escape_cell(option.default);
+        let about = escape_cell(option.about);
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
     }
     table

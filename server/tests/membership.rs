@@ -158,7 +158,7 @@ fn server_rejoins_after_one_hour_of_isolation() {
         cluster
             .run_until(secs(15), SimCluster::is_converged)
             .is_some(),
-        "the server keeps contacting its seeds"
+        "the server keeps contacting its seed addresses"
     );
 }
 
@@ -170,7 +170,7 @@ fn one_way_partition_marks_no_server_down() {
     assert_eq!(
         cluster.down_event_count(),
         0,
-        "indirect probes reach the server"
+        "indirect pings through other servers still reach server 3"
     );
 }
 

@@ -1,7 +1,9 @@
 //! Tests that a panic in a connection closes only that connection, and that a panic in a background
 //! task terminates the process.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
+#![allow(clippy::unwrap_used)]
+// These tests call async-std directly, because the server's wrapper around it is private.
+#![allow(clippy::disallowed_methods)]
 
 use hubbub_hub::outbox::format;
 use hubbub_hub::{Client, Hub, Now, TurnContext};

@@ -118,7 +118,7 @@ impl Table {
     fn print(&self) {
         println!(
             "{:<58}{:>7}{:>11}{:>11}{:>11}",
-            "", "values", "median", "p99", "worst"
+            "", "samples", "median", "p99", "worst"
         );
         for row in &self.0 {
             let (median, p99, worst) = (row.quantile(0.5), row.quantile(0.99), row.quantile(1.0));
@@ -207,7 +207,7 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
     cluster.add(size)?;
     cluster.wait_alive(size + 1)?;
     table.add(
-        format!("one server joins {size}: full discovery"),
+        format!("one server joins {size} others: full discovery"),
         "ms",
         elapsed_ms(start),
     );
@@ -277,7 +277,9 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
             if is_down_event && reporter != index && reporters.insert(reporter) {
                 let latency_ms = received_at.saturating_duration_since(start).as_secs_f64() * 1e3;
                 table.add(
-                    format!("one of {FAILURE_CLUSTER_SIZE} {label}: detection by each peer"),
+                    format!(
+                        "one of {FAILURE_CLUSTER_SIZE} servers {label}: detection by each peer"
+                    ),
                     "ms",
                     latency_ms,
                 );

@@ -103,7 +103,7 @@ impl Fixture {
         let age = hub.operator().call("hello").json()["limits"]["history_age_s"].clone();
         assert_eq!(
             age, 3_155_760_000_u64,
-            "the default age limit would delete the old history"
+            "the upgrade must raise the age limit, so that old history is not deleted"
         );
         self.check_access(&hub);
         self.check_channels(&hub);

@@ -363,9 +363,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
 /// For `--help` and `--version`, prints the requested text and returns a silent [`Failure`] whose
 /// exit code is 0. Usage errors are condensed to one line.
 pub(crate) fn parse() -> Result<Cli, Failure> {
-    parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error
-        .kind()
-    {
+    let args = text_args::reorder(Cli::command(), std::env::args_os());
+    parse_from(args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore write errors, such as the broken pipe of `--help | head`.
             let _ = error.print();

@@ -262,7 +262,10 @@ impl Globals {
     /// Converts a connection error to a failure. If the connection was refused, the message lists
     /// the servers running on this machine.
     pub fn connect_failure(&self, error: Error) -> Failure {
-        let refused = matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
+        let refused = matches!(
+            &error,
+            Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused
+        );
         let mut failure = Failure::from(error);
         if refused {
             let files = local_servers::run_files(&self.runtime_dir());

@@ -213,10 +213,13 @@ mod tests {
     fn register(dir: &Path, id: &str, pid: u32, data_dir: &str) -> File {
         let pid_file = dir.join(format!("{id}.pid"));
         fs::write(&pid_file, format!("{pid}\n")).unwrap();
-        let content = format!(
-            "{{\"id\":\"{id}\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\"data_dir\":\"{data_dir}\",\"pid_file\":\"{}\"}}",
-            pid_file.display()
-        );
+        // `doors` holds the addresses of the legacy listeners.
+        let content = serde_json::json!({
+            "id": id, "cluster": "hubbub", "pid": pid, "name": "alpha", "origin": "alpha-1",
+            "client_addr": "127.0.0.1:7411", "peer_addr": null, "doors": {},
+            "data_dir": data_dir, "pid_file": pid_file,
+        })
+        .to_string();
         fs::write(dir.join(format!("{id}.json")), content).unwrap();
         let lock = File::open(pid_file).unwrap();
         flock(&lock, FlockOperation::LockExclusive).unwrap();
@@ -288,11 +291,13 @@ mod tests {
     fn pid_file_lock_proves_liveness() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("hubbubd.pid");
-        let run_file_with_pid = |pid| {
-            let content = format!(
-                "{{\"id\":\"1\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\"data_dir\":\"/d\",\"pid_file\":\"{}\"}}",
-                pid_file.display()
-            );
+        let run_file_with_pid = |pid: u32| {
+            let content = serde_json::json!({
+                "id": "1", "cluster": "hubbub", "pid": pid, "name": "alpha", "origin": "alpha-1",
+                "client_addr": "127.0.0.1:7411", "peer_addr": null, "doors": {},
+                "data_dir": "/d", "pid_file": pid_file,
+            })
+            .to_string();
             RunFile::parse("1", content.as_bytes()).unwrap()
         };
         assert!(

@@ -273,8 +273,8 @@ mod tests {
 
     fn render_message(format: OutputFormat) -> String {
         let message: Message = serde_json::from_value(json!({
-            "channel": "ops", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "x\u{1b}\ny",
-            "via": "*", "headers": {"k": "v"},
+                        "channel": "ops", "from": "bob", "seq": 3, "origin": "a-1", "at": "T",
+                        "data": "x\u{1b}\ny", "via": "*", "headers": {"k": "v"},
         }))
         .expect("a message");
         let mut out = Vec::new();
@@ -289,8 +289,8 @@ mod tests {
         assert_eq!(
             render_message(OutputFormat::Json),
             concat!(
-                r#"{"event":"message","channel":"ops","from":"bob","seq":3,"origin":"a-1","at":"T","#,
-                r#""data":"x\u001b\ny","via":"*","headers":{"k":"v"}}"#,
+                r#"{"event":"message","channel":"ops","from":"bob","seq":3,"origin":"a-1","#,
+                r#""at":"T","data":"x\u001b\ny","via":"*","headers":{"k":"v"}}"#,
                 "\n"
             )
         );
@@ -299,8 +299,8 @@ mod tests {
     #[test]
     fn binary_payload_is_summarized_only_in_human_format() {
         let message: Message = serde_json::from_value(json!({
-            "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "/9j/4A==",
-            "headers": {"encoding": "base64"},
+                        "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T",
+                        "data": "/9j/4A==", "headers": {"encoding": "base64"},
         }))
         .expect("a message");
         for (format, line) in [

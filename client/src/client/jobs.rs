@@ -27,7 +27,8 @@ impl Client {
     /// # let addr = "127.0.0.1:7411";
     /// # fn resize(_: &str) -> bool { true }
     /// let client = Client::connect(addr).await?;
-    /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], ConsumerConfig::default()).await?;
+    /// let config = ConsumerConfig::default();
+    /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], config).await?;
     /// while let Some(delivery) = jobs.next().await {
     ///     let Delivery::Message(message) = delivery else { continue };
     ///     if resize(message.data.get()) {

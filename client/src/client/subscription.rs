@@ -27,7 +27,7 @@ use std::task::{Context, Poll};
 /// while let Some(delivery) = prices.next().await {
 ///     match delivery {
 ///         Delivery::Message(message) => println!("{}: {}", message.channel, message.data),
-///         Delivery::Gap(gap) => println!("{} messages of {} are missing", gap.missed, gap.channel),
+///         Delivery::Gap(gap) => println!("missed {} messages on {}", gap.missed, gap.channel),
 ///         Delivery::Disconnected => println!("the prices may be stale"),
 ///         Delivery::Reconnected => println!("the prices are current again"),
 ///     }

@@ -25,7 +25,10 @@ pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
     let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
     // Do not try the next address after an error such as a bad login. Either the other servers
     // would reject the login too, or it was intended for this particular server.
-    let is_fatal = |error: &Error| matches!(error, Error::Rejected(rejection) if !is_server_specific(rejection));
+    let is_fatal = |error: &Error| match error {
+        Error::Rejected(rejection) => !is_server_specific(rejection),
+        _ => false,
+    };
     let result = race(
         options.servers.iter().map(String::as_str),
         round.stagger(),
@@ -228,7 +231,9 @@ async fn reconnect(
     let closed = shared.send_buffer.closed().fuse();
     pin_mut!(connecting, closed);
     select_biased! {
-        connection = connecting => connection.inspect_err(|error| close_after_rejected_login(shared, error)).map_err(Some),
+                connection = connecting => {
+                    connection.inspect_err(|error| close_after_rejected_login(shared, error)).map_err(Some)
+                },
         () = closed => Err(None),
     }
 }
@@ -250,5 +255,8 @@ fn login_rejection(error: &Error) -> Option<&ProtocolError> {
 }
 
 fn is_name_error(error: &Error) -> bool {
-    matches!(error, Error::Rejected(rejection) if matches!(rejection.code, Code::NameTaken | Code::BadName))
+    let Error::Rejected(rejection) = error else {
+        return false;
+    };
+    matches!(rejection.code, Code::NameTaken | Code::BadName)
 }

@@ -346,7 +346,10 @@ impl Session {
     /// The hub replies to `subscribe` only after the last replayed message. The caller cannot wait
     /// for that reply, because it must consume the stream for the replay to make progress.
     fn on_replay_started(&mut self, id: SubscriptionId) {
-        let is_match = |pending: &&mut PendingCommand| matches!(pending.kind, CommandKind::Subscribe(other) if other == id);
+        let is_match = |pending: &&mut PendingCommand| match pending.kind {
+            CommandKind::Subscribe(other) => other == id,
+            _ => false,
+        };
         let reply_tx = self
             .pending
             .values_mut()

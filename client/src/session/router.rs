@@ -645,7 +645,8 @@ mod tests {
 
     fn message(channel: &str, origin: &str, seq: u64) -> Message {
         let json = format!(
-            r#"{{"channel":"{channel}","from":"bob","seq":{seq},"origin":"{origin}","at":"now","data":1}}"#
+            "{{\"channel\":\"{channel}\",\"from\":\"bob\",\"seq\":{seq},\"origin\":\"{origin}\",\
+                     \"at\":\"now\",\"data\":1}}"
         );
         serde_json::from_str(&json).unwrap()
     }

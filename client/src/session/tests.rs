@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 fn hello(name: &str) -> HelloReply {
     let json = format!(
-        r#"{{"client_id":"c","name":"{name}","server":"alpha","origin":"alpha-1","version":"1","limits":{{}}}}"#
+        "{{\"client_id\":\"c\",\"name\":\"{name}\",\"server\":\"alpha\",\"origin\":\"alpha-1\",\
+             \"version\":\"1\",\"limits\":{{}}}}"
     );
     serde_json::from_str(&json).unwrap()
 }
@@ -86,9 +87,8 @@ fn reply_reaches_only_its_caller() {
     assert!(second_reply.try_recv().unwrap().unwrap().is_ok());
     assert!(first_reply.try_recv().unwrap().is_none());
     session.on_disconnected("reset");
-    assert!(
-        matches!(first_reply.try_recv().unwrap().unwrap(), Err(Error::Disconnected { reason }) if reason == "reset")
-    );
+    let result = first_reply.try_recv().unwrap().unwrap();
+    assert!(matches!(result, Err(Error::Disconnected { reason }) if reason == "reset"));
     feed(&mut session, &[r#"{"re":1,"ok":{}}"#]);
     assert_eq!(received(&mut events), ["Disconnected"]);
 }
@@ -401,7 +401,10 @@ fn subscribe_completes_on_first_replayed_message() {
     );
     let (reply_tx, mut reply) = oneshot::channel();
     session.add_pending(1, reply_tx, CommandKind::Subscribe(7), None);
-    let message = r#"{"event":"message","channel":"ops","from":"al","seq":1,"origin":"a-1","at":"T","data":1}"#;
+    let message = concat!(
+        r#"{"event":"message","channel":"ops","from":"al","seq":1,"#,
+        r#""origin":"a-1","at":"T","data":1}"#
+    );
     feed(&mut session, &[message]);
     assert!(reply.try_recv().unwrap().unwrap().is_ok());
     session.cancel_pending(1);

@@ -320,8 +320,11 @@ mod tests {
     #[test]
     fn invalid_handshake_headers_are_detected() {
         // The example from RFC 6455 §1.3.
-        let valid = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, \
-             Upgrade\r\nsec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nServer: x\r\n\r\n";
+        let valid = "HTTP/1.1 101 Switching Protocols\r\n\
+                             Upgrade: WebSocket\r\n\
+                             Connection: keep-alive, Upgrade\r\n\
+                             sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\
+                             Server: x\r\n\r\n";
         for (from, to, invalid) in [
             ("", "", None),
             ("s3p", "S3p", Some("Sec-WebSocket-Accept")),

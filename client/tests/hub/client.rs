@@ -525,10 +525,12 @@ fn close_ends_streams_and_dropping_last_handle_disconnects() {
 fn invalid_lines_are_skipped_and_heartbeats_acknowledged() {
     run(async {
         let lines = concat!(
-            "{\"re\":2,\"ok\":{}}\n* hello\n\n{\nnonsense\n{\"event\":\"later\"}\n{\"event\":\"ping\"}\n",
+            "{\"re\":2,\"ok\":{}}\n* hello\n\n{\nnonsense\n",
+            "{\"event\":\"later\"}\n{\"event\":\"ping\"}\n",
             r#"{"event":"notice","code":"welcome","message":"hi"}"#,
             "\n",
-            r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#,
+            r#"{"event":"message","channel":"ops","from":"hub","#,
+            r#""seq":1,"origin":"odd-1","at":"T","data":1}"#,
             "\n"
         );
         let (addr, received) = mock_server(&[HELLO, lines]).await;

@@ -130,7 +130,7 @@ fn unresponsive_address_does_not_prevent_retrying_other_addresses() {
         assert_eq!(
             reconnected(&mut events).await.0,
             "beta",
-            "the unresponsive address must not stall the first round"
+            "the client must retry beta despite the unresponsive address"
         );
     });
 }
@@ -314,7 +314,8 @@ fn draining_server_redirects_new_clients() {
         let beta = Hub::start("beta");
         let closing = |extra: &str| {
             format!(
-                "{{\"event\":\"closing\",\"code\":\"draining\",\"message\":\"bye\",\"retry_ms\":0{extra}}}\n"
+                "{{\"event\":\"closing\",\"code\":\"draining\",\"message\":\"bye\",\
+                                 \"retry_ms\":0{extra}}}\n"
             )
         };
         // `try` lists the addresses that the client is redirected to.

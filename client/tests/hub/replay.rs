@@ -170,7 +170,10 @@ fn replay_omits_own_messages_when_echo_is_disabled() {
 #[test]
 fn replay_is_not_requested_if_messages_lack_ids() {
     run(async {
-        let message = r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#;
+        let message = concat!(
+            r#"{"event":"message","channel":"ops","from":"hub","#,
+            r#""seq":1,"origin":"odd-1","at":"T","data":1}"#
+        );
         let closing = r#"{"event":"closing","code":"timeout","message":"bye"}"#;
         let response = format!("{{\"re\":2,\"ok\":{{}}}}\n{message}\n{closing}\n");
         let (addr, received) = mock_server(&[HELLO, &response]).await;

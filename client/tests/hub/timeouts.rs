@@ -58,9 +58,10 @@ fn idle_timeout_detects_hung_server() {
             .unwrap();
         relay.freeze();
         let events: Vec<_> = client.events().collect().await;
-        assert!(
-            matches!(&events[..], [Event::Disconnected { reason }] if reason.contains("no data from the hub"))
-        );
+        assert!(matches!(
+            &events[..],
+            [Event::Disconnected { reason }] if reason.contains("no data from the hub")
+        ));
     });
 }
 
@@ -77,9 +78,10 @@ fn client_fails_over_from_hung_server() {
         let mut events = client.events();
         hung.freeze();
         let disconnected = events.next().await.unwrap();
-        assert!(
-            matches!(&disconnected, Event::Disconnected { reason } if reason.contains("no data from the hub"))
-        );
+        assert!(matches!(
+            &disconnected,
+            Event::Disconnected { reason } if reason.contains("no data from the hub")
+        ));
         let reconnected = events.next().await.unwrap();
         assert!(
             matches!(&reconnected, Event::Reconnected { addr, .. } if *addr == healthy.addr()),

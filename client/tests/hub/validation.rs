@@ -51,9 +51,10 @@ fn invalid_commands_fail_with_hub_error_codes() {
         let raw_subscribe = client
             .command::<serde_json::Value>("join", json!({"channel": "ops"}))
             .await;
-        assert!(
-            matches!(raw_subscribe, Err(Error::BadArgument(message)) if message.contains("Client::subscribe"))
-        );
+        assert!(matches!(
+            raw_subscribe,
+            Err(Error::BadArgument(message)) if message.contains("Client::subscribe")
+        ));
         client
             .flush()
             .await

@@ -37,8 +37,9 @@ const HELP: &str = "\
 ";
 /// Usage notes for the full-screen interface. They are appended to the `ok` line of the help
 /// output, because that interface displays the `ok` line first.
-const FULL_SCREEN_HELP: &str = "commands start with /, other lines are sent to the current conversation, // escapes a \
-     leading slash, F1 shows the key bindings";
+const FULL_SCREEN_HELP: &str = "commands start with /, other lines are sent to the current \
+                                conversation, // escapes a leading slash, F1 shows the key \
+                                bindings";
 
 /// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;

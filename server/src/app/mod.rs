@@ -320,8 +320,10 @@ async fn serve(
     }
     closed?;
     log::info!(
-        seconds = server.cluster.uptime_s(Now::read()), clients_total = hub.counters.clients_total.get(),
-        messages_in = hub.counters.messages_in.get(), messages_out = hub.counters.messages_out.get();
+                seconds = server.cluster.uptime_s(Now::read()),
+                clients_total = hub.counters.clients_total.get(),
+                messages_in = hub.counters.messages_in.get(),
+                messages_out = hub.counters.messages_out.get();
         "hubbubd stopped"
     );
     Ok(())
@@ -340,15 +342,19 @@ fn announce_ready(
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
 
-    let (addr, peer_addr) = (
-        ready_info.client_addr,
-        ready_info.peer_addr.map(|addr| addr.to_string()),
-    );
+    let addr = ready_info.client_addr;
+    let peer_addr = ready_info.peer_addr.map(|addr| addr.to_string());
     let scheme = if tls.is_some() { "https" } else { "http" };
     log::info!(
-        name = ready_info.name.as_str(), addr:% = addr, pid = ready_info.pid, version = env!("CARGO_PKG_VERSION"),
-        peer_addr = peer_addr.as_deref(), cluster = config.cluster.name.as_str(), threads = config.threads,
-        max_clients = config.limits.max_clients, data_dir:% = data_dir.display(),
+                name = ready_info.name.as_str(),
+                addr:% = addr,
+                pid = ready_info.pid,
+                version = env!("CARGO_PKG_VERSION"),
+                peer_addr = peer_addr.as_deref(),
+                cluster = config.cluster.name.as_str(),
+                threads = config.threads,
+                max_clients = config.limits.max_clients,
+                data_dir:% = data_dir.display(),
         database = ready_info.database.as_deref();
         "ready; open {scheme}://{} in a browser", on_loopback(addr)
     );
@@ -359,7 +365,10 @@ fn announce_ready(
         );
     }
     for (name, addr) in &ready_info.ports {
-        log::info!(protocol = name.as_str(), addr:% = addr; "listening for {} clients", name.to_uppercase());
+        log::info!(
+            protocol = name.as_str(), addr:% = addr;
+            "listening for {} clients", name.to_uppercase()
+        );
     }
     for (name, addr) in &ready_info.legacy {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
@@ -369,7 +378,10 @@ fn announce_ready(
         !addr.ip().is_loopback() || (config.web.base_url.is_some() && !config.insecure);
     if is_exposed && !has_accounts {
         if config.insecure {
-            log::warn!(addr:% = addr; "no accounts exist: anyone who can reach this address has full access");
+            log::warn!(
+                addr:% = addr;
+                "no accounts exist: anyone who can reach this address has full access"
+            );
         } else {
             log::warn!("no accounts exist yet; add an admin with: hubbub account add NAME --admin");
         }
@@ -419,7 +431,10 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
             return;
         }
         if rt::timeout_at(deadline, closed).await.is_none() {
-            log::warn!(connections = sockets.count(); "drain deadline exceeded with connections still open");
+            log::warn!(
+                connections = sockets.count();
+                "drain deadline exceeded with connections still open"
+            );
             return;
         }
     }

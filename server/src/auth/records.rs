@@ -142,8 +142,11 @@ impl Token {
     /// Returns `true` if the token is a login session: unrestricted, and obtained with its own
     /// account's password.
     pub fn is_session(&self) -> bool {
-        self.restrictions.is_none()
-            && matches!(self.issuer(), Principal::Account(id, Credential::Password(_)) if id == self.account_id())
+        let was_issued_by_own_password = matches!(
+            self.issuer(),
+            Principal::Account(id, Credential::Password(_)) if id == self.account_id()
+        );
+        self.restrictions.is_none() && was_issued_by_own_password
     }
 }
 

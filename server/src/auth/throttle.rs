@@ -144,15 +144,11 @@ impl Throttle {
         self.check_backoff(attempt, now)?;
         if is_correct {
             prune(&mut self.verified, |verified| verified.at);
-            let (credential, password) = (
-                attempt.stored_hash_digest.clone(),
-                attempt.password_digest.clone(),
-            );
             self.verified.insert(
                 self.key(Scope::AddressAndName, attempt),
                 Verified {
-                    stored_hash_digest: credential,
-                    password_digest: password,
+                    stored_hash_digest: attempt.stored_hash_digest.clone(),
+                    password_digest: attempt.password_digest.clone(),
                     at: now,
                 },
             );

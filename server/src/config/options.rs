@@ -93,7 +93,8 @@ options! {
          users";
     "lan" "BOOL" ["false"]
         "Discover cluster members on the local network by multicast";
-    "run-dir" "PATH" ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
+        "run-dir" "PATH"
+            ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
         "Runtime directory through which a user's servers on this machine discover each other";
     "until-stdin-ends" "BOOL" ["false"]
         "Stop when standard input is closed, so that a server started by another program does not \
@@ -225,8 +226,8 @@ options! {
          ten million occupies a worker for several seconds";
 }
 
-const ABOUT: &str = "The Hubbub publish/subscribe server. Without a command, runs the server until it \
-                     is stopped";
+const ABOUT: &str = "The Hubbub publish/subscribe server. Without a command, runs the server until \
+    it is stopped";
 
 const AFTER_LONG_HELP: &str = "\
 Every option can be set in three ways, in order of precedence:

@@ -85,13 +85,12 @@ impl PidFile {
             // A server locks the file exclusively, whereas `probe` takes a shared lock. So if a
             // shared lock is available, the file is locked only by a probe.
             let is_probed = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
-            if started.elapsed()
-                >= if is_probed {
-                    PROBE_TIMEOUT
-                } else {
-                    PREVIOUS_SERVER_EXIT_TIMEOUT
-                }
-            {
+            let timeout = if is_probed {
+                PROBE_TIMEOUT
+            } else {
+                PREVIOUS_SERVER_EXIT_TIMEOUT
+            };
+            if started.elapsed() >= timeout {
                 bail!(conflict_message(path, &file));
             }
             drop(file);
@@ -268,8 +267,8 @@ fn conflict_message(path: &Path, mut file: &File) -> String {
         },
     };
     format!(
-        "cannot acquire the pid file {}: {lock_owner}; stop it with `hubbubd shutdown`, or choose a \
-         different --data-dir or --pid-file",
+        "cannot acquire the pid file {}: {lock_owner}; stop it with `hubbubd shutdown`, or choose \
+                 a different --data-dir or --pid-file",
         path.display()
     )
 }

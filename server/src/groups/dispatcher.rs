@@ -374,7 +374,10 @@ impl Dispatcher {
         let (Ok((envelope, message)), Some(channel)) =
             (envelope::decode::<Envelope>(job), &job.channel)
         else {
-            log::error!(group = &*group.key.1, job = id; "deleting a job with a corrupt database row");
+            log::error!(
+                group = &*group.key.1, job = id;
+                "deleting a job with a corrupt database row"
+            );
             let completion = Completion {
                 job: leased,
                 disposition: Disposition::Ack,

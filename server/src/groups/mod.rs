@@ -313,7 +313,10 @@ impl TaskContext {
                 .store
                 .transact_without_fsync(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
             for group in expired.await.unwrap_or_default() {
-                log::info!(group = group.name.as_str(), channel = group.pattern.as_str(); "deleted an unused group");
+                log::info!(
+                    group = group.name.as_str(), channel = group.pattern.as_str();
+                    "deleted an unused group"
+                );
                 self.engine.hints.broadcast(Hint::Groups);
             }
         }

@@ -102,7 +102,10 @@ impl TaskContext {
                 .iter()
                 .filter(|job| **job == StageOutcome::Discarded)
                 .count();
-            log::warn!(group = &*group.key.1, evicted = staged.len(), discarded; "a group has exceeded --max-job-bytes");
+            log::warn!(
+                group = &*group.key.1, evicted = staged.len(), discarded;
+                "a group has exceeded --max-job-bytes"
+            );
             self.engine
                 .hints
                 .broadcast(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));

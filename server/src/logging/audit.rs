@@ -52,8 +52,12 @@ pub(crate) fn login_failed(
         return;
     };
     log::warn!(
-        addr:% = client.ip(), account = account.unwrap_or("-"), method, protocol = client.format().name,
-        reason:% = error, suppressed;
+                addr:% = client.ip(),
+                account = account.unwrap_or("-"),
+                method,
+                protocol = client.format().name,
+                reason:% = error,
+                suppressed;
         "login failed"
     );
 }
@@ -62,5 +66,11 @@ pub(crate) fn login_failed(
 /// or closing a connection. Not rate-limited.
 pub(crate) fn access_changed(client: &Client, object: &str, change: &str) {
     let account = client.account();
-    log::info!(by = account.as_deref().unwrap_or("$operator"), addr:% = client.ip(), object, change; "access changed");
+    log::info!(
+        by = account.as_deref().unwrap_or("$operator"),
+        addr:% = client.ip(),
+        object,
+        change;
+        "access changed"
+    );
 }

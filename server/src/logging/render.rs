@@ -284,9 +284,10 @@ mod tests {
     #[test]
     fn renders_each_format() {
         let event = Event::parse(
-            &femme_line(
-                r#""client closed","client":"bob","reason":"slow consumer","bytes":8388608,"ok":true,"none":null"#,
-            ),
+            &femme_line(concat!(
+                r#""client closed","client":"bob","reason":"slow consumer","#,
+                r#""bytes":8388608,"ok":true,"none":null"#,
+            )),
             0,
         );
         assert_eq!(
@@ -313,12 +314,14 @@ mod tests {
         let event = Event::parse(&femme_line(message), 0);
         assert_eq!(
             event.render(TEXT),
-            "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d name=\"x\\ny z=\\\"1\\\" \\u007f\"\n"
+            "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d \
+                         name=\"x\\ny z=\\\"1\\\" \\u007f\"\n"
         );
         assert_eq!(
             event.render(JSON),
-            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\"name\":\"x\\ny \
-             z=\\\"1\\\" \\u007f\"}\n"
+            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\
+                         \"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\
+                         \"name\":\"x\\ny z=\\\"1\\\" \\u007f\"}\n"
         );
     }
 
@@ -330,7 +333,8 @@ mod tests {
         );
         assert_eq!(
             event.render(JSON),
-            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"real\",\"msg_\":\"forged\",\"level_\":\"error\",\"time_\":0}\n"
+            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"real\",\
+                         \"msg_\":\"forged\",\"level_\":\"error\",\"time_\":0}\n"
         );
     }
 
@@ -369,7 +373,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_become_one_safe_line(bytes in proptest::collection::vec(any::<u8>(), 0..200), at in any::<i64>()) {
+                fn any_bytes_become_one_safe_line(
+                    bytes in proptest::collection::vec(any::<u8>(), 0..200),
+                    at in any::<i64>(),
+                ) {
             for style in [TEXT, JSON] {
                 let line = Event::parse(&bytes, at).render(style);
                 let body = line.strip_suffix('\n').unwrap();
@@ -381,14 +388,20 @@ mod tests {
         }
 
         #[test]
-        fn any_event_becomes_one_safe_line(message in any::<String>(), key in any::<String>(), value in any::<String>()) {
-            let line = femme_line(&format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value)));
+                fn any_event_becomes_one_safe_line(
+                    message in any::<String>(),
+                    key in any::<String>(),
+                    value in any::<String>(),
+                ) {
+                    let rest = format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value));
+                    let line = femme_line(&rest);
             let json = Event::parse(&line, 0).render(JSON);
             let parsed: Value = serde_json::from_str(&json).unwrap();
             prop_assert_eq!(&parsed["msg"], &message);
             let text = Event::parse(&line, 0).render(TEXT);
             for line in [json, text] {
-                prop_assert!(!line.strip_suffix('\n').unwrap().chars().any(|ch| ch != '\t' && needs_escape(ch)));
+                                let body = line.strip_suffix('\n').unwrap();
+                                prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)));
             }
         }
     }

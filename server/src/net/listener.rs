@@ -153,7 +153,12 @@ impl Listener {
             } else {
                 "full"
             };
-            log::warn!(addr:% = addr, clients = writer.sockets.count(), suppressed; "client rejected: the server is {reason}");
+            log::warn!(
+                addr:% = addr,
+                clients = writer.sockets.count(),
+                suppressed;
+                "client rejected: the server is {reason}"
+            );
         }
 
         let reason = if is_low_on_memory {

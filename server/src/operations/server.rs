@@ -133,7 +133,10 @@ pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
         );
         return Err(ProtocolError::bad_argument(message));
     }
-    log::info!(by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64; "drain requested");
+    log::info!(
+        by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64;
+        "drain requested"
+    );
     call.server.request_drain(timeout);
     reply_done(format!("draining within {} ms", timeout.as_millis()))
 }

@@ -537,7 +537,13 @@ impl Services {
                 PendingKind::Request(_) => 0,
             };
             turn.consume_budget(PENDING_REPLY_COST + response_bytes);
-            let is_queued = matches!(&pending.kind, PendingKind::Request(Request { ticket: Some(ticket), .. }) if ticket.is_waiting());
+            let is_queued = match &pending.kind {
+                PendingKind::Request(request) => request
+                    .ticket
+                    .as_ref()
+                    .is_some_and(|ticket| ticket.is_waiting()),
+                PendingKind::ScatterGather(_) => false,
+            };
             Some((pending, is_queued))
         };
         // Remove the expired requests before replying to any of them. A reply cancels the request's

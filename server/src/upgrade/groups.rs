@@ -6,8 +6,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::migrate_stored_name;
 use hubbub_shared::protocol::event::Message;
-use hubbub_store::repository::groups;
-use hubbub_store::repository::queue::QueueId;
+use hubbub_store::repository::groups::{self, GroupId};
 use hubbub_store::{Error, Sql, Transaction};
 use std::collections::HashMap;
 
@@ -45,9 +44,12 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     import_owners(sql)
 }
 
-fn import_jobs(sql: &mut dyn Transaction, legacy_queue: i64, group: QueueId) -> Result<(), Error> {
-    let select = "SELECT place, attempt, message FROM legacy_job WHERE queue = $1 AND place > $2 ORDER BY \
-         place LIMIT $3";
+fn import_jobs(sql: &mut dyn Transaction, legacy_queue: i64, group: GroupId) -> Result<(), Error> {
+    // The column `place` orders the jobs of a queue.
+    let select = "SELECT place, attempt, message
+            FROM legacy_job
+            WHERE queue = $1 AND place > $2
+            ORDER BY place LIMIT $3";
     let mut after = -1_i64;
     loop {
         let rows = sql.query(select, &[&legacy_queue, &after, &PAGE_ROWS])?;

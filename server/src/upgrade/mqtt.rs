@@ -261,7 +261,12 @@ fn import_queued_message(
     let (headers, reply) = message
         .map(|message| (message.headers.as_json(), message.reply.as_deref()))
         .unwrap_or_default();
-    let metadata = json!({ "delivery": delivery, "is_released": is_released, "headers": headers, "reply": reply });
+    let metadata = json!({
+        "delivery": delivery,
+        "is_released": is_released,
+        "headers": headers,
+        "reply": reply,
+    });
     let (metadata, payload) = (
         metadata.to_string(),
         message.map(Message::to_bytes).unwrap_or_default(),

@@ -29,8 +29,9 @@ pub(crate) fn file_has_acl(directory: &Path) -> Result<bool, Error> {
     {
         return Ok(false);
     }
-    let select = "SELECT 1 FROM access WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' \
-         LIMIT 1";
+    let select = "SELECT 1
+            FROM access
+            WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' LIMIT 1";
     Ok(reader.query_opt(select, &[])?.is_some())
 }
 
@@ -164,6 +165,9 @@ fn copy(source: &Path, db_dir: &Path) -> anyhow::Result<()> {
         marker.set(Flag::HasAcl)?;
     }
     Marker::new(source).set_location(&Location::Shared(db_dir.canonicalize()?))?;
-    log::info!(from:% = source.display(), to:% = db_dir.display(); "copied the database; the original is no longer used");
+    log::info!(
+        from:% = source.display(), to:% = db_dir.display();
+        "copied the database; the original is no longer used"
+    );
     Ok(())
 }

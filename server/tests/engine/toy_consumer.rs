@@ -25,10 +25,8 @@ use std::time::Duration;
 
 /// Starts a server that has no listener and on which every channel is durable.
 fn start() -> (Server, Arc<Writer>) {
-    let (services, access) = (
-        Arc::<Services>::default(),
-        AccessControl::allow_all().into(),
-    );
+    let services = Arc::<Services>::default();
+    let access = AccessControl::allow_all().into();
     let cluster = ServerManager::new(
         "alpha",
         uuid::Uuid::now_v7(),
@@ -76,10 +74,8 @@ fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Messag
 #[test]
 fn task_publishes_and_reads_history_in_both_directions() {
     let (server, writer) = start();
-    let (name, login) = (
-        ClientName::parse("task").unwrap(),
-        server.access.login(Principal::Anonymous),
-    );
+    let name = ClientName::parse("task").unwrap();
+    let login = server.access.login(Principal::Anonymous);
     let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
     let publish = |channel: &str, message: &Message<'_>| {
         let mut turn = TurnContext::new(Now::read());

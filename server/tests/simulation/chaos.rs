@@ -149,14 +149,13 @@ impl World {
                     );
                 }
             }
-                        82..90 => self.send_from_random_client(plain, |world| {
-                            let service = world.pick(&SERVICES).unwrap_or("upper");
-                            let nonce = world.rng.u32(..);
-                            let ms = world.rng.u64(200..3_000);
-                            format!(
-                                r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{nonce}}}"#
-                            )
-                        }),
+            82..90 => self.send_from_random_client(plain, |world| {
+                let service = world.pick(&SERVICES).unwrap_or("upper");
+                let nonce = world.rng.u32(..);
+                let ms = world.rng.u64(200..3_000);
+                let data = format!(r#"{{"q":{nonce}}}"#);
+                format!(r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{data}"#)
+            }),
             _ => self.send_from_random_client(plain, |world| {
                 let channel = world.pick(&CHANNELS).unwrap_or("ops");
                 match world.rng.u32(0..6) {
@@ -244,7 +243,7 @@ impl World {
                 let both_directions = self.rng.bool();
                 trace!(
                     self,
-                    "link cut from {a} to {b}, both directions: {both_directions}"
+                    "network path cut from {a} to {b}, both directions: {both_directions}"
                 );
                 self.network.cut(a, b);
                 if both_directions {

@@ -99,7 +99,7 @@ impl World {
         );
         trace!(
             self,
-            "client {client_idx} receives {channel} {seq} of {origin}: {publisher} {n}"
+            "client {client_idx} receives seq {seq} from {origin} on {channel}: message {n} of publisher {publisher}"
         );
         let sim_client = &mut self.clients[client_idx];
         let last = sim_client

@@ -181,7 +181,8 @@ impl World {
         for _ in 0..count {
             let n = sim_client.published.entry(channel).or_default();
             *n += 1;
-            lines.push_str(&format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{{\"p\":{client_idx},\"n\":{n}}}}}\n"));
+            let data = format!(r#"{{"p":{client_idx},"n":{n}}}"#);
+            lines += &format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{data}}}\n");
         }
         self.send_lines(client_idx, &lines);
     }

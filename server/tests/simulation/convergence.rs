@@ -79,7 +79,7 @@ impl World {
                 || process.server.cluster.peers.all().len() != links.len()
             {
                 return Err(format!(
-                    "{name} has {} links to {} peers",
+                    "{name} has {} links but {} peers",
                     links.len(),
                     all.len() - 1
                 ));
@@ -409,8 +409,11 @@ impl World {
             let command_ids: Vec<u64> = offered
                 .iter()
                 .map(|service| {
-                    let q = self.rng.u32(..);
-                    self.send_command(prober, &format!(r#""op":"request","service":"{service}","timeout_ms":2000,"data":{{"q":{q}}}"#))
+                    let data = format!(r#"{{"q":{}}}"#, self.rng.u32(..));
+                    let command = format!(
+                        r#""op":"request","service":"{service}","timeout_ms":2000,"data":{data}"#
+                    );
+                    self.send_command(prober, &command)
                 })
                 .collect();
             self.run_for(SEC / 2);

@@ -215,12 +215,30 @@ mod tests {
 
     #[test]
     fn parses_all_standard_headers() {
-        let actions = json!([{"id": "a", "action": "http", "label": "Close it", "url": "https://door/1", "method": "PUT"}]);
-        let attachment = json!({"name": "door.jpg", "url": "https://hub/file/1.jpg", "type": "image/jpeg", "size": 7});
+        let actions = json!([{
+            "id": "a",
+            "action": "http",
+            "label": "Close it",
+            "url": "https://door/1",
+            "method": "PUT",
+        }]);
+        let attachment = json!({
+            "name": "door.jpg",
+            "url": "https://hub/file/1.jpg",
+            "type": "image/jpeg",
+            "size": 7,
+        });
         let headers = json!({
-            "title": "The \"door\"", "priority": "high", "tags": "warning, door,,", "click": "https://door",
-            "icon": "https://door/icon.png", "actions": actions.to_string(), "sequence": "door-1",
-            "content-type": "text/markdown; charset=utf-8", "attachment": attachment.to_string(), "branch": "main",
+            "title": "The \"door\"",
+            "priority": "high",
+            "tags": "warning, door,,",
+            "click": "https://door",
+            "icon": "https://door/icon.png",
+            "actions": actions.to_string(),
+            "sequence": "door-1",
+            "content-type": "text/markdown; charset=utf-8",
+            "attachment": attachment.to_string(),
+            "branch": "main",
         });
         let headers = Headers::trusted(Some(headers.to_string()));
         let notification = Notification::from_headers(&headers);

@@ -324,8 +324,9 @@ mod tests {
     /// Returns a sample message in which `replacement.0` is replaced with `replacement.1`.
     fn message_json(replacement: (&str, &str)) -> String {
         concat!(
-            r#"{"event":"message","channel":"ops.builds","from":"bob","seq":17,"origin":"alpha-1","#,
-            r#""at":"2026-05-01T09:30:00.123Z","id":"Ve5QRQ800H39","data":{"n":[1, "x"]},"via":"ops.*"}"#
+            r#"{"event":"message","channel":"ops.builds","from":"bob","seq":17,"#,
+            r#""origin":"alpha-1","at":"2026-05-01T09:30:00.123Z","id":"Ve5QRQ800H39","#,
+            r#""data":{"n":[1, "x"]},"via":"ops.*"}"#
         )
         .replace(replacement.0, replacement.1)
     }
@@ -401,10 +402,17 @@ mod tests {
     proptest! {
         /// If the fast path accepts a mutated message, serde must produce the same result.
         #[test]
-        fn fast_path_agrees_with_serde(at in 0usize..200, inserted in "[\\PC\t]{0,3}", deleted in 0usize..4) {
-            let line = message_json(("", ""));
-            let boundary = |at: usize| (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap();
-            let mutated = format!("{}{inserted}{}", &line[..boundary(at)], &line[boundary(at + deleted)..]);
+                fn fast_path_agrees_with_serde(
+                    at in 0usize..200,
+                    inserted in "[\\PC\t]{0,3}",
+                    deleted in 0usize..4,
+                ) {
+                    let line = message_json(("", ""));
+                    let boundary = |at: usize| {
+                        (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap()
+                    };
+                    let (head, tail) = (&line[..boundary(at)], &line[boundary(at + deleted)..]);
+                    let mutated = format!("{head}{inserted}{tail}");
             if let Some(message) = Message::parse_canonical(&mutated) {
                 let general = serde_json::from_str::<Message>(&mutated);
                 prop_assert_eq!(format!("{message:?}"), format!("{:?}", general.unwrap()));

@@ -145,7 +145,8 @@ impl Panel {
             let y = scale_y(10f64.powi(power));
             let _ = writeln!(
                 out,
-                "<path d=\"M{LEFT} {y:.1}H{}\" stroke=\"#dddddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
+                "<path d=\"M{LEFT} {y:.1}H{}\" stroke=\"#dddddd\"/>\
+                                 <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
                 WIDTH - RIGHT,
                 LEFT - 6.0,
                 y + 4.0,

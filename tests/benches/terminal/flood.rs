@@ -55,7 +55,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     let per_second = |count: u64| count as f64 / seconds;
     table.add("flood: actual messages per second", "", stats.rate());
     table.add(
-        "flood: marked frames per second",
+        "flood: synchronized screen updates per second",
         "",
         per_second(updates_after - updates_before),
     );

@@ -44,7 +44,7 @@ impl Table {
     pub(crate) fn print(&self) {
         println!(
             "{:<60}{:>7}{:>12}{:>12}{:>12}{:>12}",
-            "", "values", "least", "median", "p99", "most"
+            "", "samples", "min", "median", "p99", "max"
         );
         for row in &self.0 {
             let mut values = row.values.clone();
@@ -74,7 +74,7 @@ impl Table {
                 let verdict = if misses == 0 {
                     "met".into()
                 } else {
-                    format!("missed by {misses} of {}", values.len())
+                    format!("missed in {misses} of {} samples", values.len())
                 };
                 println!("  at most {target} {}: {verdict}", row.unit);
             }

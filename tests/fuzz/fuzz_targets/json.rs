@@ -1,3 +1,5 @@
+//! Fuzzes the native protocol's JSON lines encoding.
+
 #![no_main]
 
 use hubbub_shared::Encoding;

@@ -36,7 +36,8 @@ use uuid::Uuid;
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// A reply to `hello` for mock servers.
 pub const HELLO: &str = concat!(
-    r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","origin":"odd-1","version":"9","limits":{}}}"#,
+    r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","#,
+    r#""origin":"odd-1","version":"9","limits":{}}}"#,
     "\n"
 );
 

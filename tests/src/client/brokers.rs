@@ -220,7 +220,13 @@ impl Nats {
             info: Value::Null,
         };
         nats.next_info();
-        let options = json!({"verbose": false, "pedantic": false, "headers": true, "no_responders": true, "auth_token": token});
+        let options = json!({
+            "verbose": false,
+            "pedantic": false,
+            "headers": true,
+            "no_responders": true,
+            "auth_token": token,
+        });
         nats.socket.send(format!("CONNECT {options}\r\n"));
         nats
     }

@@ -112,7 +112,8 @@ impl Rule {
         let at_boundary = !is_alphanumeric(text.get(end));
         if self.whole_word {
             let before = start.checked_sub(1).and_then(|before| text.get(before));
-            let token_continues = matches!((text.get(end), text.get(end + 1)), (Some('.' | ':'), Some(c)) if c.is_alphanumeric());
+            let token_continues =
+                matches!(text.get(end), Some('.' | ':')) && is_alphanumeric(text.get(end + 1));
             at_boundary
                 && !token_continues
                 && !is_alphanumeric(before)
@@ -244,7 +245,8 @@ mod tests {
     proptest! {
         #[test]
         fn line_widths_are_preserved(text in "[ 0-9a-f:.\\-Tms\nµSatNov│]{0,200}") {
-            let widths = |text: &str| text.split('\n').map(|l| l.chars().count()).collect::<Vec<_>>();
+                        let width = |line: &str| line.chars().count();
+                        let widths = |text: &str| text.split('\n').map(width).collect::<Vec<_>>();
             prop_assert_eq!(widths(&normalize(&text)), widths(&text));
         }
 

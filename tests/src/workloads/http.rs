@@ -7,7 +7,7 @@ use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
-        name: "4 kB messages to 500 streams with 50 filters",
+        name: "4 kB messages to 500 streams that share 50 filters",
         limit: LATENCY_LIMIT,
         run: filtered_streams,
     },
@@ -17,7 +17,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: bulk,
     },
     Workload {
-        name: "escaped text to 500 streams with a filter each",
+        name: "escaped text to 500 streams, each with a different filter",
         limit: BULK_LATENCY_LIMIT,
         run: distinct_filters,
     },
@@ -27,12 +27,12 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: pipeline,
     },
     Workload {
-        name: "polls of 20 topics with full histories",
+        name: "polling 20 topics whose histories are full",
         limit: LATENCY_LIMIT,
         run: history_polls,
     },
     Workload {
-        name: "expanding templates, deep JSON and bodies of 1 MB",
+        name: "requests with expensive templates, deeply nested JSON or 1 MB bodies",
         limit: LATENCY_LIMIT,
         run: expensive_bodies,
     },

@@ -6,7 +6,7 @@ use crate::{Hub, noise};
 
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
-        name: "700 kB of binary data to 200 subscribers, QoS 0 and 1",
+        name: "700 kB of binary data to 200 subscribers, half at QoS 0 and half at QoS 1",
         limit: BULK_LATENCY_LIMIT,
         run: bulk,
     },
@@ -16,7 +16,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: burst,
     },
     Workload {
-        name: "500 wildcard filters over 5,000 retained messages",
+        name: "subscribing to 500 wildcard filters while 5,000 messages are retained",
         limit: LATENCY_LIMIT,
         run: retained,
     },

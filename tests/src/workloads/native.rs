@@ -6,7 +6,7 @@ use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
-        name: "renames, in 500 channels matched by 500 patterns",
+        name: "repeatedly renaming a client that is subscribed to 500 channels and 500 patterns",
         limit: LATENCY_LIMIT,
         run: renames,
     },
@@ -16,7 +16,8 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: list_channels,
     },
     Workload {
-        name: "listing channels and subscribers, with 1,000 patterns of 100 clients",
+        name: "listing channels and subscribers, \
+                       with 100 clients subscribed to 1,000 patterns each",
         limit: LATENCY_LIMIT,
         run: list_with_many_patterns,
     },
@@ -26,12 +27,12 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: list_services,
     },
     Workload {
-        name: "listing closed clients with a maximum-length pattern",
+        name: "listing closed clients, filtered by a maximum-length pattern",
         limit: LATENCY_LIMIT,
         run: list_closed_clients,
     },
     Workload {
-        name: "64 KiB of publishes to groups and patterns of 100 clients",
+        name: "64 KiB of publishes to 1,000 groups with 100 matching patterns each",
         limit: LATENCY_LIMIT,
         run: publish_to_groups,
     },
@@ -46,7 +47,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: bulk,
     },
     Workload {
-        name: "4 MB of escaped text to 256 groups",
+        name: "a message that is 4 MB after escaping, delivered to 256 groups",
         limit: LATENCY_LIMIT,
         run: escaped_payload,
     },
@@ -61,7 +62,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: subscribe_and_disconnect,
     },
     Workload {
-        name: "new channels under 16,000 patterns that almost match",
+        name: "publishing to new channels that 16,000 patterns almost match",
         limit: LATENCY_LIMIT,
         run: almost_matching_patterns,
     },
@@ -71,7 +72,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: new_channels,
     },
     Workload {
-        name: "heavy requests on every worker",
+        name: "CPU-heavy requests on every worker thread",
         limit: LATENCY_LIMIT,
         run: heavy_requests,
     },
@@ -387,8 +388,12 @@ fn new_channels(hub: &Hub, measure: Measure<'_>) {
             for (publisher_index, publisher) in publishers.iter_mut().enumerate() {
                 scope.spawn(move || {
                     for round in 0..20 {
-                        let line = |n| format!("{{\"op\":\"publish\",\"channel\":\"{publisher_index}.{round}.{n}\",\"data\":1}}\n");
-                        publisher.socket().send((0..10_000).map(line).collect::<String>());
+                        let line = |n| {
+                            let channel = format!("{publisher_index}.{round}.{n}");
+                            format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":1}}\n")
+                        };
+                        let lines: String = (0..10_000).map(line).collect();
+                        publisher.socket().send(lines);
                         publisher.call("ping").ok();
                     }
                 });
@@ -399,7 +404,13 @@ fn new_channels(hub: &Hub, measure: Measure<'_>) {
 
 fn heavy_requests(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 4);
-    let request = json!({"op": "request", "id": 1, "service": "fibonacci", "data": 300_000, "timeout_ms": 600_000});
+    let request = json!({
+        "op": "request",
+        "id": 1,
+        "service": "fibonacci",
+        "data": 300_000,
+        "timeout_ms": 600_000,
+    });
     measure(&mut || {
         for client in &mut clients {
             client.socket().send(format!("{request}\n").repeat(5));

@@ -21,12 +21,12 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: subscribe_and_disconnect,
     },
     Workload {
-        name: "escaped text to 4,000 subscriptions of four clients",
+        name: "escaped text to 4 clients with 1,000 identical subscriptions each",
         limit: BULK_LATENCY_LIMIT,
         run: duplicate_subscriptions,
     },
     Workload {
-        name: "2,800 unanswered requests with 1,000 subscriptions",
+        name: "2,800 requests without responders, from a client with 1,000 subscriptions",
         limit: LATENCY_LIMIT,
         run: requests,
     },

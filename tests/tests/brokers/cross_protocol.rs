@@ -43,7 +43,10 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
     mqtt.subscribe("a", QOS_0);
     nats.exchange("SUB a 1");
     let headers = json!({"title": "two\r\nlines", "no name": "x"});
-    native.call_json(json!({"op": "publish", "channel": "a", "data": {"n": 1}, "headers": headers, "reply": "b.c"})).ok();
+    let publish = json!({
+        "op": "publish", "channel": "a", "data": {"n": 1}, "headers": headers, "reply": "b.c",
+    });
+    native.call_json(publish).ok();
     assert_eq!(
         nats.exchange(""),
         r#"HMSG a 1 b.c 31 38|NATS/1.0|title: two  lines||{"n":1}"#

@@ -75,10 +75,24 @@ fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: 
     let mut input = client.stdin();
     // A message is printed as its topic, payload, QoS and retain flag. The number 135 is the reason
     // code Not Authorized. `session true` means that the client has resumed its session.
-    let expected_lines = "wrong password 135|denied 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
-         21 2 0|team/ask/t ? 0 0|team/answer 22 0 0|team/will gone 1 0|restart|session \
-         true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
-    for expected in expected_lines.split('|') {
+    let expected_lines = [
+        "wrong password 135",
+        "denied 135 135",
+        "team/state on 1 1",
+        "team/t 21 0 0",
+        "team/t 21 1 0",
+        "team/t 21 2 0",
+        "team/ask/t ? 0 0",
+        "team/answer 22 0 0",
+        "team/will gone 1 0",
+        "restart",
+        "session true",
+        "team/missed restart 1 0",
+        "kill",
+        "session true",
+        "team/missed kill 1 0",
+    ];
+    for expected in expected_lines {
         let Some(line) = client.line() else {
             panic!("{}", client.finish().stderr)
         };
@@ -97,7 +111,10 @@ fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: 
             .then_some(())
         });
         let headers = serde_json::json!({"mqtt-qos": "1"});
-        admin.call_json(serde_json::json!({"op": "publish", "channel": "team.missed", "data": line, "headers": headers})).ok();
+        let publish = serde_json::json!({
+            "op": "publish", "channel": "team.missed", "data": line, "headers": headers,
+        });
+        admin.call_json(publish).ok();
         // A native publish is acknowledged before the session's copy is stored.
         let has_queued_message = |session: &serde_json::Value| {
             session["expires_at"].is_string() && session["queued"] == 1
@@ -166,8 +183,8 @@ fn mosquitto_tools_complete_scenario() {
     );
     run_to_exit(cluster, 0, "mosquitto_pub -t team/state -m on -r -q 1").ok();
 
-    let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p --will-topic team/will \
-         --will-payload gone";
+    let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p \
+             --will-topic team/will --will-payload gone";
     let mut sensor = spawn(cluster, 1, line).unwrap();
     assert_eq!(sensor.expect_line(), ":on");
     let requester = spawn(cluster, 0, "mosquitto_rr -t team/ask -e team/answer -m ?").unwrap();

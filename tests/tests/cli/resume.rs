@@ -226,7 +226,7 @@ fn cursor_file_is_stored_in_xdg_state_directory() {
     let finished = start(&[]).finish();
     assert!(
         finished
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("neither XDG_STATE_HOME nor HOME")
     );
 }

@@ -1,6 +1,6 @@
 //! `hubbub sub`: output formats, exit conditions, groups and `--exec`.
 
-use crate::EXIT_SIGINT;
+use crate::{EXIT_SIGINT, EXIT_USAGE};
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{Value, json};
 
@@ -131,7 +131,8 @@ fn notification_fields_reach_exec_and_text_output() {
     let mut bob = hub.named(Encoding::Json, "bob");
     let attachment = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
     let headers = json!({
-        "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1", "attachment": attachment,
+                "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1",
+                "attachment": attachment,
     });
     bob.call_json(
         json!({"op": "publish", "channel": "ops", "data": "disk full", "headers": headers}),
@@ -181,10 +182,10 @@ fn since_sets_start_position_of_new_group() {
         assert_eq!(run(&["--exec", "cat", "--count", "1"]).ok(), job);
     }
 
-    assert!(run(&[]).failed(2).contains("requires --exec"));
+    assert!(run(&[]).failed(EXIT_USAGE).contains("requires --exec"));
     assert!(
         run(&["--exec", "cat", "--no-ack"])
-            .failed(2)
+            .failed(EXIT_USAGE)
             .contains("--no-ack")
     );
 }

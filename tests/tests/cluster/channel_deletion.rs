@@ -18,7 +18,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
             .clone()
     };
     for index in 0..3 {
-        wait::until("the channels", || {
+        wait::until("both channels to be listed", || {
             (channels(index).as_array().unwrap().len() == 2).then_some(())
         });
     }
@@ -32,7 +32,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
     bob.call("delete plans").ok();
     cluster.hub(2).process().resume();
     for index in 0..3 {
-        wait::until("the deletion", || {
+        wait::until("the deleted channel to disappear", || {
             let names: Vec<_> = channels(index)
                 .as_array()
                 .unwrap()
@@ -45,7 +45,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
 
     // A recreated channel inherits nothing from the deleted one.
     cluster.client(1, Encoding::Json).call("create plans").ok();
-    wait::until("the new channel", || {
+    wait::until("the recreated channel to be listed", || {
         (channels(2).as_array().unwrap().len() == 2).then_some(())
     });
     assert_eq!(

@@ -359,7 +359,9 @@ impl Clients {
             .filter(|line| !line.is_empty())
         {
             let object = parse_line(line);
-            let response = (object["event"] == "request").then(|| json!({"op": "respond", "request_id": object["request_id"], "data": object["data"]}));
+            let response = (object["event"] == "request").then(|| {
+                            json!({"op": "respond", "request_id": object["request_id"], "data": object["data"]})
+                        });
             let time = self.now();
             self.record(time, &Entry::Received { conn, object });
             if let Some(response) = response {
@@ -545,7 +547,12 @@ impl Clients {
             }
             Role::Caller if self.is_active => {
                 let service = if self.rng.bool() { "near" } else { "far" };
-                let request = json!({"op": "request", "service": service, "data": steps, "timeout_ms": REQUEST_TIMEOUT_MS});
+                let request = json!({
+                    "op": "request",
+                    "service": service,
+                    "data": steps,
+                    "timeout_ms": REQUEST_TIMEOUT_MS,
+                });
                 self.send(index, request);
                 self.rng.u64(20..200)
             }

@@ -194,7 +194,7 @@ impl DeliveryChecker {
                 SEQ_UNIQUE,
                 at,
                 format!(
-                    "{origin} {channel} {seq} identifies both message {previous} and message {id}"
+                    "seq {seq} of {origin} on {channel} identifies both messages {previous} and {id}"
                 ),
             );
         }

@@ -88,11 +88,12 @@ impl EventChecker {
                 };
                 let (client_server, opened) = (client.server, client.opened.as_secs_f64());
                 let label = format!(
-                    "client {client_conn} of server {client_server}, {id}, connected at {opened:.3} s"
+                    "client {client_conn} of server {client_server}, {id}, \
+                                     connected at {opened:.3} s"
                 );
                 match (client.closed, watcher.clients.get(id)) {
                     (None, None) if client.opened > since => {
-                        report(format!("missed the connect of {label}"))
+                        report(format!("missed the opened event of {label}"))
                     }
                     // A client that connected and disconnected while its server was unreachable
                     // need not be reported.
@@ -100,12 +101,14 @@ impl EventChecker {
                         if client.opened > since
                             && !history.was_disrupted(server, client_server, client.opened) =>
                     {
-                        report(format!("missed the connect of {label}"));
+                        report(format!("missed the opened event of {label}"));
                     }
-                    (None, Some(false)) => report(format!("saw a spurious disconnect of {label}")),
+                    (None, Some(false)) => {
+                        report(format!("saw a spurious closed event for {label}"))
+                    }
                     (Some(closed), Some(true)) => {
                         report(format!(
-                            "missed the disconnect at {:.3} s of {label}",
+                            "missed the closed event at {:.3} s of {label}",
                             closed.as_secs_f64()
                         ));
                     }

@@ -83,7 +83,7 @@ pub(crate) fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<Str
                 let extra: Vec<&String> = listed.difference(expected).collect();
                 let absent: Vec<&String> = expected.difference(listed).collect();
                 differences.push(format!(
-                    "{server} lists {list} with {extra:?} and without {absent:?}"
+                    "{server} lists {list}: extra {extra:?}, missing {absent:?}"
                 ));
             }
         };

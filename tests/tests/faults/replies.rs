@@ -247,7 +247,7 @@ impl ReplyChecker {
                 history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
             if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_paused {
                 let details = format!(
-                    "client {conn} sent {command} at {sent_at:.3?} and was closed without a reply"
+                    "client {conn} sent {command} at {sent_at:.3?}, but was disconnected before a reply"
                 );
                 violations.push(DRAIN_COMPLETES_REQUESTS, at, details);
             } else if command["op"] == "publish" {
@@ -281,7 +281,7 @@ impl ReplyChecker {
             .filter(|(_, id, _)| delivery.was_received(*id))
         {
             let details = format!(
-                "client {conn} was closed without a reply to message {id}, which was delivered"
+                "message {id} was delivered, but client {conn} was disconnected before the reply"
             );
             violations.push(ONE_REPLY, at, details);
         }

@@ -38,7 +38,9 @@ const INVALID: &[(Guarantee, &str)] = &[
     (guarantees::ONE_REPLY, r#"1 > {"op":"ping","id":9}"#),
     (
         guarantees::ONE_REPLY,
-        "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}",
+        r#"1 > {"op":"ping","id":9}
+               1 < {"re":9,"ok":{}}
+               1 < {"re":9,"ok":{}}"#,
     ),
     (
         guarantees::ORDER,
@@ -133,7 +135,9 @@ const INVALID: &[(Guarantee, &str)] = &[
     ),
     (
         guarantees::CLUSTER_EVENTS,
-        "open 3 0\n3 > {\"op\":\"hello\",\"id\":8}\n3 < {\"re\":8,\"ok\":{\"client_id\":\"u3\"}}",
+        r#"open 3 0
+                   3 > {"op":"hello","id":8}
+                   3 < {"re":8,"ok":{"client_id":"u3"}}"#,
     ),
     (guarantees::CLUSTER_DELIVERY, "publish 5 1"),
     (
@@ -142,28 +146,38 @@ const INVALID: &[(Guarantee, &str)] = &[
     ),
     (
         guarantees::LOSS_DETECTABLE,
-        "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < \
-         {\"re\":3,\"ok\":{}}\nfault Partition 1\n1 > \
-         {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n1 < \
-         {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhealed 1",
+        r#"open 3 1
+               3 > {"op":"subscribe","channel":"jobs","group":"g","id":3}
+               3 < {"re":3,"ok":{}}
+               fault Partition 1
+               1 > {"op":"publish","channel":"jobs","data":"5","id":5}
+               1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":1}}
+               healed 1"#,
     ),
     (
         guarantees::GROUP_AT_MOST_ONCE,
-        "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < \
-         {\"re\":3,\"ok\":{}}\nopen 4 1\n4 > \
-         {\"op\":\"subscribe\",\"channel\":\"*\",\"group\":\"g\",\"id\":4}\n4 < \
-         {\"re\":4,\"ok\":{}}\n1 > \
-         {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n1 < \
-         {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\ndeliver 3 5 \
-         1\ndeliver 4 5 1",
+        r#"open 3 1
+               3 > {"op":"subscribe","channel":"jobs","group":"g","id":3}
+               3 < {"re":3,"ok":{}}
+               open 4 1
+               4 > {"op":"subscribe","channel":"*","group":"g","id":4}
+               4 < {"re":4,"ok":{}}
+               1 > {"op":"publish","channel":"jobs","data":"5","id":5}
+               1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":1}}
+               deliver 3 5 1
+               deliver 4 5 1"#,
     ),
     (
         guarantees::SUBSCRIBE_DEADLINE,
-        "1 > {\"op\":\"subscribe\",\"channel\":\"x\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
+        r#"1 > {"op":"subscribe","channel":"x","id":8}
+               wait 20
+               1 < {"re":8,"ok":{}}"#,
     ),
     (
         guarantees::LIST_DEADLINE,
-        "1 > {\"op\":\"clients\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
+        r#"1 > {"op":"clients","id":8}
+               wait 20
+               1 < {"re":8,"ok":{}}"#,
     ),
     (
         guarantees::CLOSED_ONCE,
@@ -175,11 +189,23 @@ const INVALID: &[(Guarantee, &str)] = &[
 const VALID: &[&str] = &[
     "publish 5 1\ndeliver 2 5 1\npublish 6 2\ndeliver 2 6 2\nconverged\npublish 7 3\ndeliver 2 7 3",
     // The loss is detectable from a jump in `seq`, or from a notice.
-    "publish 5 1\ndeliver 2 5 1\nfault Partition 0\npublish 6 2\nhealed 0\npublish 7 3\ndeliver 2 \
-     7 3",
-    "fault Kill 0\npublish 5 1\nexited 0\nhealed 0\n2 < {\"event\":\"notice\",\"code\":\"gap\"}",
+    "publish 5 1
+         deliver 2 5 1
+         fault Partition 0
+         publish 6 2
+         healed 0
+         publish 7 3
+         deliver 2 7 3",
+    r#"fault Kill 0
+           publish 5 1
+           exited 0
+           healed 0
+           2 < {"event":"notice","code":"gap"}"#,
     "fault Kill 1\nend 2\npublish 5 1\nexited 1\nhealed 1",
-    "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2\npublish 5 1",
+    r#"fault Drain 1
+           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+           end 2
+           publish 5 1"#,
 ];
 
 fn parse_entries(line: &str) -> Vec<Entry> {
@@ -264,7 +290,7 @@ fn check(lines: &str) -> Checker {
     }
     for line in PRELUDE
         .lines()
-        .chain(lines.lines())
+        .chain(lines.lines().map(str::trim))
         .filter(|line| !line.is_empty())
     {
         if let Some(seconds) = line.strip_prefix("wait ") {

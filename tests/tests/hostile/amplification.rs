@@ -121,9 +121,12 @@ fn request_flood_is_rejected_at_limit() {
         let mut caller = hub.client(Encoding::Json);
         let payload = "x".repeat(1000);
         for _ in 0..3_000 {
-            caller.send_json(
-                json!({"op": "request", "service": "unresponsive", "data": payload, "timeout_ms": 600_000}),
-            );
+            caller.send_json(json!({
+                "op": "request",
+                "service": "unresponsive",
+                "data": payload,
+                "timeout_ms": 600_000,
+            }));
         }
         let rejected = std::iter::repeat_with(|| caller.reply("request")).take(1_900);
         for reply in rejected {
@@ -133,7 +136,7 @@ fn request_flood_is_rejected_at_limit() {
         let open = hub.stat("requests_open");
         assert!(
             (100..=1_100).contains(&open),
-            "{open} pending requests of 1 kB with a limit of 1 MiB"
+            "{open} requests of 1 kB each are pending, but the limit is 1 MiB in total"
         );
         // Other clients have their own quota.
         hub.client(Encoding::Json).call("request echo hi").ok();

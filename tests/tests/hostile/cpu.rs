@@ -6,7 +6,8 @@ use serde_json::json;
 use std::time::Instant;
 
 /// The most expensive request allowed: the 1,000,000th Fibonacci number.
-const HEAVY_REQUEST: &str = "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":3600000}\n";
+const HEAVY_REQUEST: &str = "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\
+                             \"data\":1000000,\"timeout_ms\":3600000}\n";
 
 #[test]
 fn light_requests_overtake_running_heavy_request() {
@@ -44,7 +45,13 @@ fn light_requests_overtake_running_heavy_request() {
 
 /// Checks that a heavy request from another client is served before the attacker's backlog.
 fn assert_overtakes_backlog(hub: &Hub) {
-    let request = json!({"op": "request", "id": 1, "service": "fibonacci", "data": 5000, "timeout_ms": 3_600_000});
+    let request = json!({
+        "op": "request",
+        "id": 1,
+        "service": "fibonacci",
+        "data": 5000,
+        "timeout_ms": 3_600_000,
+    });
     // Use a raw socket, because the harness's client cannot parse a number this large.
     let mut socket = hub.socket();
     socket.send(format!("{request}\n"));

@@ -70,7 +70,10 @@ fn fill_output_queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
         attacker.call(&format!("subscribe queue.{round}.{c}")).ok();
     }
     let payload = "x".repeat(60_000);
-    let publish = |n| json!({"op": "publish", "channel": format!("queue.{round}.{}", n % 40), "data": payload});
+    let publish = |n| {
+        let channel = format!("queue.{round}.{}", n % 40);
+        json!({"op": "publish", "channel": channel, "data": payload})
+    };
     let rejections = count_rejections(&mut hub.client(Encoding::Json), (0..5_000).map(publish));
     (attackers, rejections)
 }
@@ -119,7 +122,10 @@ fn hoard_channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     let mut writer = hub.client(Encoding::Json);
     let payload = "x".repeat(500);
-    let publish = |n| json!({"op": "publish", "channel": format!("a.a.a.a.a.a.a.a.r{round}.{n}"), "data": payload});
+    let publish = |n| {
+        let channel = format!("a.a.a.a.a.a.a.a.r{round}.{n}");
+        json!({"op": "publish", "channel": channel, "data": payload})
+    };
     let rejections = count_rejections(&mut writer, (0..100_000).map(publish));
     (vec![reader, writer], rejections)
 }

@@ -46,7 +46,7 @@ fn server_suspension_does_not_trigger_heartbeat_timeout() {
     let _ = client.socket().line_within(Duration::from_millis(4500));
     assert!(
         paused.elapsed() >= Duration::from_secs(3),
-        "the pause must exceed three heartbeats"
+        "the pause must last at least three heartbeat intervals"
     );
     hub.process().resume();
     client.call("ping").ok();

@@ -142,7 +142,10 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
         |program: &mut Program| serde_json::from_str::<Value>(&program.expect_line()).unwrap();
     assert_eq!(next(&mut ntfy)["event"], "open");
 
-    native.feed("{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n");
+    native.feed(
+        "{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n\
+             {\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n",
+    );
     // `re` is the `id` of the command that the reply belongs to.
     assert_eq!(next(&mut native)["re"], 1);
     let mut frames = [next(&mut native), next(&mut native)];

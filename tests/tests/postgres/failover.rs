@@ -255,7 +255,7 @@ fn caches_reload_after_failover_despite_equal_versions() {
     let mut operator = alpha.operator();
     let mut reply_contains =
         |line: &str, text: &str| operator.call(line).raw_json().to_string().contains(text);
-    wait::until("the topics", || {
+    wait::until("the channel topics to be reloaded", || {
         (reply_contains("channels", "about-survivor") && !reply_contains("channels", "about-lost"))
             .then_some(())
     });

@@ -24,9 +24,11 @@ fn publish_is_atomic_with_application_transaction() {
             reader.call(&format!("subscribe {channel}"));
         }
         let update_order = |state: &str, commit_or_rollback: &str| {
+            let headers = r#"{"title": "Shop"}"#;
             let sql = format!(
                 "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
-                 SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{{\"title\": \"Shop\"}}'); {commit_or_rollback}"
+                             SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{headers}');
+                             {commit_or_rollback}"
             );
             pg.sql(&url, &sql);
         };

@@ -278,7 +278,7 @@ fn errors_have_code_and_explanation(encoding: Encoding) {
         let last = reply.lines().last().unwrap();
         if !last.starts_with(&format!("error {code}: ")) || !last.contains(expected_text) {
             failures.push(format!(
-                "{}: {last}, not {code} with {expected_text:?}",
+                "{}: got {last}; expected {code} with {expected_text:?}",
                 line.chars().take(40).collect::<String>()
             ));
         }

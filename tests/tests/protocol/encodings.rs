@@ -398,6 +398,6 @@ fn text_encoding_escapes_control_characters() {
         let raw = line
             .chars()
             .find(|c| control_chars.contains(c) && *c != '\t');
-        assert_eq!(raw, None, "a raw {raw:?} in {line:?}");
+        assert_eq!(raw, None, "unescaped {raw:?} in {line:?}");
     }
 }

@@ -58,8 +58,15 @@ fn id_must_be_short_string_or_number() {
 fn command_without_id_gets_reply_only_on_error() {
     let hub = Hub::start();
     let mut socket = hub.socket();
-    socket.send("{\"op\":\"name\",\"name\":\"quiet\"}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n");
-    socket.send("{\"op\":\"whois\",\"name\":\"nobody\"}\n{\"op\":\"whoami\",\"id\":null}\n{\"op\":\"whoami\",\"id\":7}\n");
+    socket.send(
+        "{\"op\":\"name\",\"name\":\"quiet\"}\n\
+             {\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n",
+    );
+    socket.send(
+        "{\"op\":\"whois\",\"name\":\"nobody\"}\n\
+             {\"op\":\"whoami\",\"id\":null}\n\
+             {\"op\":\"whoami\",\"id\":7}\n",
+    );
     let error = socket.expect_line();
     assert!(
         error.starts_with(r#"{"re":null,"error":{"code":"no-such-client","message":"#),

@@ -48,7 +48,7 @@ fn names_are_exclusive_and_case_insensitive(encoding: Encoding) {
     assert_eq!(
         bob.call("name BOB").ok(),
         "name BOB",
-        "the owner can change the case"
+        "the owner can change the name's capitalization"
     );
     assert!(eve.call("msg bob hi").ok().starts_with("sent to "));
     assert!(bob.line().ends_with("> hi"));

@@ -196,8 +196,10 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(storage: &Storage) 
     storage.sql(&format!(
         "UPDATE attachment SET created_ms = created_ms - 604800000 WHERE name = '{expired}'"
     ));
+    // State 0 means that the attachment is still being written.
     storage.sql(&format!(
-        "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0 WHERE name = '{incomplete}'"
+        "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0
+             WHERE name = '{incomplete}'"
     ));
     assert_eq!(
         names.each_ref().map(|name| download(&hub, name).is_some()),

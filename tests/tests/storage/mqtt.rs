@@ -341,7 +341,7 @@ fn packet_id_of_failed_publish_is_never_stored() {
         // removed. Such an ID would remain if the server crashed or the client disconnected in
         // between.
         storage.sql(
-            "CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END",
+            "CREATE TRIGGER retain BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END",
         );
         fail_inserts(&storage, table);
 

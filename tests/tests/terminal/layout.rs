@@ -53,7 +53,9 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     );
     publish(
         ann,
-        json!({"build": 512, "branch": "release-4.2", "passed": true, "failed": [], "took_s": 81.4}),
+        json!({
+            "build": 512, "branch": "release-4.2", "passed": true, "failed": [], "took_s": 81.4,
+        }),
     );
     publish(eve, json!("bob: is that yours?"));
     bob.type_line("/me looks");
@@ -269,7 +271,9 @@ fn documentation_screenshot_is_current() {
     publish(ann, json!("4.2 is tagged, the build is running"));
     publish(
         build,
-        json!({"build": 512, "branch": "release-4.2", "passed": true, "tests": 4031, "took_s": 81.4}),
+        json!({
+            "build": 512, "branch": "release-4.2", "passed": true, "tests": 4031, "took_s": 81.4,
+        }),
     );
     publish(
         carol,

@@ -117,7 +117,7 @@ fn mismatched_key_fails_startup_but_expired_certificate_does_not() {
 
     let expire =
         |params: &mut rcgen::CertificateParams| params.not_after = rcgen::date_time_ymd(2020, 1, 1);
-    let (certificate, key) = authority.issue_with("late", &["localhost"], expire);
+    let (certificate, key) = authority.issue_with("expired", &["localhost"], expire);
     let hub = hub::builder()
         .args(certificate_args(&certificate, &key))
         .start();

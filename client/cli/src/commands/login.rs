@@ -56,8 +56,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
             .await?
     };
     let Some(account) = client.account() else {
-        let message = "cannot save the operator token, which changes whenever the server starts; create an \
-             account with hubbub account add NAME --admin";
+        let message = "cannot save the operator token, which changes whenever the server starts; \
+                           create an account with hubbub account add NAME --admin";
         return Err(Failure::usage(message));
     };
 

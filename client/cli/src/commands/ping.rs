@@ -16,10 +16,12 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Args)]
 pub(crate) struct PingArgs {
     /// Number of round trips
-    #[arg(long, short = 'c', value_name = "N", default_value = "4", value_parser = parse_positive::<NonZeroU64>)]
+    #[arg(long, short = 'c', value_name = "N", default_value = "4")]
+    #[arg(value_parser = parse_positive::<NonZeroU64>)]
     count: NonZeroU64,
     /// Delay between round trips
-    #[arg(long, short = 'i', value_name = "DURATION", default_value = "250ms", value_parser = parse_duration)]
+    #[arg(long, short = 'i', value_name = "DURATION", default_value = "250ms")]
+    #[arg(value_parser = parse_duration)]
     interval: Duration,
 }
 

@@ -122,7 +122,8 @@ struct BenchArgs {
     #[arg(long, value_name = "NAME", default_value = "echo")]
     service: String,
     /// Length of TEXT in bytes
-    #[arg(long, value_name = "B", default_value = "32", value_parser = clap::value_parser!(u64).range(0..=MAX_SIZE))]
+    #[arg(long, value_name = "B", default_value = "32")]
+    #[arg(value_parser = clap::value_parser!(u64).range(0..=MAX_SIZE))]
     size: u64,
 }
 

@@ -47,8 +47,9 @@ fn clients_are_listed_with_their_servers() {
         let row = |name: &str, server: &str| {
             format!(
                 concat!(
-                    r#"{{"client_id":"c","name":"{}","ip":"::1","port":1,"connected_at":"T","duration_s":1,"#,
-                    r#""server":"{}","encoding":"json","channels":["ops"],"welcome":null}}"#
+                    r#"{{"client_id":"c","name":"{}","ip":"::1","port":1,"connected_at":"T","#,
+                    r#""duration_s":1,"server":"{}","encoding":"json","channels":["ops"],"#,
+                    r#""welcome":null}}"#
                 ),
                 name, server
             )

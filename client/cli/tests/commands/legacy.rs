@@ -63,6 +63,7 @@ fn framed(json: &str) -> Vec<u8> {
 
 /// The 121,212th Fibonacci number, computed by repeated addition.
 static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
+    // Numbers are stored as digits ("limbs") in this base, least significant first.
     const LIMB: u64 = 1_000_000_000_000_000_000;
     let (mut current, mut next) = (vec![0_u64], vec![1_u64]);
     for _ in 0..121_212 {

@@ -112,7 +112,10 @@ fn find_divisor(n: u64) -> u64 {
 fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
     // Montgomery multiplication computes a·b / 2^64 mod n without a division. The extra factor of
     // 2^-64 does not affect the algorithm.
-    let mut inverse = n; // n⁻¹ mod 2^64 by Newton's method: each round doubles the correct bits, starting from 3
+    //
+    // Compute n⁻¹ mod 2^64 by Newton's method. The initial value has 3 correct bits, and each round
+    // doubles that number.
+    let mut inverse = n;
     for _ in 0..5 {
         inverse = inverse.wrapping_mul(2_u64.wrapping_sub(n.wrapping_mul(inverse)));
     }

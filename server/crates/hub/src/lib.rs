@@ -280,8 +280,11 @@ impl Hub {
                 .try_acquire(turn.now.instant)
             {
                 log::info!(
-                    client = info.name.as_str(), addr:% = client.addr, encoding = info.encoding.as_str(),
-                    reason = description.as_str(), suppressed;
+                    client = info.name.as_str(),
+                    addr:% = client.addr,
+                    encoding = info.encoding.as_str(),
+                    reason = description.as_str(),
+                    suppressed;
                     "closed a client that exceeded a limit"
                 );
             }
@@ -293,9 +296,14 @@ impl Hub {
         }
         if suppressed.is_some() {
             log::debug!(
-                client = info.name.as_str(), id = info.client_id.as_str(), addr:% = client.addr,
-                encoding = info.encoding.as_str(), seconds = info.duration_s, reason = description.as_str(),
-                messages_in = info.messages_in, messages_out = info.messages_out;
+                client = info.name.as_str(),
+                id = info.client_id.as_str(),
+                addr:% = client.addr,
+                encoding = info.encoding.as_str(),
+                seconds = info.duration_s,
+                reason = description.as_str(),
+                messages_in = info.messages_in,
+                messages_out = info.messages_out;
                 "client closed"
             );
         }

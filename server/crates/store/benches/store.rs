@@ -146,7 +146,7 @@ fn main() {
         (Durability::Sync, 100, 200),
         (Durability::Sync, 1000, 200),
     ] {
-        let name = format!("append {batch} over 100 channels, {durability:?}");
+        let name = format!("append {batch} across 100 channels, {durability:?}");
         measure(
             &name,
             batch,
@@ -161,7 +161,7 @@ fn main() {
         (1000, 1, 50),
         (100_000, 1, 3),
     ] {
-        let name = format!("save {count} new of 100 in {channels} channels");
+        let name = format!("save {count} to each of {channels} channels");
         let prepare = || {
             let mut publisher = Publisher::new(channels);
             publisher.save(if channels > 1000 { 1 } else { 100 });
@@ -186,7 +186,7 @@ fn main() {
         (publisher.database.reader().unwrap(), publisher)
     };
     measure(
-        "read all of 1,000,000 channels",
+        "list 1,000,000 channels",
         1_000_000,
         3,
         prepare,
@@ -221,7 +221,7 @@ fn main() {
         query(&|name| name == "builds.7", 100),
     );
     measure(
-        "read the newest 100 of a channel",
+        "read the newest 100 messages of a channel",
         100,
         1000,
         prepare,
@@ -235,7 +235,7 @@ fn main() {
         },
     );
     measure(
-        "replay 1000 of 1000 channels",
+        "replay 1000 messages across 1000 channels",
         1000,
         100,
         prepare,
@@ -247,7 +247,7 @@ fn main() {
         },
     );
     measure(
-        "replay 100 of one channel among 1000",
+        "replay 100 messages of one channel in 1000",
         100,
         100,
         prepare,

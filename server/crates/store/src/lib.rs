@@ -18,12 +18,14 @@
 //! let mut database = Sqlite::open(dir.path())?;
 //! let mut transaction = database.begin(Durability::Sync, &[])?;
 //! let hlc = hubbub_shared::message::id::MessageId::hlc_at(now_ms);
-//! let record = Record { hlc, at_ms: now_ms, from: "ann", payload: Payload::Text("hello"), ..Record::default() };
+//! let payload = Payload::Text("hello");
+//! let record = Record { hlc, at_ms: now_ms, from: "ann", payload, ..Record::default() };
 //! let seq = transaction.append("ops", 0, &record)?;
 //! transaction.commit()?;
 //!
 //! let page = history::newest(&mut *database.reader()?, "ops", HlcRange::ALL, 10, 1 << 20)?;
-//! assert_eq!(page.iter().map(|(_, record)| record.payload.to_str()).collect::<Vec<_>>(), ["hello"]);
+//! let texts: Vec<_> = page.iter().map(|(_, record)| record.payload.to_str()).collect();
+//! assert_eq!(texts, ["hello"]);
 //! # assert_eq!(seq, 1);
 //! # Ok(())
 //! # }

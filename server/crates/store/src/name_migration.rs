@@ -103,12 +103,17 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
             // channels.
             while new.contains('%') && !used_names.insert(scoped_name(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
-                log::warn!(old = old, new = new.as_str(); "renamed a channel because its converted name is already in use");
+                log::warn!(
+                    old = old, new = new.as_str();
+                    "renamed a channel because its converted name is already in use"
+                );
                 // If this is the `channel` table, copy the ACL rules so that the renamed channel's
                 // history stays protected.
-                let copy_rules =
-                    "INSERT INTO acl_rule SELECT who, $1, access, account FROM acl_rule WHERE subject = $2
-                    ON CONFLICT DO NOTHING";
+                let copy_rules = "INSERT INTO acl_rule
+                                        SELECT who, $1, access, account
+                                        FROM acl_rule
+                                        WHERE subject = $2
+                                        ON CONFLICT DO NOTHING";
                 if column.select == COLUMNS[0].select {
                     sql.execute(copy_rules, &[&new, &old])?;
                 }

@@ -13,8 +13,9 @@ macro_rules! select_messages {
         concat!(
             "SELECT (SELECT name FROM channel WHERE id = message.channel), ",
             is_live!(),
-            ", place, server, seq, (SELECT name FROM origin WHERE id = message.origin), at_ms, sender, is_json, payload,
-                payload_bytes, headers, reply FROM "
+            ", place, server, seq, (SELECT name FROM origin WHERE id = message.origin),
+                            at_ms, sender, is_json, payload, payload_bytes, headers, reply
+                        FROM "
         )
     };
 }

@@ -85,8 +85,9 @@ fn history_view_is_readable_with_sqlite3() {
             ),
         ]
     );
-    let plan = "EXPLAIN QUERY PLAN SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT \
-         9";
+    // The column `place` holds a message's hybrid logical clock (HLC) value.
+    let plan = "EXPLAIN QUERY PLAN
+            SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
     let plan = sqlite3(&path, plan).join("\n");
     assert!(
         plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"),
@@ -163,8 +164,8 @@ fn check_reports_contents_of_open_database() {
     assert_eq!(
         report.inconsistencies,
         [
-            "dev has 0 messages of 0 bytes, but counts 1 of 6",
-            "ops has 1 messages of 10 bytes, but counts 2 of 29"
+            "dev has 0 messages of 0 bytes, but its counters say 1 messages of 6 bytes",
+            "ops has 1 messages of 10 bytes, but its counters say 2 messages of 29 bytes"
         ]
     );
     drop(database);

@@ -11,7 +11,9 @@ use hubbub_store::{
 };
 
 const NOW_MS: i64 = 1_797_532_800_000;
-const TEXT: &str = "0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
+/// A payload of 100 bytes.
+const TEXT: &str = "01234567890123456789012345678901234567890123456789\
+                    01234567890123456789012345678901234567890123456789";
 
 /// Returns the `n`th message across all channels, with sequence number `seq`.
 fn record(n: u64, seq: u64) -> Record<'static> {

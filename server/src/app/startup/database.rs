@@ -173,9 +173,8 @@ fn prepare(
     postgres: Option<&PostgresUrl>,
     description: String,
 ) -> anyhow::Result<OpenDatabase> {
-    let (marker, add_recovery_hint) = (Marker::new(db_dir), |error| {
-        with_recovery_hint(error, db_dir, postgres)
-    });
+    let marker = Marker::new(db_dir);
+    let add_recovery_hint = |error| with_recovery_hint(error, db_dir, postgres);
     let marker_context = || format!("cannot use {}", marker.path().display());
     upgrade::run(&mut *database).map_err(add_recovery_hint)?;
 
@@ -206,7 +205,10 @@ fn import_attachments(database: &mut dyn Database, directory: &Path) {
     match upgrade::import_files(database, directory) {
         Ok(0) => {}
         Ok(files) => {
-            log::info!(files = files, from:% = directory.join("files").display(); "imported attachments");
+            log::info!(
+                files = files, from:% = directory.join("files").display();
+                "imported attachments"
+            );
         }
         Err(error) => {
             log::error!("{error:#}; the remaining attachments will be imported at the next start")

@@ -175,7 +175,10 @@ impl RuntimeDir {
         }
         let path = self.0.join(&entry.file_name);
         let skip = |reason: String| {
-            log::debug!(file:% = path.display(), reason; "ignoring a file in the runtime directory");
+            log::debug!(
+                file:% = path.display(), reason;
+                "ignoring a file in the runtime directory"
+            );
             None
         };
         let file = match open(&path) {

@@ -38,7 +38,10 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
             } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed))
                 > LINK_TIMEOUT.as_millis() as u64
             {
-                log::warn!(server = &*peer.name; "no heartbeat for {} s; replacing the link", LINK_TIMEOUT.as_secs());
+                log::warn!(
+                    server = &*peer.name;
+                    "no heartbeat for {} s; replacing the link", LINK_TIMEOUT.as_secs()
+                );
                 peer.close();
             }
         }

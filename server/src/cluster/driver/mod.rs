@@ -162,7 +162,10 @@ impl Driver {
                         }
                     }
                     Err(e) => {
-                        log::warn!(join = host_and_port.as_str(), error:% = e; "cannot resolve join address")
+                        log::warn!(
+                            join = host_and_port.as_str(), error:% = e;
+                            "cannot resolve join address"
+                        )
                     }
                 }
                 rt::sleep(backoff.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
@@ -303,7 +306,10 @@ impl Driver {
                 break;
             }
             if rt::timeout_at(deadline, link_closed).await.is_none() {
-                log::warn!(remaining = self.links.lock().len(); "timed out waiting for links to close");
+                log::warn!(
+                    remaining = self.links.lock().len();
+                    "timed out waiting for links to close"
+                );
                 break;
             }
         }
@@ -369,7 +375,10 @@ impl Driver {
         {
             *last_warning = Some(now.instant);
             let interval_s = WARNING_INTERVAL.as_secs();
-            log::warn!(from:% = from; "{warning}; further occurrences are logged at debug level for {interval_s} s");
+            log::warn!(
+                from:% = from;
+                "{warning}; further occurrences are logged at debug level for {interval_s} s"
+            );
         } else {
             log::debug!(from:% = from, error:% = error; "rejected a packet");
         }
@@ -400,7 +409,10 @@ impl Driver {
                 let Some(peer) = self.link(link) else {
                     return;
                 };
-                log::info!(server = &*peer.name, addr:% = peer.member.peer_addr; "link established");
+                log::info!(
+                    server = &*peer.name, addr:% = peer.member.peer_addr;
+                    "link established"
+                );
                 peers.activate(hub, &peer, turn);
                 link::spawn_backlog_task(self, &peer);
             }
@@ -420,7 +432,10 @@ impl Driver {
             }
             Effect::MemberUp(member) => {
                 let (name, origin) = (member.name.as_str(), member.origin());
-                log::info!(server = name, addr:% = member.peer_addr, pid = member.pid; "server joined");
+                log::info!(
+                    server = name, addr:% = member.peer_addr, pid = member.pid;
+                    "server joined"
+                );
                 hub.publish_sys_event_for(
                     name,
                     &SysEvent::ServerJoined {

@@ -387,10 +387,8 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let (channel, from) = (reader.channel()?, reader.name()?);
     let at_ms = i64::from_be_bytes(reader.array()?);
     let first_seq = u64::from_be_bytes(reader.array()?);
-    let (hlc, server) = (
-        u64::from_be_bytes(reader.array()?),
-        u16::from_be_bytes(reader.array()?),
-    );
+    let hlc = u64::from_be_bytes(reader.array()?);
+    let server = u16::from_be_bytes(reader.array()?);
     let first_id = MessageId { hlc, server };
     let previous_position = if first_id.position().is_some() {
         u64::from_be_bytes(reader.array()?)
@@ -422,15 +420,9 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
 
     let mut keys = Vec::new();
     while flags & HAS_KEYS != 0 && !reader.rest.is_empty() {
-        let (index, count) = (
-            u32::from_be_bytes(reader.array()?),
-            u32::from_be_bytes(reader.array()?),
-        );
-        let (index, count, number) = (
-            index as usize,
-            count as usize,
-            u64::from_be_bytes(reader.array()?),
-        );
+        let index = u32::from_be_bytes(reader.array()?) as usize;
+        let count = u32::from_be_bytes(reader.array()?) as usize;
+        let number = u64::from_be_bytes(reader.array()?);
         if index.checked_add(count).is_none_or(|end| end > items.len()) {
             return Err("idempotency key range out of bounds");
         }
@@ -460,10 +452,8 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
 
 fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
     let mut reader = Reader { rest: body };
-    let (id, timeout_ms) = (
-        u64::from_be_bytes(reader.array()?),
-        u64::from_be_bytes(reader.array()?),
-    );
+    let id = u64::from_be_bytes(reader.array()?);
+    let timeout_ms = u64::from_be_bytes(reader.array()?);
     let (service, from) = (reader.channel()?, reader.name()?);
     let flags = reader.byte()?;
     let payload = reader.payload(flags)?;

@@ -100,7 +100,10 @@ pub async fn accept(
 ) -> Option<(Session, Socket, Vec<u8>)> {
     let (me, is_local) = (driver.me(), is_local(&socket));
     if !is_local && !driver.keys.has_secret() {
-        log::debug!(addr:% = addr; "rejected a link from another host: this server has no cluster secret");
+        log::debug!(
+            addr:% = addr;
+            "rejected a link from another host: this server has no cluster secret"
+        );
         return None;
     }
 
@@ -137,8 +140,10 @@ pub async fn accept(
 
 /// Returns `true` if both ends of the connection have loopback addresses.
 fn is_local(socket: &Socket) -> bool {
-    let addrs = (socket.get_ref().local_addr(), socket.get_ref().peer_addr());
-    matches!(addrs, (Ok(local), Ok(remote)) if local.ip().to_canonical().is_loopback() && remote.ip().to_canonical().is_loopback())
+    let is_loopback = |addr: io::Result<SocketAddr>| {
+        addr.is_ok_and(|addr| addr.ip().to_canonical().is_loopback())
+    };
+    is_loopback(socket.get_ref().local_addr()) && is_loopback(socket.get_ref().peer_addr())
 }
 
 /// The byte stream of a link, encrypted unless both ends are on the same host.

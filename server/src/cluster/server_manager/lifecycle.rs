@@ -145,7 +145,10 @@ impl ServerManager {
                 return;
             }
             if rt::timeout_at(deadline, changed).await.is_none() {
-                log::info!(linked = peers.len(), missing:? = missing; "not all peers are linked yet");
+                log::info!(
+                    linked = peers.len(), missing:? = missing;
+                    "not all peers are linked yet"
+                );
                 self.started_without_all_links
                     .store(true, Ordering::Relaxed);
                 return;

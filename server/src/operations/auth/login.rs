@@ -155,8 +155,8 @@ impl Server {
             .filter(is_certificate_holder)
             .map(Account::id);
         let Some(account) = account else {
-            let message = "the certificate names no account, or predates the deletion of an account of this \
-                 name";
+            let message = "the certificate names no account, or predates the deletion of an \
+                                       account of this name";
             let error = ProtocolError::new(Code::NotAllowed, message);
             audit::login_failed(client, "certificate", Some(&name), &error);
             return false;

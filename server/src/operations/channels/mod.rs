@@ -325,12 +325,17 @@ impl super::Server {
 }
 
 fn parse_group_name(text: &str) -> Result<Arc<str>> {
-    ClientName::parse(text).map(|name| name.shared()).map_err(|_| {
+    let invalid_name = |_| {
         let message = format!(
             "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ \
-             - .", quote(text));
+                 - .",
+            quote(text)
+        );
         ProtocolError::new(Code::BadName, message)
-    })
+    };
+    ClientName::parse(text)
+        .map(|name| name.shared())
+        .map_err(invalid_name)
 }
 
 pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {

@@ -117,7 +117,7 @@ fn is_within_quota(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) 
 fn over_quota(to: &str) -> ProtocolError {
     let message = format!(
         "{to} is offline, and this exceeds the quota for offline messages \
-         ({MAX_PER_CONVERSATION} of {MAX_BYTES} bytes each); publish it to a channel"
+         ({MAX_PER_CONVERSATION} messages of {MAX_BYTES} bytes each); publish it to a channel"
     );
     ProtocolError::new(Code::TooMany, message)
 }

@@ -74,8 +74,8 @@ impl Server {
 
     /// Returns the quotas on a group's dead letters. Up to two apply:
     ///
-    /// - If the owner may only read the group's channels, all such groups of that owner share one
-    ///   small quota.
+    /// - If the owner cannot write to the group's channels, the group shares one small quota with
+    ///   that owner's other read-only groups.
     /// - Groups with the same name share a dead-letter channel. Each owner is limited to a share of
     ///   that channel's retention, so that it cannot evict the dead letters of the other owners.
     pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {

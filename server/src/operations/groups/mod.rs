@@ -143,8 +143,8 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
                     hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn)
                 }
                 Err(_) => {
-                    let message = "the database has not stored this acknowledgment yet; the server will \
-                         retry, but the message may be redelivered";
+                    let message = "the database has not stored this acknowledgment yet; the \
+                                                       server will retry, but the message may be redelivered";
                     hub.send_error(
                         &client,
                         id.as_deref(),

@@ -24,6 +24,7 @@ use hubbub_store::repository::channels;
 use hubbub_store::repository::mqtt::sessions::{self, Change, Fence};
 use hubbub_store::repository::queue::{self, Lease};
 use hubbub_store::{self as store, Error, Transaction, WriteIntent};
+use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -137,8 +138,7 @@ impl DurableBatch {
         self,
         job: Option<Lease>,
         server: &Server,
-    ) -> impl std::future::Future<Output = Result<Option<PublishOutcome>, ProtocolError>> + Send + 'static
-    {
+    ) -> impl Future<Output = Result<Option<PublishOutcome>, ProtocolError>> + Send + 'static {
         let (sender, receiver) = async_channel::bounded(1);
         let submitted = DurableBatch {
             job,

@@ -66,14 +66,24 @@ impl WriteOp for PublishIncoming {
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Timestamp::from_unix_ms(Now::read().unix_ms);
         batches.clear();
-        transaction.take_incoming(&names, PublishIncoming::MAX_MESSAGES, MAX_BYTES, &mut |name, record| {
+        let mut add_batch = |name: &str, record: Record<'_>| {
             let channel = channels.iter().find(|channel| *channel.name == *name);
             let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
-                return log::warn!(channel = name; "dropping a message in hubbub.incoming: invalid sender");
+                log::warn!(channel = name; "dropping a message in hubbub.incoming: invalid sender");
+                return;
             };
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
-            batches.push(DurableBatch::new(channel, &publisher, &from, &[to_item(&record)], Vec::new(), at));
-        })?;
+            let items = [to_item(&record)];
+            batches.push(DurableBatch::new(
+                channel,
+                &publisher,
+                &from,
+                &items,
+                Vec::new(),
+                at,
+            ));
+        };
+        transaction.take_incoming(&names, Self::MAX_MESSAGES, MAX_BYTES, &mut add_batch)?;
         batches
             .iter_mut()
             .try_for_each(|batch| batch.write(transaction, hub))

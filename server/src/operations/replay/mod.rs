@@ -559,7 +559,8 @@ impl Replay {
         }
         // The time within a message id can be ahead of the wall clock, so also filter by the
         // message's timestamp.
-        if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str())
+        if let ReplayStart::At(at_ms) = self.start
+            && *message.at < *Timestamp::from_unix_ms(at_ms).as_str()
         {
             return false;
         }

@@ -11,13 +11,15 @@ use std::io::Write;
 use std::sync::{LazyLock, OnceLock};
 
 /// Blocks all cross-origin resources except images in messages.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' \
-     http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors \
-     'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    connect-src 'self'; img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; \
+    form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
     ($($name:literal)*) => {
-        const FILES: &[(&str, &[u8])] = &[$(($name, include_bytes!(concat!("../../../web/", $name)))),*];
+                const FILES: &[(&str, &[u8])] = &[
+                    $(($name, include_bytes!(concat!("../../../web/", $name)))),*
+                ];
     };
 }
 

@@ -221,7 +221,10 @@ impl PersistentConnection {
             return self.reject(&error, turn);
         }
 
-        log::info!(by = self.client.name().as_str(), addr:% = self.client.addr; "shutdown requested");
+        log::info!(
+            by = self.client.name().as_str(), addr:% = self.client.addr;
+            "shutdown requested"
+        );
         self.send_response(response_type, "null", turn);
         server.request_drain(DEFAULT_DRAIN_TIMEOUT);
     }

@@ -179,6 +179,11 @@ impl Outbound {
 }
 
 impl Session {
+    /// Returns `true` if the session is stored in the database, and outlives its connection.
+    pub(super) fn is_persistent(&self) -> bool {
+        self.fence.is_some()
+    }
+
     /// Adds a subscription, or replaces the one with the same filter text. `check_quota` is called
     /// only for a new subscription, and can reject it.
     pub(super) fn subscribe(
@@ -266,7 +271,7 @@ impl Session {
                 acl: ReadFilter::new(&self.server.access, &self.client, &pattern),
                 group: Mutex::default(),
                 uses_shared_encoding: filter.qos() == 0 && has_no_size_limit,
-                is_indexed: self.fence.is_some() && group.is_none(),
+                is_indexed: self.is_persistent() && group.is_none(),
             };
             Subscription {
                 group: group.clone(),
@@ -457,7 +462,7 @@ impl Session {
             self.write_publish(encoding, entry.delivery, channel, item, turn);
             return;
         }
-        if self.fence.is_none()
+        if !self.is_persistent()
             && entry.group.is_none()
             && !outbound.queue.has_unsent()
             && self.can_send(outbound)
@@ -510,7 +515,7 @@ impl Session {
 
         turn.congested |= bytes > max / 2;
         turn.consume_budget(MESSAGE_COST / 4 + item.payload.len());
-        if self.fence.is_some() && entry.delivery.qos > 0 {
+        if self.is_persistent() && entry.delivery.qos > 0 {
             let at = turn.now.instant
                 + if entry.hold.is_some() {
                     ACK_WAIT
@@ -663,7 +668,7 @@ impl Session {
     }
 
     fn schedule_save(&self, outbound: &mut Outbound, at: Instant) {
-        if self.fence.is_some() && outbound.save_at.is_none_or(|scheduled| at < scheduled) {
+        if self.is_persistent() && outbound.save_at.is_none_or(|scheduled| at < scheduled) {
             outbound.save_at = Some(at);
             self.buffer.schedule(self.key, at);
         }

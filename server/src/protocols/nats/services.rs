@@ -19,7 +19,10 @@ pub(super) const ERROR_HEADER: &str = "Nats-Service-Error";
 /// requests themselves, so the hub omits their services from discovery.
 pub(super) const SERVICE_DESCRIPTION: &str = "a NATS service";
 /// The reply to every JetStream request, using nats-server's error codes.
-pub(super) const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has durable channels instead"}}"#;
+pub(super) const NO_JETSTREAM_REPLY: &str = concat!(
+    r#"{"error":{"code":503,"err_code":10076,"description":"#,
+    r#""JetStream not enabled: this server is Hubbub, which has durable channels instead"}}"#,
+);
 
 /// The destination of a reply that the hub generates for a NATS request.
 ///
@@ -125,7 +128,8 @@ impl ReplyTarget {
                 reply["endpoints"] = json!([{
                     "name": name, "subject": subject, "queue_group": "q", "last_error": "",
                     "num_requests": service.requests, "num_errors": service.errors,
-                    "average_processing_time": median_ns, "processing_time": median_ns.saturating_mul(service.requests),
+                                        "average_processing_time": median_ns,
+                                        "processing_time": median_ns.saturating_mul(service.requests),
                 }]);
             }
             self.push_reply(Ok(Payload::Text(&reply.to_string())), out);

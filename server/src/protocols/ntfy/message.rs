@@ -41,7 +41,9 @@ pub(crate) struct JsonEvent<'a> {
 struct Content<'a> {
     /// The type of the event. `gap` means that messages may be missing, and `error` means that the
     /// stream is ending early.
-    #[schemars(extend("enum" = ["message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"]))]
+    #[schemars(extend("enum" = [
+            "message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"
+        ]))]
     event: &'a str,
     /// The channel. In `open` and `keepalive` events, it lists the stream's channels, separated by
     /// commas. In `gap` and `error` events, it is empty.

@@ -417,8 +417,8 @@ fn parse_since(
                 at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)))
             }
             _ => {
-                let message = "since must be all, none, a message id, a Unix time in seconds, or a duration \
-                     such as 10m";
+                let message = "since must be all, none, a message id, a Unix time in seconds, or a \
+                                               duration such as 10m";
                 return Err(HttpError::new(40008, message));
             }
         },

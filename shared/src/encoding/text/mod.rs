@@ -629,7 +629,10 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 in_flight,
             } in &list.groups
             {
-                rows.row(&format!("{group} channel={channel} members={members} waiting={waiting} in_flight={in_flight}"));
+                rows.row(&format!(
+                    "{group} channel={channel} members={members} waiting={waiting} \
+                                     in_flight={in_flight}"
+                ));
             }
             with_omission_notes(pluralize(list.groups.len(), "group"), false, &list.missing)
         }

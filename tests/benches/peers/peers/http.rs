@@ -58,7 +58,8 @@ pub(super) const NCHAN_WEBSOCKET: Peer = Peer {
 const SSE_REQUEST: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
 
 /// The part of a WebSocket upgrade request that follows the path.
-pub(super) const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+pub(super) const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\n\
+    Upgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 /// Configures nginx with one worker, because servers get one core. The access log is off, because

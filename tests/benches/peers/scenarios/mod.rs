@@ -412,7 +412,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         kind: Kind::ManyClients { clients: 10_000 },
         rows: rows![
             "crowd-connect" "10,000 clients connect and subscribe" Millis "client",
-            "crowd-memory" "memory per idle connection, with 10,000" Kib "",
+            "crowd-memory" "memory per connection, 10,000 idle clients" Kib "",
             "crowd-reach" "one message to 10,000 subscribers" Millis "delivery"
         ],
         slow: false,
@@ -539,7 +539,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         kind: Kind::ManyClients { clients: 10_000 },
         rows: rows![
             "http-crowd-connect" "opening 10,000 streams" Millis "stream",
-            "http-crowd-memory" "memory per idle stream, with 10,000" Kib "",
+            "http-crowd-memory" "memory per stream, 10,000 idle streams" Kib "",
             "http-crowd-reach" "one message to 10,000 streams" Millis "delivery"
         ],
         slow: false,

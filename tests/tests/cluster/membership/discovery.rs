@@ -119,7 +119,7 @@ fn join_target_may_start_later() {
         .peer_listen(addr)
         .start();
     report_time(
-        "join of a late server",
+        "join of a server that starts late",
         wait_converged(&[&alpha, &beta], DEFAULT_TIMEOUT),
     );
 }

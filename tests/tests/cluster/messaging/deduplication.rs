@@ -89,7 +89,8 @@ fn retry_on_another_server_is_deduplicated() {
     let mut reader = cluster.client(2, Encoding::Json);
     reader.call("subscribe ops").ok();
     let publish = |data: u64, repeat: bool| -> Value {
-        json!({"op": "publish", "channel": "ops", "data": data, "once": format!("k{data}"), "repeat": repeat})
+        let key = format!("k{data}");
+        json!({"op": "publish", "channel": "ops", "data": data, "once": key, "repeat": repeat})
     };
     let mut first = cluster.client(0, Encoding::Json);
     let receipts: Vec<Value> = (1..=3)

@@ -222,7 +222,11 @@ fn payloads_headers_and_reply_channel_arrive_unchanged() {
     for data in payloads {
         let headers = json!({"kind": "ci", "Ünï": "a\nb", "empty": ""});
         let sent = json!({
-            "op": "publish", "channel": "odd", "data": data, "headers": headers, "reply": "odd.answers",
+            "op": "publish",
+            "channel": "odd",
+            "data": data,
+            "headers": headers,
+            "reply": "odd.answers",
         });
         ann.call_json(sent).ok();
         for client in [&mut json, &mut frame] {
@@ -349,7 +353,7 @@ fn forwarding_stops_after_last_unsubscribe() {
     let unwanted_bytes = bytes_received() - before;
     assert!(
         unwanted_bytes < PAYLOAD_LEN as u64 / 2,
-        "{unwanted_bytes} bytes were forwarded without subscribers"
+        "{unwanted_bytes} bytes were forwarded to a server that has no subscribers"
     );
     for reader in &mut readers {
         reader.assert_no_events();

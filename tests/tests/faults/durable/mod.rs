@@ -111,7 +111,7 @@ fn run(store: Backend) {
 
         let faults = || {
             let has_started = |kind: &_| recorder.checker().acknowledged_count(*kind) > 0;
-            wait::until("an item of every kind", || {
+            wait::until("an item of every kind to be acknowledged", || {
                 KINDS.iter().all(has_started).then_some(())
             });
             rig.inject(&plan, &recorder);
@@ -122,7 +122,7 @@ fn run(store: Backend) {
         let mut checker = recorder.checker();
         let counts = KINDS.map(|kind| (kind, checker.acknowledged_count(kind)));
         println!(
-            "{store:?}, round {round} ended at {:.1?}: {counts:?}; {} in memory",
+            "{store:?}, round {round} ended at {:.1?}: {counts:?}; {} items in memory",
             recorder.started.elapsed(),
             checker.len()
         );

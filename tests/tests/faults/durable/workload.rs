@@ -238,7 +238,7 @@ impl<'a> Workload<'a> {
                 .for_each(|id| self.recorder.record(Observation::Acknowledged(kind, id))),
             Err(error) => self
                 .recorder
-                .log(format_args!("in doubt: {sent:?}: {error}")),
+                .log(format_args!("outcome unknown for {sent:?}: {error}")),
         }
     }
 

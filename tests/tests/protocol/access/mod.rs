@@ -64,7 +64,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
 fn session_command_permissions(command: &str) -> (&'static str, &'static str) {
     match command {
         "quiet" => ("off", "anonymous reader writer admin"),
-        "password" => ("too-short", "none"),
+        "password" => ("too-short", "nobody"),
         _ => ("", "anonymous reader writer admin"),
     }
 }
@@ -469,7 +469,7 @@ fn message_rate_is_limited_per_user() {
     let mut other = hub.client(Encoding::Text);
     let is_limited =
         (0..99).any(|_| other.call("request echo hi").lines()[0].starts_with("error rate-limited"));
-    assert!(is_limited, "clients of one address share the limit");
+    assert!(is_limited, "clients with the same address share the limit");
 }
 
 #[test]
@@ -540,7 +540,7 @@ fn offline_messages_are_delivered_on_login() {
     assert_eq!(
         admin.call("msg reader@nowhere hi").code(),
         "no-such-client",
-        "the reader is online"
+        "the server suffix must match while the recipient is online"
     );
     logged_in(&hub, Encoding::Text, "reader").assert_no_events();
     assert_eq!(admin.call("msg nobody hi").code(), "no-such-client");

@@ -246,7 +246,7 @@ fn overlapping_patterns_deliver_one_copy(encoding: Encoding) {
         assert_eq!(
             event.json.get("via"),
             None,
-            "the exact subscription matched"
+            "the exact subscription should take precedence"
         );
     }
 

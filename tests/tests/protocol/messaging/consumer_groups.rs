@@ -76,7 +76,10 @@ fn in_flight_limit_caps_deliveries(encoding: Encoding) {
         ["1", "2", "3"]
     );
     let groups = hub.client(Encoding::Json).call("groups").json().clone();
-    let row = json!({"group": "workers", "channel": "jobs.*", "members": 1, "waiting": 2, "in_flight": 3});
+    let row = json!({
+        "group": "workers", "channel": "jobs.*",
+        "members": 1, "waiting": 2, "in_flight": 3,
+    });
     assert_eq!(groups, json!({ "groups": [row] }));
 
     member.call(&format!("ack {}", jobs[1].0)).ok();

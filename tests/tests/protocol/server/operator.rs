@@ -148,7 +148,7 @@ fn drain_delivers_acknowledged_messages() {
     }
     assert!(
         acknowledged > 0 && received >= acknowledged,
-        "{received} of {acknowledged} acknowledged"
+        "received {received} of {acknowledged} acknowledged messages"
     );
 }
 

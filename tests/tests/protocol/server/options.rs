@@ -217,7 +217,11 @@ fn port_in_use_is_reported() {
 
     let hub = Hub::start();
     let (code, _, err) = run(&["--listen", &hub.addr().to_string()]);
-    assert_eq!(code, Some(1), "bound to the port of another hub: {err}");
+    assert_eq!(
+        code,
+        Some(1),
+        "must not bind to the port of another hub: {err}"
+    );
 }
 
 #[test]

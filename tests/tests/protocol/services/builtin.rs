@@ -267,6 +267,6 @@ fn greedy_client_does_not_starve_others() {
     }
     assert!(
         hub.stat("requests_open") > 50,
-        "the greedy client's requests are still queued"
+        "the greedy client's requests should still be queued"
     );
 }

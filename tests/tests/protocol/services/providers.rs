@@ -127,7 +127,7 @@ fn provider_disconnect_fails_pending_requests(encoding: Encoding) {
     assert_eq!(
         client.call("request work again").code(),
         "no-responders",
-        "the service had a provider earlier"
+        "a service remains known after its last provider disconnects"
     );
     assert_eq!(
         client.call("request never.offered").code(),
@@ -295,7 +295,12 @@ fn json_passes_through_service_unchanged() {
             (event.get("data"), event.get("from")),
             (&data, &json!("bob"))
         );
-        provider.call_json(json!({"op": "respond", "request_id": event.get("request_id"), "data": {"got": data}})).ok();
+        let response = json!({
+            "op": "respond",
+            "request_id": event.get("request_id"),
+            "data": {"got": data},
+        });
+        provider.call_json(response).ok();
         assert_eq!(
             client.reply("request").json(),
             &json!({"data": {"got": data}})
@@ -366,7 +371,9 @@ fn requests_complete_out_of_order() {
     provider.call("serve work").ok();
     let mut client = hub.client(Encoding::Json);
     client.socket().send(
-        "{\"op\":\"request\",\"id\":\"first\",\"service\":\"work\",\"data\":1}\n{\"op\":\"request\",\"id\":\"second\",\"service\":\"work\",\"data\":2}\n{\"op\":\"ping\",\"id\":\"third\"}\n",
+        "{\"op\":\"request\",\"id\":\"first\",\"service\":\"work\",\"data\":1}\n\
+                 {\"op\":\"request\",\"id\":\"second\",\"service\":\"work\",\"data\":2}\n\
+                 {\"op\":\"ping\",\"id\":\"third\"}\n",
     );
     assert!(
         client

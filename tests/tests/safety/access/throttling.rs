@@ -183,7 +183,7 @@ fn burst_from_many_addresses_is_throttled_and_logged() {
         .filter_map(|socket| (http::read(socket).status == 401).then_some(()))
         .count();
     assert!((50..140).contains(&hashed), "{hashed}");
-    wait::until("a line for each failure", || {
+    wait::until("a log entry for each failure", || {
         (log_entries(&hub, "login failed").len() == 150).then_some(())
     });
 }

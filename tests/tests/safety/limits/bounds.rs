@@ -96,7 +96,10 @@ fn message_larger_than_outbox_after_escaping_is_rejected() {
     let data = "\x7f".repeat(40_000);
 
     let mut sender = hub.operator();
-    let imported = json!({"channel": "ops", "from": "a", "seq": 1, "origin": "a", "at": "2020-01-01T00:00:00.000Z", "data": data});
+    let imported = json!({
+        "channel": "ops", "from": "a", "seq": 1, "origin": "a",
+        "at": "2020-01-01T00:00:00.000Z", "data": data,
+    });
     for command in [
         json!({"op": "publish", "channel": "ops", "data": data}),
         json!({"op": "publish", "channel": "ops", "data": 1, "headers": {"title": data}}),
@@ -276,7 +279,8 @@ fn long_headers_are_parsed_once_for_all_filters() {
     let hub = Hub::start();
     let mut publisher = hub.client(Encoding::Json);
     let mut measure_publishes = |title: &str| {
-        let command = json!({"op": "publish", "channel": "ops", "data": title, "headers": {"title": title, "tags": "a,\n".repeat(200_000)}});
+        let headers = json!({"title": title, "tags": "a,\n".repeat(200_000)});
+        let command = json!({"op": "publish", "channel": "ops", "data": title, "headers": headers});
         let before = hub.process().cpu_time();
         for _ in 0..10 {
             publisher.call_json(command.clone()).ok();

@@ -342,7 +342,14 @@ fn pipelined_lines_are_retried_in_order_and_stored_once(storage: &Storage) {
 
 fn failed_publish_blocks_ordered_client_until_resumed(storage: &Storage) {
     let hub = storage.hub().args(["--keep", "orders=1d"]).start();
-    let publish = |n: u32, resume: bool| json!({"op": "publish", "channel": "orders", "data": n, "once": format!("k{n}"), "resume": resume});
+    // After a failed publish, an `ordered` client's durable publishes are rejected until it sends
+    // one with `resume` set.
+    let publish = |n: u32, resume: bool| {
+        json!({
+            "op": "publish", "channel": "orders", "data": n,
+            "once": format!("k{n}"), "resume": resume,
+        })
+    };
     let (mut ordered, mut other) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
     ordered
         .call_json(json!({"op": "hello", "ordered": true}))

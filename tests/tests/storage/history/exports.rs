@@ -108,7 +108,10 @@ fn invalid_import_is_rejected_with_line_numbers(storage: &Storage) {
     let hub = storage.hub().start();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("wrong.jsonl");
-    let valid = r#"{"channel":"ops","from":"bob","seq":1,"origin":"a-1","at":"2026-05-01T09:30:00.000Z","data":1}"#;
+    let valid = concat!(
+        r#"{"channel":"ops","from":"bob","seq":1,"origin":"a-1","#,
+        r#""at":"2026-05-01T09:30:00.000Z","data":1}"#,
+    );
     for (from, to, code, expected) in [
         ("{", "", 2, "line 1 of "),
         ("2026-05", "2081-01", 1, "in the future"),

@@ -75,7 +75,10 @@ fn history_entry_matches_message_event(storage: &Storage) {
     let mut client = hub.named(Encoding::Json, "bob");
     client.call_json(json!({"op": "hello", "ids": true})).ok();
     client.call("subscribe ops").ok();
-    let publish = json!({"op": "publish", "channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
+    let publish = json!({
+        "op": "publish", "channel": "ops", "data": {"a": [1]},
+        "headers": {"k": "v"}, "reply": "r",
+    });
     client.call_json(publish).ok();
     let mut event = client.event().json;
     event.as_object_mut().unwrap().remove("event");

@@ -382,7 +382,7 @@ fn group_cannot_evict_dead_letters_of_same_named_group(storage: &Storage) {
     assert_eq!(
         senders,
         ["eve", "eve", "bob"],
-        "eve is limited to a quarter of the channel"
+        "eve's dead letters may use only a quarter of the channel's size limit"
     );
     hub.wait_for_log("dead-letter quota");
 }
@@ -468,8 +468,8 @@ fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
             "the group has exceeded its quota of waiting jobs"
         );
     }
-    let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) GROUP BY name ORDER BY \
-         name";
+    let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) \
+                       GROUP BY name ORDER BY name";
     assert_eq!(storage.sql(waiting), ["idle|3", "workers|8"]);
 }
 
@@ -495,7 +495,8 @@ fn legacy_queues_of_several_servers_are_merged(storage: &Storage) {
     ] {
         storage.sql(&format!(
             "INSERT INTO legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
-            SELECT {values} FROM message WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
+                         SELECT {values} FROM message
+                         WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
         ));
     }
     storage.sql(&format!(

@@ -168,7 +168,10 @@ fn ban_deletes_schedules_permanently(storage: &Storage) {
 fn anonymous_quota_usage_survives_restart(storage: &Storage) {
     let schedule = |hub: &Hub, key: u8| {
         let data = "x".repeat(1_000_000);
-        let command = json!({"op": "schedule", "channel": "ops", "key": key.to_string(), "at": "1h", "data": data});
+        let command = json!({
+            "op": "schedule", "channel": "ops", "key": key.to_string(),
+            "at": "1h", "data": data,
+        });
         hub.client(Encoding::Json).call_json(command)
     };
     let hub = storage.hub().start();

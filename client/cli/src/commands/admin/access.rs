@@ -29,7 +29,8 @@ pub(crate) struct AccessArgs {
     #[arg(long = "as", value_name = "NAME")]
     account: Option<String>,
     /// Check whether an account can read or write a subject, and show the deciding rule
-    #[arg(long, num_args = 3, value_names = ["NAME", "read|write", "SUBJECT"], conflicts_with = "account")]
+    #[arg(long, num_args = 3, value_names = ["NAME", "read|write", "SUBJECT"])]
+    #[arg(conflicts_with = "account")]
     check: Vec<String>,
 }
 
@@ -239,7 +240,9 @@ mod tests {
                 {"name": "bob", "role": "user", "password": true},
                 {"name": "deploy", "role": "user", "password": false},
             ],
-            "tokens": [{"id": "3f9c", "account": "deploy", "label": "ci", "can": ["write=builds.>"]}],
+                        "tokens": [
+                            {"id": "3f9c", "account": "deploy", "label": "ci", "can": ["write=builds.>"]},
+                        ],
             "rules": [
                 {"who": "deploy", "access": "write", "subject": "builds.>"},
                 {"who": "everyone", "access": "read", "subject": "status"},

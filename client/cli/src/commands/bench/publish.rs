@@ -50,10 +50,12 @@ pub(super) struct PubArgs {
     #[arg(long, value_name = "B", default_value = "128", value_parser = parse_size)]
     size: usize,
     /// Number of publishers, each with its own connection
-    #[arg(long, value_name = "P", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    #[arg(long, value_name = "P", default_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     pubs: u64,
     /// Number of subscribers, each with its own connection; each receives all messages
-    #[arg(long, value_name = "S", default_value = "0", value_parser = clap::value_parser!(u64).range(0..=MAX_CLIENTS))]
+    #[arg(long, value_name = "S", default_value = "0")]
+    #[arg(value_parser = clap::value_parser!(u64).range(0..=MAX_CLIENTS))]
     subs: u64,
     /// Total messages per second across all publishers [default: unlimited]
     #[arg(long, value_name = "R", value_parser = parse_count)]
@@ -245,8 +247,11 @@ async fn wait_for_window(
             limit = capacity => return Ok(limit),
             event = events.next().fuse() => check_event(event)?,
             _ = timeout => {
-                let (size, waited) = (window_size(&bench.args), humantime::format_duration(bench.idle_timeout));
-                let message = format!("a subscriber received none of the {size} messages in flight within {waited}");
+                                let size = window_size(&bench.args);
+                                let waited = humantime::format_duration(bench.idle_timeout);
+                                let message = format!(
+                                    "a subscriber received none of the {size} messages in flight within {waited}"
+                                );
                 return Err(Failure::new(Exit::Rejected, message));
             }
         }

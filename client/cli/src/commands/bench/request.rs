@@ -48,10 +48,12 @@ pub(super) struct RequestArgs {
     #[arg(long, value_name = "B", default_value = "128", value_parser = parse_size)]
     size: usize,
     /// Number of callers, each with its own connection
-    #[arg(long, value_name = "C", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    #[arg(long, value_name = "C", default_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     callers: u64,
     /// Concurrent requests per caller
-    #[arg(long, value_name = "F", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    #[arg(long, value_name = "F", default_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=100_000))]
     in_flight: u64,
     /// Total requests per second across all callers [default: unlimited]
     #[arg(long, value_name = "R", value_parser = parse_count)]

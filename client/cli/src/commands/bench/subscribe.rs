@@ -33,7 +33,8 @@ pub(super) struct SubArgs {
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
     msgs: u64,
     /// Number of subscribers, each with its own connection
-    #[arg(long, value_name = "S", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    #[arg(long, value_name = "S", default_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     subs: u64,
 }
 

@@ -59,7 +59,8 @@ pub(crate) struct PubArgs {
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
     /// Add a header (repeatable)
-    #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| parse_header(&text)))]
+    #[arg(long = "header", short = 'H', value_name = "K=V")]
+    #[arg(value_parser = free_text().try_map(|text| parse_header(&text)))]
     headers: Vec<(String, String)>,
     /// Attach a file, or `-` for standard input. TEXT defaults to the file name
     #[arg(long, value_name = "PATH")]
@@ -77,8 +78,8 @@ pub(crate) struct PubArgs {
     #[arg(long, short = 'i', value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
     /// Schedule the message for a local time, such as 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'
-    #[arg(long, value_name = "TIME", value_parser = schedules::parse_at, conflicts_with_all = ["count", "interval"])]
-    #[arg(group = "later")]
+    #[arg(long, value_name = "TIME", value_parser = schedules::parse_at)]
+    #[arg(conflicts_with_all = ["count", "interval"], group = "later")]
     at: Option<ScheduleTime>,
     /// Schedule the message after a delay, such as 20m or 'two hours'
     #[arg(long = "in", value_name = "DURATION", value_parser = parse_delay)]

@@ -94,7 +94,8 @@ pub(crate) struct SubArgs {
     #[arg(long, requires = "exec", requires = "group")]
     no_ack: bool,
     /// Maximum number of concurrent commands; only 1 preserves message order
-    #[arg(long, value_name = "N", default_value = "1", requires = "exec", value_parser = parse_positive::<NonZeroUsize>)]
+    #[arg(long, value_name = "N", default_value = "1", requires = "exec")]
+    #[arg(value_parser = parse_positive::<NonZeroUsize>)]
     parallel: NonZeroUsize,
 }
 

@@ -56,7 +56,8 @@ Each client uses one connection at a time. The server accepts up to --max-client
 closes further ones without a response; these requests count as failed.")]
 pub(super) struct BusyArgs {
     /// Number of clients
-    #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    #[arg(long, value_name = "N", default_value = "100")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     clients: u64,
     /// Run each client in a separate process
     #[arg(long)]
@@ -329,8 +330,14 @@ impl Report {
     }
 
     fn json(&self) -> Value {
-        let baselines = BASELINES
-            .map(|(label, seconds)| json!({ "what": label, "clients": BASELINE_CLIENTS, "requests": BASELINE_CLIENTS * REQUESTS_PER_CLIENT, "seconds": seconds }));
+        let baselines = BASELINES.map(|(label, seconds)| {
+            json!({
+                "what": label,
+                "clients": BASELINE_CLIENTS,
+                "requests": BASELINE_CLIENTS * REQUESTS_PER_CLIENT,
+                "seconds": seconds,
+            })
+        });
         json!({
             "clients": self.clients,
             "processes": self.processes,
@@ -387,13 +394,14 @@ mod tests {
     fn report_includes_baselines() {
         assert_eq!(
             sample_report(400, Vec::new()).text(Style::PLAIN),
-            "                          CLIENTS  REQUESTS  FAILED  SECONDS  REQUESTS/S\nthis run, \
-             in one process      100       400       0    0.500         800\nthe old server at \
-             first        10        40       0   24.059           2\nthe old server \
-             optimised       10        40       0    0.059         \
-             678\n\nLATENCY                                    P50      P90      P99     \
-             MAX\nrequest, including connect             50.0 ms  90.0 ms  99.0 ms  100 \
-             ms\nclient completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
+            "                          CLIENTS  REQUESTS  FAILED  SECONDS  REQUESTS/S\n\
+                         this run, in one process      100       400       0    0.500         800\n\
+                         the old server at first        10        40       0   24.059           2\n\
+                         the old server optimised       10        40       0    0.059         678\n\
+                         \n\
+                         LATENCY                                    P50      P90      P99     MAX\n\
+                         request, including connect             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
+                         client completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
         );
         let json = sample_report(400, Vec::new()).json();
         assert_eq!(

@@ -47,7 +47,12 @@ async fn send_logged(
 fn log_line(direction: &str, text: &str, time: DateTime<Local>, as_json: bool) -> String {
     if as_json {
         let value: Option<&RawValue> = serde_json::from_str(text).ok();
-        let line = json!({ "time": time.to_rfc3339(), "what": direction, "bytes": text.len(), "json": value });
+        let line = json!({
+            "time": time.to_rfc3339(),
+            "what": direction,
+            "bytes": text.len(),
+            "json": value,
+        });
         return format!("{line}\n");
     }
     format!(

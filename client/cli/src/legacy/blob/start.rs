@@ -44,6 +44,7 @@ const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_LAN",
     "HUBBUB_CLUSTER_SECRET",
     "HUBBUB_CLUSTER_SECRET_FILE",
+    // The next two variables are former names of `HUBBUB_LEGACY`.
     "HUBBUB_DOOR",
     "HUBBUB_DOORS",
     "HUBBUB_LEGACY",
@@ -96,11 +97,12 @@ pub(super) async fn run(
     let program = find_program(args.hubbubd.as_deref())?;
     let data_dir = match &globals.data_dir {
         Some(dir) => dir.clone(),
-        None => default_data_dir()
-            .map(|base| base.join(BLOB))
-            .ok_or_else(|| Failure::usage(
-                "neither XDG_DATA_HOME nor HOME is set; specify the server's data directory with \
-                 --data-dir"))?,
+        None => {
+            let message = "neither XDG_DATA_HOME nor HOME is set; specify the server's data \
+                                   directory with --data-dir";
+            let base = default_data_dir().ok_or_else(|| Failure::usage(message))?;
+            base.join(BLOB)
+        }
     };
     let data_dir =
         std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;

@@ -58,7 +58,8 @@ pub(crate) struct PointsArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     clients: Option<u64>,
     /// Maximum number of concurrent clients [default: all]
-    #[arg(long, value_name = "N", requires = "clients", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    #[arg(long, value_name = "N", requires = "clients")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     at_once: Option<u64>,
     /// Write an SVG plot of the fraction of clients served over time to this file
     #[arg(long, value_name = "FILE", requires = "clients")]

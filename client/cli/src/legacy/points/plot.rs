@@ -86,7 +86,8 @@ pub(super) fn draw(report: &Report) -> String {
         let x = MARGIN_LEFT + n as f64 * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT) / 2.0;
         let _ = writeln!(
             out,
-            "<path class=\"line {class}\" d=\"M{x} 44h24\"/><text x=\"{}\" y=\"48\">{}: {} served</text>",
+            "<path class=\"line {class}\" d=\"M{x} 44h24\"/>\
+                         <text x=\"{}\" y=\"48\">{}: {} served</text>",
             x + 30.0,
             escape_xml(&server.name),
             format_count(server.result.served())
@@ -106,7 +107,8 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
         let y = y(f64::from(percent) / 100.0);
         let _ = writeln!(
             out,
-            "<path class=\"grid\" d=\"M{MARGIN_LEFT} {y:.1}H{}\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{percent} %</text>",
+            "<path class=\"grid\" d=\"M{MARGIN_LEFT} {y:.1}H{}\"/>\
+                         <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{percent} %</text>",
             WIDTH - MARGIN_RIGHT,
             MARGIN_LEFT - 8.0,
             y + 4.0
@@ -117,7 +119,8 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
         let x = axis.x(us);
         let _ = writeln!(
             out,
-            "<path class=\"grid\" d=\"M{x:.1} {MARGIN_TOP}V{}\"/><text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
+            "<path class=\"grid\" d=\"M{x:.1} {MARGIN_TOP}V{}\"/>\
+                         <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             HEIGHT - MARGIN_BOTTOM,
             HEIGHT - MARGIN_BOTTOM + 18.0,
             tick_label(us)

@@ -132,7 +132,10 @@ mod tests {
         for len in 1..RESPONSE_LEN {
             let error = parse_response(&valid[..len]).expect_err("truncated response");
             assert!(
-                matches!(&error, RequestError::Truncated(message) if message.contains("connection closed")),
+                matches!(
+                    &error,
+                    RequestError::Truncated(message) if message.contains("connection closed")
+                ),
                 "{error:?}"
             );
         }

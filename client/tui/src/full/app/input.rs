@@ -58,7 +58,7 @@ impl App {
             return;
         }
         if let Mode::Completion(_) = self.mode {
-            self.close_completion(true);
+            self.accept_completion();
         }
         match &mut self.mode {
             Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
@@ -94,7 +94,7 @@ impl App {
     pub(crate) fn handle_paste(&mut self, text: &str) {
         self.record_activity();
         if let Mode::Completion(_) = self.mode {
-            self.close_completion(true);
+            self.accept_completion();
         }
         let first_line = text.lines().next().unwrap_or_default().to_owned();
         match &mut self.mode {
@@ -192,10 +192,16 @@ impl App {
             KeyAction::LineEnd => self.handle_line_end_key(key),
             KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
             // As in a shell, Ctrl-D on an empty line means end of input.
-            KeyAction::DeleteForward if self.active().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
+                        KeyAction::DeleteForward
+                            if self.active().draft.is_empty() && key.code != KeyCode::Delete =>
+                        {
+                            self.interrupt()
+                        }
             KeyAction::DeleteForward => { self.active_mut().draft.editor_mut().delete_next_char(); }
             KeyAction::DeleteWord => { self.active_mut().draft.editor_mut().delete_word(); }
-            KeyAction::DeleteToStart => { self.active_mut().draft.editor_mut().delete_line_by_head(); }
+                        KeyAction::DeleteToStart => {
+                            self.active_mut().draft.editor_mut().delete_line_by_head();
+                        }
             KeyAction::DeleteToEnd => { self.active_mut().draft.editor_mut().delete_line_by_end(); }
             KeyAction::Undo => { self.active_mut().draft.editor_mut().undo(); }
             KeyAction::Cancel => self.flash = None,
@@ -356,7 +362,7 @@ impl App {
         match &self.mode {
             // As in a shell, Tab cycles through the candidates and Enter accepts one.
             Mode::Completion(_) if key.code == KeyCode::Tab => self.cycle_completion(true),
-            Mode::Completion(_) => self.close_completion(true),
+            Mode::Completion(_) => self.accept_completion(),
             _ => self.accept_picker(),
         }
     }
@@ -365,7 +371,7 @@ impl App {
     fn erase_in_list(&mut self, all: bool) {
         match &mut self.mode {
             Mode::Completion(_) => {
-                self.close_completion(true);
+                self.accept_completion();
                 let editor = self.active_mut().draft.editor_mut();
                 if all {
                     editor.delete_line_by_head();
@@ -380,7 +386,7 @@ impl App {
 
     fn close_list(&mut self) {
         if let Mode::Completion(_) = self.mode {
-            self.close_completion(false);
+            self.cancel_completion();
         }
         self.mode = Mode::Typing;
     }

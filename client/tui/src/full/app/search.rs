@@ -95,11 +95,14 @@ impl App {
         }
     }
 
-    /// Closes the popup, restoring the original text unless `accept` is set.
-    pub(super) fn close_completion(&mut self, accept: bool) {
-        if let Mode::Completion(mut menu) = std::mem::replace(&mut self.mode, Mode::Typing)
-            && !accept
-        {
+    /// Closes the popup and keeps the selected candidate, which is already in the draft.
+    pub(super) fn accept_completion(&mut self) {
+        self.mode = Mode::Typing;
+    }
+
+    /// Closes the popup and restores the original text.
+    pub(super) fn cancel_completion(&mut self) {
+        if let Mode::Completion(mut menu) = std::mem::replace(&mut self.mode, Mode::Typing) {
             let (line, cursor) = menu.revert();
             self.active_mut().draft.set_cursor_line(&line, cursor);
         }

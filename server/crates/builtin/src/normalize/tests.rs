@@ -227,13 +227,22 @@ fn arbitrary_name() -> impl Strategy<Value = String> {
         ),
         1..8,
     );
-    prop_oneof![
-        4 => any::<String>(),
-        8 => fragments.prop_map(|fragments| fragments.into_iter().flat_map(|(fragment, separator)| [fragment, separator.to_owned()]).collect()),
-        // Names of the maximum length.
-        1 => (prop::sample::select(FRAGMENTS), prop::sample::select(&["", " ", ", "][..]))
-            .prop_map(|(fragment, separator)| format!("{fragment}{separator}").chars().cycle().take(MAX_NAME_CHARS).collect()),
-    ]
+    let joined = fragments.prop_map(|fragments| {
+        fragments
+            .into_iter()
+            .flat_map(|(fragment, separator)| [fragment, separator.to_owned()])
+            .collect::<String>()
+    });
+    let separator = prop::sample::select(&["", " ", ", "][..]);
+    let maximum_length =
+        (prop::sample::select(FRAGMENTS), separator).prop_map(|(fragment, separator)| {
+            format!("{fragment}{separator}")
+                .chars()
+                .cycle()
+                .take(MAX_NAME_CHARS)
+                .collect::<String>()
+        });
+    prop_oneof![4 => any::<String>(), 8 => joined, 1 => maximum_length]
 }
 
 proptest! {

@@ -68,7 +68,7 @@ impl<K> ExpiryQueue<K> {
             let (key, _, weight) = queue
                 .keys
                 .pop_front()
-                .expect("a queue with weight has a key");
+                .expect("a queue with nonzero weight is not empty");
             remove(key);
             queue.weight -= weight;
             weight

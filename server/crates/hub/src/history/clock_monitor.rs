@@ -28,7 +28,10 @@ impl ClockMonitor {
         let jump_ms = now.unix_ms - self.last.unix_ms - now.since(self.last).as_millis() as i64;
         self.last = now;
         if jump_ms.abs() > TOLERANCE_MS {
-            log::warn!(seconds = jump_ms / 1000; "system clock jumped; pausing data expiry for an hour");
+            log::warn!(
+                seconds = jump_ms / 1000;
+                "system clock jumped; pausing data expiry for an hour"
+            );
             self.paused_until = Some(now.instant + EXPIRY_PAUSE);
         }
         self.paused_until.is_none_or(|until| until <= now.instant)

@@ -1,3 +1,5 @@
+//! Tests of the history cache: reads, limits, eviction and saving.
+
 use super::*;
 use crate::{ChannelManager, DeliveryScope, Item, Now, Publisher, TurnContext};
 use hubbub_shared::encoding::Payload;
@@ -179,7 +181,8 @@ proptest! {
         let mut model: HashMap<String, Vec<String>> = HashMap::new();
         for (n, (channel, count, length)) in batches.iter().enumerate() {
             let name = format!("c{channel}");
-            let texts: Vec<String> = (0..*count).map(|m| format!("{n} {m} {}", "x".repeat(*length))).collect();
+                        let text = |m| format!("{n} {m} {}", "x".repeat(*length));
+                        let texts: Vec<String> = (0..*count).map(text).collect();
             publish(&channels, &name, &texts);
             model.entry(name).or_default().extend(texts);
             if n % save_every == 0 {

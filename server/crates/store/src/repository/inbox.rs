@@ -38,8 +38,9 @@ pub struct Usage {
 /// Returns the inbox of an account, if it has ever received a message. `serial` distinguishes the
 /// account from deleted accounts with the same name.
 pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
-    let select = "SELECT queue FROM inbox JOIN account ON key = inbox.account WHERE key = $1 AND serial = \
-         $2";
+    let select = "SELECT queue
+            FROM inbox JOIN account ON key = inbox.account
+            WHERE key = $1 AND serial = $2";
     sql.query_opt(select, &[&account, &(serial as i64)])?
         .map(|row| row.get(0))
         .transpose()

@@ -29,9 +29,10 @@ pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
 pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
     // The table `access` holds the rows of earlier versions. Once a row has been imported, its
     // entry is `''` or `'-'`.
-    let select =
-        "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
-        WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%') AND coalesce(entry, '?') NOT IN ('', '-'))";
+    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (
+                    SELECT 1 FROM access
+                    WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%')
+                        AND coalesce(entry, '?') NOT IN ('', '-'))";
     database.reader()?.query_one(select, &[])?.get(0)
 }
 

@@ -88,7 +88,8 @@ pub(crate) fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
 }
 
 /// The arguments of a request, from which a [`Command`] borrows.
-#[allow(clippy::large_enum_variant)] // one lives on the stack per request; a box would cost an allocation
+// There is only one value per request, on the stack. Boxing it would add an allocation.
+#[allow(clippy::large_enum_variant)]
 pub(crate) enum Arguments<'a> {
     /// Values from the query string, in the order of the command's arguments.
     Query([Option<Cow<'a, str>>; MAX_ARGS]),

@@ -126,7 +126,9 @@ const STATS_METRICS: &[StatsMetric] = &[
         "Allocated memory in bytes.",
         |s| s.memory_bytes as f64,
     ),
-    ("peers", Kind::Gauge, "Linked peers.", |s| s.peers as f64),
+    ("peers", Kind::Gauge, "Connected peer servers.", |s| {
+        s.peers as f64
+    }),
     (
         "link_received_bytes",
         Kind::Counter,

@@ -57,7 +57,12 @@ fn generate() -> Value {
                 "token": {"type": "http", "scheme": "bearer"},
                 "password": {"type": "http", "scheme": "basic"},
             },
-            "responses": {"Error": {"description": "The request failed.", "content": {JSON: {"schema": error}}}},
+                        "responses": {
+                            "Error": {
+                                "description": "The request failed.",
+                                "content": {JSON: {"schema": error}},
+                            },
+                        },
             "schemas": api.schemas.take_definitions(true),
         },
     })
@@ -85,7 +90,15 @@ impl Builder {
         let names = path
             .split('/')
             .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-        self.paths[path]["parameters"] = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})).collect();
+        let path_parameter = |name: &str| {
+            json!({
+                "name": name,
+                "in": "path",
+                "required": true,
+                "schema": {"type": "string"},
+            })
+        };
+        self.paths[path]["parameters"] = names.map(path_parameter).collect();
 
         responses["default"] = json!({"$ref": "#/components/responses/Error"});
         let operation = &mut self.paths[path][method.to_lowercase()];
@@ -128,7 +141,14 @@ impl Builder {
             } else {
                 reply
             };
-            let parameter = |arg: &Arg| json!({"name": arg.name, "in": "query", "required": arg.required, "schema": {"type": "string"}});
+            let parameter = |arg: &Arg| {
+                json!({
+                    "name": arg.name,
+                    "in": "query",
+                    "required": arg.required,
+                    "schema": {"type": "string"},
+                })
+            };
             self.add(
                 &format!("GET /v1/{name}"),
                 &format!("{name}_get"),
@@ -307,7 +327,9 @@ impl Builder {
             ),
             _ => ("200", "One event per line.", media_type, event),
         };
-        let responses = json!({status: {"description": description, "content": {media_type: {"schema": schema}}}});
+        let responses = json!({
+            status: {"description": description, "content": {media_type: {"schema": schema}}},
+        });
 
         let (route, id) = (
             format!("GET /{{channel}}/{}", kind.name),
@@ -344,7 +366,11 @@ fn parameter(location: &str, name: &str, description: &str) -> Value {
 }
 
 fn json_request_body(description: &str) -> Value {
-    json!({"required": true, "description": description, "content": {JSON: {"schema": {"type": "object"}}}})
+    json!({
+        "required": true,
+        "description": description,
+        "content": {JSON: {"schema": {"type": "object"}}},
+    })
 }
 
 fn argument_schema(arg: &Arg) -> Value {

@@ -367,9 +367,11 @@ impl Connection {
         // Include the filters that await their `SUBACK`, because the quota does not count them yet.
         let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
         let check_quota = || {
-            self.session.fence.map_or(Ok(()), |_| {
+            if self.session.is_persistent() {
                 self.mqtt.check_growth(self.client.tenant(), bytes)
-            })
+            } else {
+                Ok(())
+            }
         };
         match self.session.subscribe(filter, check_quota, turn) {
             Ok(filter) => {
@@ -407,7 +409,7 @@ impl Connection {
 
     /// Records a change for the database if the session is persistent.
     fn record_change(&mut self, change: impl FnOnce() -> Change) {
-        if self.session.fence.is_some() {
+        if self.session.is_persistent() {
             self.changes.push(change());
         }
     }

@@ -104,7 +104,7 @@ impl Connection {
 
         if incoming.qos == 2 {
             let unreleased = self.session.state.lock().unreleased_packet_ids.len();
-            if self.session.fence.is_some() && unreleased >= UNCHARGED_PACKET_IDS {
+            if self.session.is_persistent() && unreleased >= UNCHARGED_PACKET_IDS {
                 self.mqtt
                     .check_growth(self.client.tenant(), PACKET_BYTES * unreleased)?;
             }

@@ -253,7 +253,10 @@ fn report_dropped(
         {
             session_queue::record_overflow(sql, session.fence.session)?;
             if !session.has_warned.swap(true, Ordering::Relaxed) {
-                log::warn!(client = &*session.name; "MQTT session queue is full; dropping new messages");
+                log::warn!(
+                    client = &*session.name;
+                    "MQTT session queue is full; dropping new messages"
+                );
             }
         }
     }

@@ -28,12 +28,10 @@ impl Mqtt {
     /// If a peer fails or times out, the `changed` sessions are pushed to it directly. Otherwise,
     /// that peer would acknowledge messages without delivering them to those sessions.
     pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
-        let (
-            Backend {
-                sync_rpc, push_rpc, ..
-            },
-            expiry,
-        ) = (self.backend(), Instant::now() + INDEX_LEASE);
+        let Backend {
+            sync_rpc, push_rpc, ..
+        } = self.backend();
+        let expiry = Instant::now() + INDEX_LEASE;
         let update = |peer: Arc<str>| async move {
             if sync_rpc.call(peer.clone(), (), self.timeout()).await || !self.has_shared_database {
                 return;

@@ -243,11 +243,11 @@ impl Mqtt {
                 .state
                 .lock()
                 .will
-                .take_if(|_| old.fence.is_some() && !request.clean_start);
+                .take_if(|_| old.is_persistent() && !request.clean_start);
             request.replaced = will.map(|will| (old.clone(), will));
             self.close_taken_over(old, turn);
         }
-        let was_persistent = stored.is_some() || old.is_some_and(|old| old.fence.is_some());
+        let was_persistent = stored.is_some() || old.is_some_and(|old| old.is_persistent());
         Ok(self.backend.get().is_some() && (request.expiry_s > 0 || was_persistent))
     }
 
@@ -348,7 +348,7 @@ impl Mqtt {
         session.state.lock().will = will;
         session.load_stored(backlog, position, turn);
         session.register_filters(turn);
-        if session.fence.is_some() {
+        if session.is_persistent() {
             // Peers may have queued more messages since the backlog was read.
             self.backend().engine.hints.notify_local(&Hint::Sessions);
         }
@@ -598,7 +598,7 @@ impl Mqtt {
     /// Detaches a session from its connection, stores its unacknowledged messages, and publishes or
     /// schedules its will.
     fn detach(&self, session: &Arc<Session>, turn: &mut TurnContext) {
-        if session.fence.is_none() {
+        if !session.is_persistent() {
             self.queue_redelivery(session, turn);
         }
 

@@ -72,7 +72,10 @@ impl Mqtt {
             return;
         }
         if let Some(suppressed) = self.log_limit.lock().try_acquire(Instant::now()) {
-            log::warn!(messages, reason, suppressed; "dropped unacknowledged messages of a shared subscription");
+            log::warn!(
+                messages, reason, suppressed;
+                "dropped unacknowledged messages of a shared subscription"
+            );
         }
     }
 

@@ -352,7 +352,11 @@ mod tests {
     fn alert(n: usize, status: &str) -> Value {
         let annotations =
             json!({"summary": "Too hot", "description": "312 °C", "runbook_url": "https://r"});
-        json!({"status": status, "labels": {"alertname": "Hot", "oven": n.to_string()}, "annotations": annotations})
+        json!({
+            "status": status,
+            "labels": {"alertname": "Hot", "oven": n.to_string()},
+            "annotations": annotations,
+        })
     }
 
     #[test]
@@ -370,7 +374,12 @@ mod tests {
     #[test]
     fn every_alert_is_listed_or_counted() {
         let alerts: Vec<_> = (0..500).map(|n| alert(n, "firing")).collect();
-        let group = json!({"status": "firing", "alerts": alerts, "truncatedAlerts": 7, "message": "x".repeat(9000)});
+        let group = json!({
+            "status": "firing",
+            "alerts": alerts,
+            "truncatedAlerts": 7,
+            "message": "x".repeat(9000),
+        });
         for fields in [alertmanager(&group), grafana(&group)] {
             let message = &fields["message"];
             let omitted = 507 - message.matches("oven:").count();
@@ -421,7 +430,10 @@ mod tests {
             ),
             (
                 "workflow_run",
-                json!({"action": "completed", "workflow_run": {"name": "CI", "conclusion": "failure"}}),
+                json!({
+                    "action": "completed",
+                    "workflow_run": {"name": "CI", "conclusion": "failure"},
+                }),
                 "completed the workflow CI: failure",
             ),
             (

@@ -145,7 +145,7 @@ fn message_to_disconnected_user_is_not_rerouted() {
     type_text(&mut app, "still there?");
     press(&mut app, "enter");
     app.take_effects();
-    let failures = vec!["no-such-client: nobody is called eve@beta".to_owned()];
+    let failures = vec!["no-such-client: eve@beta is not connected".to_owned()];
     let source = app.active().kind.clone();
     app.handle_line_result(
         &source,
@@ -158,7 +158,7 @@ fn message_to_disconnected_user_is_not_rerouted() {
     assert_eq!(submitted_lines(&mut app), []);
     assert_eq!(
         entry_texts(&app)[1..],
-        ["! no-such-client: nobody is called eve@beta; not sent: still there?"]
+        ["! no-such-client: eve@beta is not connected; not sent: still there?"]
     );
     assert_eq!(
         app.active().draft.text(),
@@ -191,7 +191,7 @@ fn flood_of_senders_does_not_evict_opened_conversation() {
     assert_eq!(app.conversations[boss].draft.text(), "unfinished draft");
     assert!(
         app.conversations[0].mentions >= 100,
-        "the overflow goes to the hub conversation"
+        "messages beyond the limit are displayed in the hub conversation"
     );
     assert_eq!(
         app.saved_state().users,

@@ -93,7 +93,8 @@ fn receive_with_seq(
         .unwrap()
         .to_rfc3339();
     let message = json!({
-        "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp, "data": data,
+                "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp,
+                "data": data,
     });
     app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }
@@ -101,8 +102,8 @@ fn receive_with_seq(
 /// Delivers a message with these headers to `dev`.
 pub(crate) fn receive_notification(app: &mut App, headers: serde_json::Value) {
     let message = json!({
-        "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "", "data": "disk full",
-        "headers": headers,
+                "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "",
+                "data": "disk full", "headers": headers,
     });
     app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }
@@ -368,7 +369,7 @@ fn disconnect_and_missed_messages_are_reported() {
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 1, json!("one"));
     type_text(&mut app, "half");
     app.handle_incoming(Incoming::Event(Event::Disconnected {
-        reason: "it went away".into(),
+        reason: "connection reset".into(),
     }));
     app.take_effects();
     advance_clock(&mut app, 2_500);
@@ -393,7 +394,7 @@ fn disconnect_and_missed_messages_are_reported() {
         entry_texts(&app),
         [
             "eve: one",
-            "* disconnected: it went away",
+            "* disconnected: connection reset",
             "* 2 messages missed",
             "eve: four",
             "* connected to gamma at 127.0.0.1:7413 as bob",
@@ -456,9 +457,10 @@ fn exact_channel_takes_precedence_over_pattern() {
     );
     app.activate(1);
     let entry = app.active().scrollback.last().unwrap();
-    assert!(
-        matches!(&entry.kind, EntryKind::Message(message) if message.channel.as_deref() == Some("ops.web"))
-    );
+    let EntryKind::Message(message) = &entry.kind else {
+        panic!("expected a message")
+    };
+    assert_eq!(message.channel.as_deref(), Some("ops.web"));
     type_text(&mut app, "hi");
     press(&mut app, "enter");
     assert_eq!(

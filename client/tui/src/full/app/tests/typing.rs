@@ -76,7 +76,7 @@ fn double_ctrl_c_quits() {
     press(&mut app, "ctrl-c");
     assert!(
         !app.take_effects().contains(&Effect::Quit),
-        "another key resets the double press"
+        "a key pressed in between cancels the first Ctrl-C"
     );
     press(&mut app, "ctrl-c");
     assert!(app.take_effects().contains(&Effect::Quit));
@@ -177,28 +177,28 @@ fn tab_completes_and_fetches_names() {
 #[test]
 fn unsent_line_is_restored_to_draft() {
     let mut app = app_in_ops();
-    type_text(&mut app, "precious words");
+    type_text(&mut app, "important text");
     press(&mut app, "enter");
     let source = app.active().kind.clone();
-    let failures = vec!["no answer to publish within 5s".to_owned()];
+    let failures = vec!["not connected".to_owned()];
     app.handle_line_result(
         &source,
-        "precious words",
+        "important text",
         LineResult {
             failures,
             ..LineResult::default()
         },
     );
-    assert_eq!(app.active().draft.text(), "precious words");
+    assert_eq!(app.active().draft.text(), "important text");
     assert_eq!(
         entry_texts(&app),
-        ["! no answer to publish within 5s; not sent: precious words"]
+        ["! not connected; not sent: important text"]
     );
     app.active_mut().draft.take();
     let failures = vec!["publish took longer than 5s".to_owned()];
     app.handle_line_result(
         &source,
-        "perhaps",
+        "in doubt",
         LineResult {
             failures,
             in_doubt: true,
@@ -209,9 +209,9 @@ fn unsent_line_is_restored_to_draft() {
         app.active().draft.is_empty(),
         "restoring the draft could send a duplicate"
     );
-    assert!(entry_texts(&app)[1].ends_with("may not have been sent: perhaps"));
+    assert!(entry_texts(&app)[1].ends_with("may not have been sent: in doubt"));
     press(&mut app, "up");
-    assert_eq!(app.active().draft.text(), "perhaps");
+    assert_eq!(app.active().draft.text(), "in doubt");
 }
 
 #[test]
@@ -423,7 +423,7 @@ fn disconnect_cancels_pending_queries() {
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
     app.handle_incoming(Incoming::Event(Event::Disconnected {
-        reason: "it went away".into(),
+        reason: "connection reset".into(),
     }));
     assert!(app.take_effects().contains(&Effect::CancelQueries) && !app.is_fetching_names());
     // A response that was already in flight is still applied.

@@ -206,7 +206,8 @@ proptest! {
         let expanded = expanded(&value.to_string());
         check_spans(&expanded)?;
         if expanded.text.lines().count() <= MAX_EXPANDED_LINES {
-            prop_assert_eq!(serde_json::from_str::<Value>(&expanded.text).expect("valid JSON"), value);
+                        let parsed = serde_json::from_str::<Value>(&expanded.text).expect("valid JSON");
+                        prop_assert_eq!(parsed, value);
         }
     }
 
@@ -215,11 +216,16 @@ proptest! {
         let raw = if pretty { format!("{value:#}") } else { value.to_string() };
         let folded = folded(&raw);
         check_spans(&folded)?;
-        prop_assert!(width(&folded.text) <= MAX_FOLDED_COLUMNS && !folded.text.contains('\n'), "{}", folded.text);
+                prop_assert!(
+                    width(&folded.text) <= MAX_FOLDED_COLUMNS && !folded.text.contains('\n'),
+                    "{}", folded.text
+                );
     }
 
     #[test]
-    fn arbitrary_input_yields_valid_output(raw in prop_oneof![any::<String>(), "[\\[\\]{}\",:a1\\\\ u日\n]{0,40}"]) {
+        fn arbitrary_input_yields_valid_output(
+            raw in prop_oneof![any::<String>(), "[\\[\\]{}\",:a1\\\\ u日\n]{0,40}"],
+        ) {
         check_spans(&folded(&raw))?;
         check_spans(&expanded(&raw))?;
         prop_assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);
