@@ -218,6 +218,7 @@ fn reconnect_replays_history_and_reports_evicted_messages() {
                 "ops: 5"
             ]
         );
+
         let restarted = Hub::start("alpha");
         relay.set_target(Some(restarted.addr()));
         hub.drop_connections();
@@ -511,6 +512,7 @@ fn close_ends_streams_and_dropping_last_handle_disconnects() {
             other.publish("ops", 1).await,
             Err(Error::Disconnected { .. })
         ));
+
         let client = connect(&hub, "bob").await;
         let mut sub = client.subscribe(["ops"]).await.unwrap();
         drop(client);

@@ -16,6 +16,7 @@ fn operations_on_unresponsive_hub_time_out() {
         let short = Duration::from_millis(50);
         let connecting = Options::new(&addr).connect_timeout(short).connect().await;
         assert!(matches!(connecting, Err(Error::Timeout { .. })));
+
         let addr = hubbub_testkit::port::reserve().to_string();
         for invalid in ["", "localhost", "127.0.0.1:99999"] {
             let result = Options::new(invalid).connect().await;
@@ -25,6 +26,7 @@ fn operations_on_unresponsive_hub_time_out() {
         }
         let refused = Options::new(&addr).connect().await;
         assert!(matches!(refused, Err(Error::Connect { addr: reported, .. }) if reported == addr));
+
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
         let both = Options::from_servers(&format!("{addr}, {}", relay.addr()));
@@ -35,6 +37,7 @@ fn operations_on_unresponsive_hub_time_out() {
             client.request("slow", 1).await,
             Err(Error::Timeout { .. })
         ));
+
         let mut events = client.events();
         relay.set_target(None);
         hub.drop_connections();
