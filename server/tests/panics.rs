@@ -8,7 +8,7 @@
 use hubbub_hub::outbox::format;
 use hubbub_hub::{Client, Hub, Now, TurnContext};
 use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ServerManager;
+use hubbub_server::cluster::ClusterView;
 use hubbub_server::net::connection_handler::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
 use hubbub_server::net::writer::Writer;
@@ -85,7 +85,7 @@ fn serve() -> (SocketAddr, Arc<Writer>) {
     let services = Arc::<Services>::default();
     services.pool.set_max_threads(1);
     let access = AccessControl::allow_all().into();
-    let cluster = ServerManager::new(
+    let cluster = ClusterView::new(
         "alpha",
         uuid::Uuid::now_v7(),
         Now::read(),

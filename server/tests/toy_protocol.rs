@@ -13,7 +13,7 @@ mod toy_consumer;
 
 use hubbub_hub::{Client, CloseReason, Format, Hub, Item, Now, Subscription, TurnContext};
 use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ServerManager;
+use hubbub_server::cluster::ClusterView;
 use hubbub_server::config::WebConfig;
 use hubbub_server::net::connection_handler::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
@@ -139,7 +139,7 @@ impl Protocol for ToyProtocol {
 /// Starts a server and returns the addresses of its toy and native listeners.
 fn serve() -> [SocketAddr; 2] {
     let services = Arc::<Services>::default();
-    let cluster = Arc::new(ServerManager::new(
+    let cluster = Arc::new(ClusterView::new(
         "alpha",
         uuid::Uuid::now_v7(),
         Now::read(),

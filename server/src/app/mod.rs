@@ -11,7 +11,7 @@ mod tasks;
 
 use crate::app::reload::Reloader;
 use crate::cluster::peer_port::{advertised_addr, on_loopback};
-use crate::cluster::server_manager::Discovery;
+use crate::cluster::server_manager::{Discovery, ServerManager};
 use crate::config::{Config, StoreConfig};
 use crate::control::{self, ReadyInfo};
 use crate::files::data_dir::Marker;
@@ -206,15 +206,20 @@ async fn serve(
         })
         .await
         .context("cannot load the MQTT state")?;
-    let cluster = &server.cluster;
     let discovery = if has_shared_state {
         Discovery::Database(store.clone())
     } else {
         Discovery::RuntimeDir(runtime_dir)
     };
-    cluster
-        .start(&config.cluster, peer_port, discovery, &writer, now)
-        .await?;
+    let server_manager = ServerManager::start(
+        &server.cluster,
+        &config.cluster,
+        peer_port,
+        discovery,
+        &writer,
+        now,
+    )
+    .await?;
 
     let mut failure = None;
     let drain_timeout = {
@@ -225,7 +230,7 @@ async fn serve(
         let accept =
             |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
-            cluster.wait_for_links().await;
+            server_manager.wait_for_links().await;
             if let Ok(engine) = server.engine() {
                 // A peer that changes a channel waits only for the servers that are connected to
                 // it, so this server may have missed changes while it was starting. If this refresh
@@ -261,7 +266,7 @@ async fn serve(
         });
         let (drain_requested, name_conflict) = (
             pin!(wait_for_drain_request(&server)),
-            pin!(cluster.wait_for_conflict()),
+            pin!(server_manager.wait_for_conflict()),
         );
         match select(accepting, select(drain_requested, name_conflict)).await {
             Either::Left((result, _)) => {
@@ -279,7 +284,7 @@ async fn serve(
 
     systemd::notify(&[NotifyState::Stopping]);
     let deadline = Instant::now() + drain_timeout;
-    cluster.drain();
+    server_manager.drain();
     protocols.announce_drain(&writer).await;
     drain(&server, &writer, deadline).await;
 
@@ -297,7 +302,7 @@ async fn serve(
     .await;
     // Allow time to flush the links to other servers, even if a slow client has used up the
     // deadline.
-    cluster
+    server_manager
         .leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT))
         .await;
     if let Ok(engine) = server.engine() {
@@ -306,7 +311,7 @@ async fn serve(
 
     // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
-    cluster.unregister();
+    server_manager.unregister();
     let closed = rt::unblock(move || store.close())
         .await
         .context("cannot save all data");

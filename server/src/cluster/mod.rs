@@ -7,8 +7,8 @@
 //! - `rpc` carries requests over the links.
 //!
 //! Membership and the choice between duplicate links are sans-I/O state machines, which `driver`
-//! connects to sockets and timers. [`ServerManager`] starts and stops all of these parts, and the
-//! rest of the server queries the cluster through it.
+//! connects to sockets and timers. `ServerManager` starts and stops all of these parts. The rest of
+//! the server queries the cluster through [`ClusterView`].
 
 pub(crate) mod balancer;
 pub mod crypto;
@@ -20,8 +20,9 @@ pub mod node;
 pub(crate) mod peer_port;
 pub mod peers;
 pub(crate) mod rpc;
-pub mod server_manager;
+pub(crate) mod server_manager;
+pub mod view;
 
 pub use membership::member::{Load, Member};
 pub use peers::peer::Peer;
-pub use server_manager::ServerManager;
+pub use view::ClusterView;

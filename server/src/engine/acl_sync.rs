@@ -4,7 +4,7 @@ use super::poller::SYNC_TIMEOUT;
 use super::{Barrier, Engine, Hint, RefreshTrigger};
 use crate::auth::AccessControl;
 use crate::auth::records::Changes;
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::acl;
@@ -25,7 +25,7 @@ const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 
 /// Synchronizes a server's [`AccessControl`] cache with the database.
 pub struct AclSync {
-    cluster: Arc<ServerManager>,
+    cluster: Arc<ClusterView>,
     /// Serializes cache updates. A commit holds this lock until its change is in the cache.
     ///
     /// The guarded flag is `true` while database reads are failing, so that the failure is logged
@@ -48,7 +48,7 @@ struct TokenUses {
 impl AclSync {
     /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
     /// [`AclSync::start`].
-    pub fn new(cluster: Arc<ServerManager>) -> AclSync {
+    pub fn new(cluster: Arc<ClusterView>) -> AclSync {
         AclSync {
             cluster,
             update_lock: rt::Mutex::new(false),

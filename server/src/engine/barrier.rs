@@ -1,6 +1,6 @@
 //! Simple RPCs to peers, and a cluster-wide barrier built on them.
 
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::net::writer::Writer;
 use crate::rt;
 use futures::channel::oneshot;
@@ -24,7 +24,7 @@ impl Barrier {
     /// completes. `name` identifies this barrier in the messages between servers.
     pub fn start<F: Future + Send + 'static>(
         name: &'static str,
-        cluster: &Arc<ServerManager>,
+        cluster: &Arc<ClusterView>,
         writer: &Arc<Writer>,
         step: impl Fn() -> F + Send + Sync + 'static,
     ) -> Arc<Barrier> {
@@ -58,7 +58,7 @@ enum RpcMessage<T> {
 pub struct Rpc {
     /// Identifies this RPC in the messages between servers.
     name: &'static str,
-    cluster: Arc<ServerManager>,
+    cluster: Arc<ClusterView>,
     writer: Arc<Writer>,
     next_id: AtomicU64,
     pending: Mutex<HashMap<u64, oneshot::Sender<bool>>>,
@@ -70,7 +70,7 @@ impl Rpc {
     /// connection).
     pub fn start<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
         name: &'static str,
-        cluster: &Arc<ServerManager>,
+        cluster: &Arc<ClusterView>,
         writer: &Arc<Writer>,
         handler: impl Fn(T, &mut TurnContext) -> F + Send + Sync + 'static,
     ) -> Arc<Rpc> {

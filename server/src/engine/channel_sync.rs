@@ -2,7 +2,7 @@
 
 use super::poller::SYNC_TIMEOUT;
 use super::{Barrier, Engine, Hint};
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::{from_stored_retention, stored_rules};
@@ -28,7 +28,7 @@ pub enum ChannelChange {
 /// Synchronizes a server's channel metadata with the database.
 pub struct ChannelSync {
     hub: Arc<Hub>,
-    cluster: Arc<ServerManager>,
+    cluster: Arc<ClusterView>,
     quotas: Arc<Quotas>,
     /// How far the cache has read the database's log of channel changes, or `None` before the first
     /// load. Locked during updates.
@@ -40,7 +40,7 @@ pub struct ChannelSync {
 impl ChannelSync {
     /// Creates a synchronizer for the channels of `hub`. The first [`ChannelSync::refresh`] loads
     /// the cache.
-    pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
+    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>, quotas: Arc<Quotas>) -> ChannelSync {
         ChannelSync {
             hub,
             cluster,

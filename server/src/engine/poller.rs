@@ -4,7 +4,7 @@
 //! changed. Hints can be lost, so the cache is also refreshed periodically.
 
 use super::{Barrier, Engine, POLL_INTERVAL};
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::net::writer::Writer;
 use crate::rt;
@@ -72,7 +72,7 @@ impl Barrier {
         F: Future<Output = Result<(), ProtocolError>> + Send + 'static,
     >(
         name: &'static str,
-        cluster: &Arc<ServerManager>,
+        cluster: &Arc<ClusterView>,
         writer: &Arc<Writer>,
         refresh: impl Fn(RefreshTrigger) -> F + Clone + Send + Sync + 'static,
     ) -> Arc<Barrier> {

@@ -6,7 +6,7 @@
 use futures::executor::block_on;
 use hubbub_hub::{Hub, Now, Principal, Retention, TurnContext};
 use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ServerManager;
+use hubbub_server::cluster::ClusterView;
 use hubbub_server::engine::{self, Engine, Seek};
 use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::{Caller, Server};
@@ -27,7 +27,7 @@ use std::time::Duration;
 fn start() -> (Server, Arc<Writer>) {
     let services = Arc::<Services>::default();
     let access = AccessControl::allow_all().into();
-    let cluster = ServerManager::new(
+    let cluster = ClusterView::new(
         "alpha",
         uuid::Uuid::now_v7(),
         Now::read(),

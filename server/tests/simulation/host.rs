@@ -11,7 +11,7 @@ use hubbub_server::cluster::link::frame;
 use hubbub_server::cluster::membership::{Settings, State};
 use hubbub_server::cluster::node::{Effect, Node};
 use hubbub_server::cluster::peers::enqueue;
-use hubbub_server::cluster::server_manager::{MemberStatus, ServerManager};
+use hubbub_server::cluster::view::{ClusterView, MemberStatus};
 use hubbub_server::cluster::{Load, Member, Peer};
 use hubbub_server::operations::Server;
 use hubbub_server::services::Services;
@@ -123,7 +123,7 @@ impl World {
         };
 
         let services = Arc::<Services>::default();
-        let cluster = Arc::new(ServerManager::new(
+        let cluster = Arc::new(ClusterView::new(
             &name,
             id,
             now,

@@ -3,7 +3,7 @@
 
 use hubbub_hub::{CloseReason, Hub, Now, TurnContext};
 use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ServerManager;
+use hubbub_server::cluster::ClusterView;
 use hubbub_server::net::connection_handler::Input;
 use hubbub_server::operations::Server;
 use hubbub_server::protocols::Protocols;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// The second client sees the session and retained messages left by the first.
 pub fn fuzz_session(protocol: &str, data: &[u8]) {
     let services = Arc::<Services>::default();
-    let cluster = ServerManager::new(
+    let cluster = ClusterView::new(
         "alpha",
         Default::default(),
         Now::read(),

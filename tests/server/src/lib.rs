@@ -14,8 +14,8 @@ use hubbub_hub::{
 use hubbub_server::auth::records::{Account, Changes, Role, Token, Version};
 use hubbub_server::auth::{AccessControl, new_token, token_id_and_hash};
 use hubbub_server::cluster::membership::State;
-use hubbub_server::cluster::server_manager::MemberStatus;
-use hubbub_server::cluster::{Load, Member, ServerManager};
+use hubbub_server::cluster::view::MemberStatus;
+use hubbub_server::cluster::{ClusterView, Load, Member};
 use hubbub_server::config::WebConfig;
 use hubbub_server::net::listener::Listener;
 use hubbub_server::net::writer::Writer;
@@ -63,7 +63,7 @@ impl Hub {
 
     pub fn with_limits(name: &str, limits: Limits) -> Hub {
         let services = Arc::<Services>::default();
-        let cluster = Arc::new(ServerManager::new(
+        let cluster = Arc::new(ClusterView::new(
             name,
             Uuid::now_v7(),
             Now::read(),

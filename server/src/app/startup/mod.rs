@@ -11,7 +11,7 @@ pub(crate) use database::{OpenDatabase, load_retention, with_recovery_hint};
 
 use crate::auth::operator::OperatorToken;
 use crate::auth::{AccessControl, AnonymousPolicy};
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::cluster::discovery::runtime_dir::{Registration, RuntimeDir};
 use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
 use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
@@ -35,7 +35,7 @@ use uuid::Uuid;
 
 /// A server whose listeners are bound but not yet accepting connections.
 pub(crate) struct BoundServer {
-    pub cluster: Arc<ServerManager>,
+    pub cluster: Arc<ClusterView>,
     pub services: Arc<Services>,
     /// The main client listener.
     pub listener: Listener,
@@ -182,8 +182,7 @@ pub(crate) fn start(
     let mut access = AccessControl::new(token, anonymous);
     access.allow_shutdown = config.allow_shutdown;
     access.quota = config.tenant_limits;
-    let mut cluster =
-        ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
+    let mut cluster = ClusterView::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
     cluster.peer_timeout = config.peer_timeout;
     let cluster = Arc::new(cluster);
     cluster.set_addrs(client_addr, Some(peer_port.addr));

@@ -49,7 +49,7 @@ pub(crate) fn start(driver: &Arc<Driver>, config: &ClusterConfig) -> io::Result<
 
 /// Multicasts this server's peer address periodically.
 async fn send_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>, peer_addr: SocketAddr) {
-    let beacon = beacon::encode(&driver.cluster, driver.servers.id, peer_addr);
+    let beacon = beacon::encode(&driver.cluster, driver.view.id, peer_addr);
     for sent in 0.. {
         rt::sleep(multicast::beacon_delay(sent)).await;
         let mut nonce = [0; 24];
@@ -79,7 +79,7 @@ async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
         let Some(beacon) = opened.and_then(|bytes| beacon::parse(&bytes)) else {
             continue;
         };
-        if beacon.id != driver.servers.id && beacon.cluster.eq_ignore_ascii_case(&driver.cluster) {
+        if beacon.id != driver.view.id && beacon.cluster.eq_ignore_ascii_case(&driver.cluster) {
             driver.add_seed(beacon.seed_addr(source.ip()));
         }
     }
@@ -111,7 +111,7 @@ pub(crate) async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Ve
             Vec::new()
         });
     peers.retain(|run_file| {
-        run_file.id != driver.servers.id.to_string() && run_file.ready.database.is_none()
+        run_file.id != driver.view.id.to_string() && run_file.ready.database.is_none()
     });
     peers
 }

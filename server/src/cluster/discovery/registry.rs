@@ -173,7 +173,7 @@ impl PeerRegistry {
                 && peer
                     .id
                     .parse()
-                    .is_ok_and(|id| driver.servers.peers.get(id).is_none())
+                    .is_ok_and(|id| driver.view.peers.get(id).is_none())
             {
                 log::warn!(
                     server = peer.name.as_str(), addr = peer.address.as_str();

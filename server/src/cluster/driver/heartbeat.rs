@@ -32,7 +32,7 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
         (last_tick, last_cpu) = (now.instant, total_cpu);
 
         let now_ms = driver.clock_ms();
-        for peer in driver.servers.peers.all() {
+        for peer in driver.view.peers.all() {
             if elapsed > SUSPEND_THRESHOLD {
                 peer.last_received_ms.store(now_ms, Ordering::Relaxed);
             } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed))
@@ -47,18 +47,17 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
         }
 
         let mut turn = TurnContext::new(now);
-        driver.servers.peers.send_heartbeat(
-            &driver.writer.hub,
-            driver.servers.clock_us(now),
-            &mut turn,
-        );
+        driver
+            .view
+            .peers
+            .send_heartbeat(&driver.writer.hub, driver.view.clock_us(now), &mut turn);
         driver.writer.finish_turn(turn).await;
 
         let load = measure_load(&driver, cpu_per_mille as u16, now);
-        driver.servers.set_load(load);
+        driver.view.set_load(load);
         driver.with_node(|node, now| {
             node.set_load(now, load);
-            driver.servers.set_members(member_statuses(node, now));
+            driver.view.set_members(member_statuses(node, now));
         });
     }
 }
@@ -80,7 +79,7 @@ fn cpu_time() -> Duration {
 
 /// Builds this server's load report. `cpu` is the CPU usage in thousandths of one core.
 pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
-    let (hub, servers) = (&driver.hub, &driver.servers);
+    let (hub, view) = (&driver.hub, &driver.view);
     let clients = hub.clients.all();
     Load {
         seq: 0, // assigned when the report is gossiped
@@ -92,7 +91,7 @@ pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
             .map(|client| client.outbox.queued() as u64)
             .sum(),
         cpu,
-        uptime_s: servers.uptime_s(now) as u32,
-        draining: hub.is_draining() || servers.is_leaving(),
+        uptime_s: view.uptime_s(now) as u32,
+        draining: hub.is_draining() || view.is_leaving(),
     }
 }

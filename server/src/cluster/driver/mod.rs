@@ -15,8 +15,8 @@ use super::membership::{self, Settings};
 use super::node::{Effect, Node};
 use super::peers::peer::Peer;
 use super::peers::{enqueue, local_subscribers, notify_gap};
-use super::server_manager::MemberStatus;
-use super::{ServerManager, link};
+use super::view::MemberStatus;
+use super::{ClusterView, link};
 use crate::net::writer::{PendingFlush, Writer};
 use crate::rt::{self, Acceptor, DatagramSocket};
 use event_listener::Event;
@@ -59,7 +59,7 @@ pub struct DriverConfig {
 /// Runs a [`Node`] on the peer port's sockets.
 pub struct Driver {
     pub hub: Arc<Hub>,
-    pub servers: Arc<ServerManager>,
+    pub view: Arc<ClusterView>,
     pub writer: Arc<Writer>,
     pub keys: KeyRing,
     /// The cluster name.
@@ -89,7 +89,7 @@ impl Driver {
     /// Creates the driver and spawns its accept, gossip, timer and heartbeat tasks.
     pub fn start(
         writer: &Arc<Writer>,
-        servers: &Arc<ServerManager>,
+        view: &Arc<ClusterView>,
         config: DriverConfig,
         now: Now,
     ) -> io::Result<Arc<Driver>> {
@@ -107,7 +107,7 @@ impl Driver {
         };
         let driver = Arc::new(Driver {
             hub: writer.hub.clone(),
-            servers: servers.clone(),
+            view: view.clone(),
             writer: writer.clone(),
             keys,
             cluster,
@@ -129,7 +129,7 @@ impl Driver {
         // load is unknown. And the default load has a client limit of 0, so this server would
         // consider itself full.
         let load = heartbeat::measure_load(&driver, 0, now);
-        servers.set_load(load);
+        view.set_load(load);
         driver.with_node(|node, now| node.set_load(now, load));
 
         rt::spawn(tasks::accept_links(driver.clone(), Acceptor::new(tcp)?));
@@ -192,7 +192,7 @@ impl Driver {
 
     /// Returns the milliseconds elapsed since this server started.
     pub fn clock_ms(&self) -> u64 {
-        self.servers.clock_us(Now::read()) / 1000
+        self.view.clock_us(Now::read()) / 1000
     }
 
     /// Allocates a link ID.
@@ -289,7 +289,7 @@ impl Driver {
     pub async fn leave(self: &Arc<Self>, deadline: Instant) {
         self.leaving.store(true, Ordering::Release);
         let mut turn = TurnContext::new(Now::read());
-        self.servers.peers.send_leaving(&mut turn);
+        self.view.peers.send_leaving(&mut turn);
         self.writer.finish_turn(turn).await;
 
         let links: Vec<_> = self.links.lock().values().cloned().collect();
@@ -337,9 +337,9 @@ impl Driver {
             self.apply(effect, &mut turn);
         }
 
-        self.servers.set_gossip_traffic(node.traffic());
+        self.view.set_gossip_traffic(node.traffic());
         if members_changed {
-            self.servers.set_members(member_statuses(&node, now));
+            self.view.set_members(member_statuses(&node, now));
         }
         if node
             .deadline()
@@ -386,7 +386,7 @@ impl Driver {
 
     /// Applies one effect. The caller holds the node lock, which keeps effects in order.
     fn apply(self: &Arc<Self>, effect: Effect, turn: &mut TurnContext) {
-        let (hub, peers) = (&self.hub, &self.servers.peers);
+        let (hub, peers) = (&self.hub, &self.view.peers);
         match effect {
             Effect::Send { to, packet } => {
                 // A full socket buffer drops the packet, which gossip tolerates like any other

@@ -56,7 +56,7 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
         keys: &driver.keys,
         me: &me,
         is_local: is_local(&socket),
-        tls: driver.servers.fingerprint(),
+        tls: driver.view.fingerprint(),
     };
     let exchange = async {
         let (initiator, hello) = Initiator::new(config, to)?;
@@ -111,7 +111,7 @@ pub async fn accept(
         keys: &driver.keys,
         me: &me,
         is_local,
-        tls: driver.servers.fingerprint(),
+        tls: driver.view.fingerprint(),
     };
     let exchange = async {
         let mut received = Vec::new();
@@ -368,7 +368,7 @@ impl LinkReader {
 
     /// Processes all complete frames in the buffer.
     async fn process_frames(&mut self) -> Result<(), String> {
-        let (hub, peers) = (&self.driver.hub, &self.driver.servers.peers);
+        let (hub, peers) = (&self.driver.hub, &self.driver.view.peers);
         let mut consumed = 0;
         loop {
             let mut turn = TurnContext::new(Now::read());
@@ -423,7 +423,7 @@ async fn send_backlog(driver: Arc<Driver>, peer: Arc<Peer>) {
     loop {
         let mut turn = TurnContext::new(Now::read());
         let has_more = driver
-            .servers
+            .view
             .peers
             .send_backlog(&driver.hub, &peer, &mut turn);
         driver.writer.finish_turn(turn).await;

@@ -10,7 +10,7 @@ use super::context::{
 
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use crate::cluster::rpc::{self, DirectReceipt, ForwardedDirect, PeerRequest};
-use crate::cluster::server_manager::into_remote_servers;
+use crate::cluster::view::into_remote_servers;
 use crate::services::{GatherTargets, GatheredResponses};
 use hubbub_hub::{Client, Timestamp, TurnContext, check_size, seconds};
 use hubbub_shared::encoding::{DirectRef, Outgoing};

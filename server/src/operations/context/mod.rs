@@ -9,7 +9,7 @@ pub(crate) mod task;
 use self::task::ClientTask;
 use super::auth::passwords::PasswordVerifier;
 use crate::auth::{AccessControl, Visibility};
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::cluster::rpc::PeerRequest;
 use crate::cluster::rpc::lists::{self, Listing, Merge};
 use crate::engine::schedules::Schedules;
@@ -49,7 +49,7 @@ pub struct Server {
     /// Registered services and pending requests.
     pub services: Arc<Services>,
     /// Cluster membership and the connections to other servers.
-    pub cluster: Arc<ServerManager>,
+    pub cluster: Arc<ClusterView>,
     /// Authentication and authorization.
     pub access: Arc<AccessControl>,
     /// The resources that each tenant holds.
@@ -82,7 +82,7 @@ impl Server {
     pub fn new(
         hub: Arc<Hub>,
         services: Arc<Services>,
-        cluster: Arc<ServerManager>,
+        cluster: Arc<ClusterView>,
         store: Option<Arc<Store>>,
     ) -> Server {
         let Limits {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::auth::AccessControl;
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::services::Services;
 use hubbub_hub::outbox::NextWrite;
 use hubbub_hub::{Hub, Subscription};
@@ -23,7 +23,7 @@ impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
         let services = Arc::<Services>::default();
-        let cluster = Arc::new(ServerManager::new(
+        let cluster = Arc::new(ClusterView::new(
             "alpha",
             uuid::Uuid::nil(),
             now,

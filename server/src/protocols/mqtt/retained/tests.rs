@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::auth::AccessControl;
-use crate::cluster::ServerManager;
+use crate::cluster::ClusterView;
 use crate::services::Services;
 use crate::store::Store;
 use futures::executor::block_on;
@@ -21,7 +21,7 @@ fn task() -> SyncTask {
         Arc::<Services>::default(),
         AccessControl::allow_all().into(),
     );
-    let cluster = ServerManager::new(
+    let cluster = ClusterView::new(
         "alpha",
         uuid::Uuid::now_v7(),
         Now::read(),

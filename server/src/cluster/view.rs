@@ -1,11 +1,6 @@
-//! The entry point to the cluster. Owns discovery and gossip, and tracks the members and the links
-//! (TCP connections) to them.
+//! This server's view of the cluster: its own identity, the members, and the links (TCP
+//! connections) to them.
 
-mod lifecycle;
-
-pub(crate) use self::lifecycle::Discovery;
-
-use self::lifecycle::Running;
 use super::Peer;
 use super::balancer::{Balancer, PeerLoad, Placement};
 use super::membership::member::{Load, Member, origin};
@@ -39,11 +34,11 @@ pub struct MemberStatus {
     pub updated: Now,
 }
 
-/// Discovers the other servers of the cluster and gossips with them over the peer port.
+/// The servers of the cluster, as far as this server knows them.
 ///
-/// The manager also selects the targets of requests and balances clients across servers. Until it
-/// is started, it behaves as if this server were the only member.
-pub struct ServerManager {
+/// The view selects the targets of requests and balances clients across servers. The
+/// `ServerManager` keeps it up to date; without one, this server is the only member.
+pub struct ClusterView {
     /// This server's name.
     pub name: String,
     /// This server's run ID, which is unique to each start.
@@ -69,8 +64,7 @@ pub struct ServerManager {
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
     /// Whether this server began serving clients before all expected links were established.
-    started_without_all_links: AtomicBool,
-    running: OnceLock<Running>,
+    pub(super) started_without_all_links: AtomicBool,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -79,7 +73,7 @@ struct Addrs {
     peer: Option<SocketAddr>,
 }
 
-impl ServerManager {
+impl ClusterView {
     /// Creates a manager with no addresses and no known members.
     pub fn new(
         name: &str,
@@ -88,7 +82,7 @@ impl ServerManager {
         services: Arc<Services>,
         access: Arc<AccessControl>,
     ) -> Self {
-        ServerManager {
+        ClusterView {
             name: name.to_owned(),
             id,
             origin: origin(name, id),
@@ -104,7 +98,6 @@ impl ServerManager {
             gossip_bytes: Default::default(),
             is_leaving: AtomicBool::new(false),
             started_without_all_links: AtomicBool::new(false),
-            running: OnceLock::new(),
         }
     }
 
@@ -403,7 +396,7 @@ impl ServerManager {
     }
 }
 
-impl Observer for ServerManager {
+impl Observer for ClusterView {
     fn client_updated(&self, _: &Hub, client: &Arc<Client>, turn: &mut TurnContext) {
         self.peers.replicate_client(client, turn);
     }

@@ -1,12 +1,11 @@
-//! Starts and stops the cluster's peer discovery and gossip.
+//! The [`ServerManager`], which starts and stops peer discovery and gossip.
 
-use super::ServerManager;
-use crate::cluster::Member;
 use crate::cluster::crypto::KeyRing;
 use crate::cluster::discovery::registry::{self, PeerRegistry};
 use crate::cluster::discovery::{self, runtime_dir::RuntimeDir};
 use crate::cluster::driver::{Driver, DriverConfig};
 use crate::cluster::peer_port::{PeerPort, advertised_addr};
+use crate::cluster::{ClusterView, Member};
 use crate::config::ClusterConfig;
 use crate::net::writer::Writer;
 use crate::rt;
@@ -32,10 +31,12 @@ pub(crate) enum Discovery {
     RuntimeDir(RuntimeDir),
 }
 
-/// The state that exists once [`ServerManager::start`] has succeeded.
-pub(super) struct Running {
-    /// The driver holds a reference back to the manager. The cycle is harmless, because both live
-    /// until the process exits.
+/// Discovers the other servers of the cluster and gossips with them over the peer port.
+///
+/// The manager owns these activities, and publishes their results in a [`ClusterView`], which the
+/// rest of the server reads.
+pub(crate) struct ServerManager {
+    view: Arc<ClusterView>,
     driver: Arc<Driver>,
     discovery: Discovery,
     /// The run IDs (unique to each start of a server) of the peers that were registered at startup.
@@ -45,18 +46,18 @@ pub(super) struct Running {
 }
 
 impl ServerManager {
-    /// Starts gossip on `peer_port` and spawns the discovery tasks. Must be called at most once.
+    /// Starts gossip on `peer_port` and spawns the discovery tasks.
     ///
     /// Fails if the database cannot be read or a socket cannot be set up.
     pub(crate) async fn start(
-        self: &Arc<Self>,
+        view: &Arc<ClusterView>,
         config: &ClusterConfig,
         peer_port: PeerPort,
         discovery: Discovery,
         writer: &Arc<Writer>,
         now: Now,
-    ) -> anyhow::Result<()> {
-        let me = self.advertise(config, peer_port.addr);
+    ) -> anyhow::Result<ServerManager> {
+        let me = advertise(view, config, peer_port.addr);
         let start_driver = |me, keys| {
             let driver_config = DriverConfig {
                 me,
@@ -65,7 +66,7 @@ impl ServerManager {
                 tcp: peer_port.tcp,
                 udp: peer_port.udp,
             };
-            let driver = Driver::start(writer, self, driver_config, now)
+            let driver = Driver::start(writer, view, driver_config, now)
                 .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
             discovery::start(&driver, config).context("cannot start multicast discovery")?;
             anyhow::Ok(driver)
@@ -92,34 +93,13 @@ impl ServerManager {
             }
         };
 
-        let running = Running {
+        Ok(ServerManager {
+            view: view.clone(),
             driver,
             discovery,
             expected_peers,
             expects_remote_peers: !config.join.is_empty() || config.lan,
-        };
-        assert!(self.running.set(running).is_ok(), "already started");
-        Ok(())
-    }
-
-    /// Replaces the bound addresses with addresses that other hosts can reach, and returns the
-    /// identity to gossip.
-    fn advertise(&self, config: &ClusterConfig, bound_peer_addr: SocketAddr) -> Member {
-        let client_addr = self
-            .client_addr()
-            .map_or(bound_peer_addr, |bound| advertised_addr(config, bound));
-        let peer_addr = advertised_addr(config, bound_peer_addr);
-        self.set_addrs(client_addr, Some(peer_addr));
-
-        Member {
-            id: self.id,
-            generation: 0,
-            name: self.name.clone(),
-            pid: std::process::id(),
-            client_addr,
-            peer_addr,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        }
+        })
     }
 
     /// Waits until all discoverable servers are linked, so that the first published messages reach
@@ -128,19 +108,15 @@ impl ServerManager {
     /// Gives up after `STARTUP_LINK_TIMEOUT`. When a missing link comes up later, subscribers are
     /// notified that they may have missed messages.
     pub(crate) async fn wait_for_links(&self) {
-        let Some(running) = self.running.get() else {
-            return;
-        };
-
         let deadline = Instant::now() + STARTUP_LINK_TIMEOUT;
         loop {
-            let changed = self.peers.changed.listen();
-            let peers = self.peers.all();
+            let changed = self.view.peers.changed.listen();
+            let peers = self.view.peers.all();
             let is_linked =
                 |id: &String| peers.iter().any(|peer| peer.member.id.to_string() == *id);
-            let all_found = running.expected_peers.iter().all(is_linked)
-                && (!running.expects_remote_peers || !peers.is_empty());
-            let missing = self.all_targets().missing;
+            let all_found = self.expected_peers.iter().all(is_linked)
+                && (!self.expects_remote_peers || !peers.is_empty());
+            let missing = self.view.all_targets().missing;
             if all_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
                 return;
             }
@@ -149,7 +125,8 @@ impl ServerManager {
                     linked = peers.len(), missing:? = missing;
                     "not all peers are linked yet"
                 );
-                self.started_without_all_links
+                self.view
+                    .started_without_all_links
                     .store(true, Ordering::Relaxed);
                 return;
             }
@@ -159,33 +136,45 @@ impl ServerManager {
     /// Waits for a name conflict that requires this server to shut down, and returns its
     /// description.
     pub(crate) async fn wait_for_conflict(&self) -> String {
-        match self.running.get() {
-            Some(running) => running.driver.wait_for_conflict().await,
-            None => std::future::pending().await,
-        }
+        self.driver.wait_for_conflict().await
     }
 
     /// Gossips that this server is draining, so that peers stop redirecting clients to it.
     pub(crate) fn drain(&self) {
-        if let Some(running) = self.running.get() {
-            running.driver.drain();
-        }
+        self.driver.drain();
     }
 
     /// Flushes and closes all links, and then leaves the cluster. Waits for the links no later than
     /// `deadline`.
     pub(crate) async fn leave(&self, deadline: Instant) {
-        if let Some(running) = self.running.get() {
-            running.driver.leave(deadline).await;
-        }
+        self.driver.leave(deadline).await;
     }
 
     /// Queues the deletion of this server's registration in the database. Call it after
     /// [`leave`](Self::leave).
     pub(crate) fn unregister(&self) {
-        let discovery = self.running.get().map(|running| &running.discovery);
-        if let Some(Discovery::Database(store)) = discovery {
-            registry::unregister(store, self.id);
+        if let Discovery::Database(store) = &self.discovery {
+            registry::unregister(store, self.view.id);
         }
+    }
+}
+
+/// Replaces the bound addresses with addresses that other hosts can reach, and returns the
+/// identity to gossip.
+fn advertise(view: &ClusterView, config: &ClusterConfig, bound_peer_addr: SocketAddr) -> Member {
+    let client_addr = view
+        .client_addr()
+        .map_or(bound_peer_addr, |bound| advertised_addr(config, bound));
+    let peer_addr = advertised_addr(config, bound_peer_addr);
+    view.set_addrs(client_addr, Some(peer_addr));
+
+    Member {
+        id: view.id,
+        generation: 0,
+        name: view.name.clone(),
+        pid: std::process::id(),
+        client_addr,
+        peer_addr,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
     }
 }
