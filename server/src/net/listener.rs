@@ -138,6 +138,8 @@ impl Listener {
         let max_clients = writer.hub.limits.max_clients;
         let is_low_on_memory = memory::is_exhausted();
         if writer.sockets.count() < max_clients as u64 && !is_low_on_memory {
+            #[cfg(target_os = "linux")]
+            extend_user_timeout(socket.get_ref(), writer.hub.limits.stall_timeout_s);
             let tcp = Tcp::new(socket, Some(writer.sockets.register()));
             let stream = match &self.tls {
                 None => Box::new(tcp),
@@ -261,4 +263,38 @@ fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) -> bo
     let _ = socket.write(&bytes);
     let _ = socket.shutdown(Shutdown::Write);
     !bytes.is_empty()
+}
+
+/// Raises `TCP_USER_TIMEOUT` if it would expire before the stall timeout does.
+///
+/// The kernel also applies that option to a client that is reachable but does not read. Such a
+/// client is allowed two stall timeouts: one to resume reading, and one to receive the error.
+#[cfg(target_os = "linux")]
+fn extend_user_timeout(socket: &std::net::TcpStream, stall_timeout_s: u64) {
+    let timeout = 2 * Duration::from_secs(stall_timeout_s);
+    if timeout > USER_TIMEOUT {
+        let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(timeout));
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use std::net::TcpStream;
+
+    #[test]
+    fn user_timeout_outlasts_stall_timeout() {
+        let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = futures::executor::block_on(listener.acceptor.accept()).unwrap();
+
+        for (stall_timeout_s, expected_s) in [(10, 90), (45, 90), (300, 600)] {
+            extend_user_timeout(socket.get_ref(), stall_timeout_s);
+            let timeout = socket2::SockRef::from(socket.get_ref()).tcp_user_timeout();
+            assert_eq!(timeout.unwrap(), Some(Duration::from_secs(expected_s)));
+        }
+    }
 }
