@@ -9,7 +9,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(300);
 /// The environment variable that rewrites the snapshots.
 const UPDATE_VAR: &str = "UPDATE_SCREENS";
 
-/// Asserts that the [normalized](normalize) screen eventually matches the snapshot `NAME.txt`.
+/// Asserts that the [normalized](normalize()) screen eventually matches the snapshot `NAME.txt`.
 ///
 /// With `UPDATE_SCREENS=1`, overwrites the snapshot instead.
 #[track_caller]

@@ -115,7 +115,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// A channel's stored counters and settings, as listed by [`Reader::channels`].
+/// A channel's stored counters and settings, as listed by [`Reader::for_each_channel`].
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct ChannelRow<'a> {
     pub name: &'a str,

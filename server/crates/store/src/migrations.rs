@@ -46,7 +46,7 @@ pub(crate) fn needs_name_conversion(migration: &str) -> bool {
     migration.lines().next() == UNICODE_NAMES.lines().next()
 }
 
-/// The tables created by [`SHARED`] that hold durable state, which [`crate::copy`] copies. Each
+/// The tables created by [`SHARED`] that hold durable state, which [`crate::copy()`] copies. Each
 /// referenced table comes before the tables that refer to it.
 pub(crate) const TABLES: &[&str] = &[
     "queue",

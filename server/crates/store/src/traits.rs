@@ -146,7 +146,7 @@ pub trait Transaction: Sql {
     /// the row with SQL.
     fn flush_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Replaces a channel's row with an empty one that continues its sequence numbers, leaving the
-    /// old messages to [`Database::clean`]. Used by [`crate::repository::for_each_channel::delete`].
+    /// old messages to [`Database::clean`]. Used by [`crate::repository::channels::delete`].
     fn reset_channel(&mut self, name: &str) -> Result<(), Error>;
     /// Removes a channel that was evicted from memory, unless it is permanent, durable, marked as
     /// deleted or used by other servers.

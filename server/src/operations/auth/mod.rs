@@ -1,7 +1,7 @@
 //! Commands that manage accounts, tokens, rules and bans.
 //!
 //! Each command parses its arguments and builds a *plan*: a closure that validates the request and
-//! returns the rows to change. [`commit`] runs the plan and writes the rows in one transaction.
+//! returns the rows to change. [`commit()`] runs the plan and writes the rows in one transaction.
 
 pub(crate) mod admission;
 pub(crate) mod commit;
