@@ -204,9 +204,9 @@ test("layout inserts dividers and omits repeated details", () => {
     messageAt(day + 900, { from: "carol" }),
   );
 
-  const describe = ({ style, showsTime, showsSender, repeatsColumns }) =>
+  const describe = ({ style, showsTime, showsSender, hasSameColumns }) =>
     style ??
-    [showsTime && "time", showsSender && "sender", repeatsColumns && "columns"]
+    [showsTime && "time", showsSender && "sender", hasSameColumns && "columns"]
       .filter(Boolean)
       .join(" ");
   const rows = layoutRows(conversation.items, 0, conversation.items.length, id(day));

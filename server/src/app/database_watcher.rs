@@ -79,7 +79,7 @@ impl Watcher {
 
         let channel_names = self
             .watch
-            .incoming_channels(PublishIncoming::MAX_MESSAGES)?;
+            .channels_with_sql_messages(PublishIncoming::MAX_MESSAGES)?;
         // A channel cannot be opened while the server is at capacity. Its messages then stay queued
         // in the database.
         let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();

@@ -23,7 +23,7 @@ pub struct ServerSelector {
     /// The default directory of the cluster's SQLite file. `None` if `--data-dir` is set.
     pub database_dir: Option<PathBuf>,
     /// Whether `--pid-file` or `--data-dir` is set, in which case no other server is considered.
-    pub is_exact: bool,
+    pub has_explicit_path: bool,
     /// The value of `--name`, if set.
     pub name: Option<String>,
     /// The value of `--cluster`, if set.
@@ -59,7 +59,7 @@ pub fn load_selector(
     }
     Ok(ServerSelector {
         database_dir: database_dir(&data_dir, &cluster.value, host),
-        is_exact: pid_file.is_some() || !data_dir.is_default,
+        has_explicit_path: pid_file.is_some() || !data_dir.is_default,
         pid_file: pid_file.unwrap_or_else(|| data_dir.value.join(PID_FILE)),
         data_dir: data_dir.value,
         name: (!name.is_default).then_some(name.value),

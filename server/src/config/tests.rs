@@ -429,12 +429,12 @@ fn selector_ignores_unrelated_invalid_options() {
     };
     let by_dir = select(&["--data-dir", "/d"], ("HUBBUB_MAX_QUEUE", "8 parsecs"));
     assert_eq!(
-        (by_dir.pid_file.as_path(), by_dir.is_exact),
+        (by_dir.pid_file.as_path(), by_dir.has_explicit_path),
         (Path::new("/d/hubbubd.pid"), true)
     );
     let by_file = select(&[], ("HUBBUB_PID_FILE", "/run/hub.pid"));
     assert_eq!(
-        (by_file.pid_file.as_path(), by_file.is_exact),
+        (by_file.pid_file.as_path(), by_file.has_explicit_path),
         (Path::new("/run/hub.pid"), true)
     );
 
@@ -446,14 +446,18 @@ fn selector_ignores_unrelated_invalid_options() {
         by_name.pid_file,
         Path::new("/h/.local/share/hubbub/beta/hubbubd.pid")
     );
-    assert!(!by_name.is_exact && !by_name.run_dir.is_default);
+    assert!(!by_name.has_explicit_path && !by_name.run_dir.is_default);
     assert_eq!(
         (by_name.name.as_deref(), by_name.cluster.as_deref()),
         (Some("beta"), Some("blue"))
     );
     let by_default = select(&[], ("HUBBUB_THREADS", "3"));
     assert_eq!(
-        (by_default.name, by_default.cluster, by_default.is_exact),
+        (
+            by_default.name,
+            by_default.cluster,
+            by_default.has_explicit_path
+        ),
         (None, None, false)
     );
     assert!(by_default.run_dir.is_default);

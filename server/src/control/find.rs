@@ -29,7 +29,7 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
         selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
     let default_target = || {
         let service = Path::new(SERVICE_DATA_DIR).join(PID_FILE);
-        let is_service = !selector.is_exact
+        let is_service = !selector.has_explicit_path
             && !has_filter
             && matches!(pid_file::probe(&service), Ok(PidFileState::Running(_)));
         Target::PidFile(if is_service {
@@ -38,7 +38,7 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
             selector.pid_file.clone()
         })
     };
-    if selector.is_exact
+    if selector.has_explicit_path
         || !has_filter
             && matches!(
                 pid_file::probe(&selector.pid_file)?,
@@ -104,7 +104,7 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
                 bail!(IN_MEMORY_ERROR)
             }
             (Some(server), _) => db_dir_of(server),
-            _ if !selector.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => {
+            _ if !selector.has_explicit_path && pid_file.starts_with(SERVICE_DATA_DIR) => {
                 SERVICE_DATA_DIR.into()
             }
             // Use the cluster's shared directory, unless a named server's data directory has its
@@ -126,7 +126,7 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
 pub(super) fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>> {
     Ok(match RuntimeDir::open_existing(&selector.run_dir.value) {
         Ok(Some(run_dir)) => run_dir.running()?,
-        Err(error) if !selector.is_exact => return Err(error.into()),
+        Err(error) if !selector.has_explicit_path => return Err(error.into()),
         _ => Vec::new(),
     })
 }

@@ -148,7 +148,7 @@ pub fn migrate_from(
         return point_directories_to(&other_dirs, &db_dir, out);
     }
 
-    if !postgres.watch()?.incoming_channels(1)?.is_empty() {
+    if !postgres.watch()?.channels_with_sql_messages(1)?.is_empty() {
         bail!(
             "{store} has pending messages from hubbub_publish; stop the publishing applications \
              and run a server until hubbub.incoming is empty"

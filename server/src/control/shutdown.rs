@@ -49,7 +49,9 @@ pub fn shutdown(
     let selected = running
         .iter()
         .find(|server| server.pid_file == absolute_pid_file);
-    if let (Some(server), Some(cluster), false) = (selected, &selector.cluster, selector.is_exact) {
+    if let (Some(server), Some(cluster), false) =
+        (selected, &selector.cluster, selector.has_explicit_path)
+    {
         // The default pid file belongs to whichever server started first, which may be in another
         // cluster.
         if !in_cluster(server, cluster) {
@@ -64,7 +66,7 @@ pub fn shutdown(
         // The selected server is not running, but `--all` must still stop the rest of its cluster.
         None if all && code == EXIT_NOT_RUNNING => match &selector.cluster {
             Some(cluster) => cluster,
-            None if !selector.is_exact && selector.name.is_none() => DEFAULT_CLUSTER,
+            None if !selector.has_explicit_path && selector.name.is_none() => DEFAULT_CLUSTER,
             None => {
                 writeln!(
                     out,

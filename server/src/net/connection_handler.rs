@@ -112,7 +112,7 @@ pub trait Protocol: Send + Sync {
 
     /// Returns `true` if frames are large enough that retaining payloads by reference is cheaper
     /// than copying them.
-    fn sends_large_frames(&self) -> bool {
+    fn last_frame_was_large(&self) -> bool {
         false
     }
 
@@ -448,7 +448,7 @@ impl ConnectionHandler {
     fn read(&mut self, turn: &mut TurnContext, bytes_read: &mut usize) -> ReadStatus {
         let carried_over = self.unread.len();
         let (result, unread) =
-            if carried_over <= MAX_CARRY_OVER && !self.protocol.sends_large_frames() {
+            if carried_over <= MAX_CARRY_OVER && !self.protocol.last_frame_was_large() {
                 let mut buffer = take_read_buffer();
                 buffer.extend_from_slice(&self.unread);
                 let result = self.try_read(&mut buffer);

@@ -128,7 +128,7 @@ impl Protocols {
     pub fn client_port(&self) -> Port {
         let (server, http_context) = (self.server.clone(), self.http_context.clone());
         Port {
-            format: &format::UNDECIDED,
+            format: &format::BEFORE_HANDSHAKE,
             detectors: vec![
                 mqtt::detector(&self.mqtt),
                 Box::new(move |client, bytes| http::detect(&http_context, client, bytes)),
@@ -143,10 +143,10 @@ impl Protocols {
         let http_context = self.http_context.clone();
         let (format, factory): (&'static Format, ProtocolFactory) = match name {
             "http" => (
-                &http::UNDECIDED,
+                &http::BEFORE_HANDSHAKE,
                 Box::new(move |client, _| Box::new(HttpConnection::new(&http_context, client))),
             ),
-            "mqtt" => (&mqtt::UNDECIDED, mqtt::factory(&self.mqtt, false)),
+            "mqtt" => (&mqtt::BEFORE_HANDSHAKE, mqtt::factory(&self.mqtt, false)),
             "nats" => (&nats::FORMAT, nats::factory(&self.nats, false)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };

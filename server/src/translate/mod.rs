@@ -24,11 +24,11 @@ pub(crate) struct HeadersBuilder<'a> {
 
 impl<'a> HeadersBuilder<'a> {
     /// Appends a protocol-defined header such as `mqtt-qos`, without escaping its name.
-    pub(crate) fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn append_protocol_header(&mut self, name: &str, value: &str) {
         self.headers.append(name, value);
     }
 
-    /// Reserves `name` for [`HeadersBuilder::set`], so that a user header with that name is
+    /// Reserves `name` for a protocol-defined header, so that a user header with that name is
     /// escaped.
     pub(crate) fn reserve(&mut self, name: &'a str) {
         self.names.push(name);
@@ -37,7 +37,11 @@ impl<'a> HeadersBuilder<'a> {
     /// Appends a user header. A repeated or reserved name gets a numeric suffix, as in `tag#2`.
     ///
     /// Fails with `too-many` if the header limit is reached.
-    pub(crate) fn add(&mut self, name: &'a str, value: &str) -> Result<(), ProtocolError> {
+    pub(crate) fn append_user_header(
+        &mut self,
+        name: &'a str,
+        value: &str,
+    ) -> Result<(), ProtocolError> {
         /// The number of header slots set aside for protocol-defined headers.
         const RESERVED_HEADERS: usize = 8;
         if self.names.len() + RESERVED_HEADERS >= MAX_HEADERS {
@@ -55,9 +59,9 @@ impl<'a> HeadersBuilder<'a> {
             .count();
         self.names.push(name);
         if occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
-            self.set(&format!("{name}#{}", occurrences + 1), value);
+            self.append_protocol_header(&format!("{name}#{}", occurrences + 1), value);
         } else {
-            self.set(name, value);
+            self.append_protocol_header(name, value);
         }
         Ok(())
     }
@@ -96,9 +100,9 @@ mod tests {
                         ),
         ) {
             let mut headers = HeadersBuilder::default();
-            headers.set("mqtt-qos", "1");
+            headers.append_protocol_header("mqtt-qos", "1");
             for (name, value) in &expected {
-                headers.add(name, value).expect("within the header limit");
+                headers.append_user_header(name, value).expect("within the header limit");
             }
                         let message = Message::from_bytes(&payload, headers.headers, None);
                         let mut unpacked = Vec::new();

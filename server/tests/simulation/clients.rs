@@ -59,7 +59,9 @@ impl World {
         let index = self.clients.len();
         let addr = SocketAddr::from(([192, 0, 2, host as u8], 10_000 + (index % 50_000) as u16));
         let mut turn = TurnContext::new(now);
-        let client = server.hub.open(addr, None, &format::UNDECIDED, &mut turn);
+        let client = server
+            .hub
+            .open(addr, None, &format::BEFORE_HANDSHAKE, &mut turn);
         let process = self.process_mut(host).expect("the server is running");
         process.clients.insert(client.key, index);
         let incarnation = process.incarnation;

@@ -42,10 +42,10 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @typedef {object} Events
  * @property {[]} change The state changed and must be rendered.
  * @property {[]} route The URL changed and `page` was updated.
- * @property {[]} switchConversation `current` changed.
- * @property {[]} openConversation The user opened a conversation with a command or shortcut.
- * @property {[]} restoreDraft Unsent text was returned to the current draft.
- * @property {[]} updateDashboard
+ * @property {[]} conversationSwitched `current` changed.
+ * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.
+ * @property {[]} draftRestored Unsent text was returned to the current draft.
+ * @property {[]} dashboardUpdated
  * @property {[message: DeepReadonly<Message>]} message Another client sent a message to `current`.
  * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message mentions the
  *   user or has a high priority.

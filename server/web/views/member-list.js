@@ -31,7 +31,7 @@ export class MemberList {
     $("#members-search").onclick = () => search.open();
     $("#members-mute").onclick = () => actions.navigation.toggleMute();
     $("#leave").onclick = () => actions.navigation.leave(state.current.key);
-    on("switchConversation", () => this.#pane.classList.remove("members-overlay"));
+    on("conversationSwitched", () => this.#pane.classList.remove("members-overlay"));
   }
 
   /** Toggles the panel. On narrow screens it covers the messages, and the choice is not saved. */

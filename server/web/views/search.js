@@ -21,7 +21,7 @@ export class SearchBar {
     this.#actions = actions;
     $("#toggle-search").onclick = () => (this.isOpen ? this.close() : this.open());
     on("showSearch", (text) => this.open(text));
-    on("switchConversation", () => this.close());
+    on("conversationSwitched", () => this.close());
 
     this.#input.oninput = () => this.#search();
     this.#input.onkeydown = (event) => {

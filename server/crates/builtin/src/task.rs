@@ -71,10 +71,10 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Returns [`Cost::Inline`] for a payload of at most `bytes` bytes, and [`Cost::Short`]
-    /// otherwise.
-    pub(crate) fn cost_by_size(&self, bytes: usize) -> Cost {
-        if self.payload.len() <= bytes {
+    /// Returns [`Cost::Inline`] for a payload of at most `max_inline_len` bytes, and
+    /// [`Cost::Short`] otherwise.
+    pub(crate) fn cost_by_size(&self, max_inline_len: usize) -> Cost {
+        if self.payload.len() <= max_inline_len {
             Cost::Inline
         } else {
             Cost::Short

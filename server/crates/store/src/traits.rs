@@ -250,7 +250,7 @@ pub trait Watch: Send {
     fn wait(&mut self, timeout: Duration) -> Result<(), Error>;
     /// Returns the channels of the oldest `limit` messages published through SQL. Returns nothing
     /// if another server is responsible for processing them.
-    fn incoming_channels(&mut self, limit: usize) -> Result<Vec<String>, Error>;
+    fn channels_with_sql_messages(&mut self, limit: usize) -> Result<Vec<String>, Error>;
     /// Returns the current replication state.
     fn replication(&mut self) -> Result<Replication, Error>;
 }

@@ -172,7 +172,7 @@ impl MaybeTlsStream {
                  tls://{local_addr}"
             );
             let mut line = Vec::new();
-            (format::UNDECIDED.encode_output)(
+            (format::BEFORE_HANDSHAKE.encode_output)(
                 &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
                 &mut line,
             );

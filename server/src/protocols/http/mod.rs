@@ -24,4 +24,4 @@ use hubbub_hub::Format;
 /// The output format of a client on the HTTP port before its first request. It encodes nothing, so
 /// if the hub rejects the client at this stage, it closes the connection without sending a
 /// response.
-pub(crate) static UNDECIDED: Format = Format::replies_only("http", |_, _| {});
+pub(crate) static BEFORE_HANDSHAKE: Format = Format::replies_only("http", |_, _| {});

@@ -48,7 +48,7 @@ struct PersistentConnection {
     decoder: Decoder,
     /// When the last data arrived, or the last response was sent.
     last_activity: Instant,
-    sends_large_frames: bool,
+    last_frame_was_large: bool,
     /// Whether unconsumed input follows the pending request.
     has_buffered_input: bool,
 }
@@ -88,7 +88,7 @@ pub(crate) fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -
         state: State::AwaitingOpen,
         decoder: Decoder::default(),
         last_activity: Now::read().instant,
-        sends_large_frames: false,
+        last_frame_was_large: false,
         has_buffered_input: false,
     }))
 }
@@ -288,7 +288,7 @@ impl Protocol for PersistentConnection {
                 Decoded::Incomplete => break,
                 Decoded::Unit(frame, length) => {
                     used += length;
-                    self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
+                    self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
                     self.handle_frame(frame, turn);
                 }
                 Decoded::Fatal(error) => {
@@ -323,8 +323,8 @@ impl Protocol for PersistentConnection {
         HALF_CLOSE_TIMEOUT
     }
 
-    fn sends_large_frames(&self) -> bool {
-        self.sends_large_frames
+    fn last_frame_was_large(&self) -> bool {
+        self.last_frame_was_large
     }
 
     fn deadline(&self) -> Option<Instant> {

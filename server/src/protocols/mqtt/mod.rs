@@ -25,7 +25,7 @@ use hubbub_hub::Format;
 use std::sync::Arc;
 
 /// The format of a client whose protocol version is not yet known. It discards all output.
-pub(crate) static UNDECIDED: Format = Format::replies_only("mqtt", |_, _| {});
+pub(crate) static BEFORE_HANDSHAKE: Format = Format::replies_only("mqtt", |_, _| {});
 
 /// Returns the factory for MQTT connections over TCP or WebSocket.
 pub(crate) fn factory(mqtt: &Arc<Mqtt>, is_websocket: bool) -> ProtocolFactory {
@@ -38,7 +38,7 @@ pub(crate) fn detector(mqtt: &Arc<Mqtt>) -> ProtocolDetector {
     let mqtt = mqtt.clone();
     Box::new(move |client, bytes| match bytes.first() {
         Some(&codec::packet::CONNECT) => {
-            client.set_format(&UNDECIDED);
+            client.set_format(&BEFORE_HANDSHAKE);
             Detection::Yes(Box::new(Handshake::new(&mqtt, client, false)))
         }
         _ => Detection::No,

@@ -389,7 +389,7 @@ impl Session {
 
     /// Returns `true` if messages are waiting to be sent, or the queue has reached a quarter of its
     /// size limit.
-    pub(super) fn is_backed_up(&self) -> bool {
+    pub(super) fn has_send_backlog(&self) -> bool {
         let is_filling = |queue: &OutboundQueue| {
             queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
         };

@@ -61,7 +61,7 @@ pub struct Session {
     idempotency: Option<Box<IdempotencyState>>,
     command_slot: CommandSlot,
     /// Whether the last unit was large enough to be forwarded without copying.
-    sends_large_frames: bool,
+    last_frame_was_large: bool,
     /// The idle time after which the server pings the client, if requested in `hello`.
     heartbeat: Option<Duration>,
     missed_heartbeats: u8,
@@ -128,7 +128,7 @@ impl Session {
             close_reason: None,
             idempotency: None,
             command_slot: CommandSlot::default(),
-            sends_large_frames: false,
+            last_frame_was_large: false,
             heartbeat: None,
             missed_heartbeats: 0,
             failed_logins: 0,
@@ -740,7 +740,7 @@ impl Protocol for Session {
                 Decoded::Incomplete => break,
                 Decoded::Unit(unit, length) => {
                     consumed += length;
-                    self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
+                    self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
                     if utf8
                         .text(unit)
                         .is_some_and(|unit| self.try_fast_publish(unit, &mut batch, &server, turn))
@@ -799,8 +799,8 @@ impl Protocol for Session {
                 || self.is_awaiting_peers())
     }
 
-    fn sends_large_frames(&self) -> bool {
-        self.sends_large_frames
+    fn last_frame_was_large(&self) -> bool {
+        self.last_frame_was_large
     }
 
     fn send_keepalive(&mut self, turn: &mut TurnContext) {

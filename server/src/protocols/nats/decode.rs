@@ -312,11 +312,11 @@ pub(super) fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> 
         .map(str::trim)
         .filter(|status| !status.is_empty())
     {
-        builder.set(STATUS_HEADER, status);
+        builder.append_protocol_header(STATUS_HEADER, status);
     }
     for line in lines.filter(|line| !line.is_empty()) {
         let (name, value) = line.split_once(':').ok_or_else(malformed)?;
-        builder.add(name, value.trim_ascii())?;
+        builder.append_user_header(name, value.trim_ascii())?;
     }
     Ok(builder.headers)
 }

@@ -85,7 +85,7 @@ pub(crate) fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
             needs_subscription_sync: false,
             is_paused: false,
             command_slot: CommandSlot::default(),
-            sends_large_frames: false,
+            last_frame_was_large: false,
             last_activity: turn.now.instant,
             pings_out: 0,
         })
@@ -119,7 +119,7 @@ struct Connection {
     /// completes. An operation that could not finish is parsed again afterwards.
     is_paused: bool,
     command_slot: CommandSlot,
-    sends_large_frames: bool,
+    last_frame_was_large: bool,
     last_activity: Instant,
     /// Pings sent since the client's last operation.
     pings_out: u8,
@@ -424,7 +424,7 @@ impl Protocol for Connection {
                 Ok(Some((op, length))) => {
                     self.last_activity = turn.now.instant;
                     self.pings_out = 0;
-                    self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
+                    self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
                     result = self.execute(op, &mut batch, &server, turn);
                     consumed += if self.is_paused { 0 } else { length };
                     self.is_paused |= self.client.pending_commands() >= MAX_PENDING_COMMANDS;
@@ -466,8 +466,8 @@ impl Protocol for Connection {
             || self.has_exhausted_subscriptions.load(Ordering::Acquire)
     }
 
-    fn sends_large_frames(&self) -> bool {
-        self.sends_large_frames
+    fn last_frame_was_large(&self) -> bool {
+        self.last_frame_was_large
     }
 
     fn deadline(&self) -> Option<Instant> {

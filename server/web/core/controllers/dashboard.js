@@ -98,7 +98,7 @@ export class DashboardController {
         access,
         outboundRate: this.#seriesFor("outbound").addRate(stats.messages_out, now),
       };
-      this.#store.emit("updateDashboard");
+      this.#store.emit("dashboardUpdated");
       this.#store.notify();
     }
 

@@ -81,7 +81,7 @@ export class MessageController {
     const isCommand = /^\/(?!\/)/.test(text);
     if (conversation.draft && isCommand) return;
     conversation.draft = [conversation.draft, text].filter(Boolean).join("\n");
-    if (conversation === this.#store.state.current) this.#store.emit("restoreDraft");
+    if (conversation === this.#store.state.current) this.#store.emit("draftRestored");
     this.#store.scheduleSave();
   }
 

@@ -67,7 +67,7 @@ export class NavigationController {
    */
   open(key) {
     this.navigate(urlOf(key));
-    this.#store.emit("openConversation");
+    this.#store.emit("conversationOpened");
   }
 
   /** @param {number} index A zero-based position in the sidebar. */
@@ -212,7 +212,7 @@ export class NavigationController {
     state.scheduled = [];
     conversation.isUnopened = false;
     store.savedSession.currentKey = key;
-    store.emit("switchConversation");
+    store.emit("conversationSwitched");
     this.markReadIfViewing();
     this.#subscriptions.refreshDetails();
   }

@@ -38,9 +38,9 @@ export class Composer {
   constructor({ state, actions, on }) {
     this.#state = state;
     this.#actions = actions;
-    on("switchConversation", () => this.#showConversation());
-    on("restoreDraft", () => this.#setText(state.current.draft));
-    on("openConversation", () => {
+    on("conversationSwitched", () => this.#showConversation());
+    on("draftRestored", () => this.#setText(state.current.draft));
+    on("conversationOpened", () => {
       // On touch screens, focusing would open the virtual keyboard.
       if (matchMedia("(hover: hover)").matches) this.focus();
     });

@@ -63,7 +63,7 @@ export class DashboardPage {
   constructor(context, onScroll) {
     this.#context = context;
     this.#container.onscroll = onScroll;
-    context.on("updateDashboard", () => this.#update());
+    context.on("dashboardUpdated", () => this.#update());
     context.on("route", () => {
       if (context.state.page === "dashboard") this.#open();
     });

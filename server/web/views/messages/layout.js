@@ -21,7 +21,7 @@ import { singleLine } from "../../lib/text.js";
  * @property {DeepReadonly<Message | CommandOutput>} item
  * @property {boolean} showsTime
  * @property {boolean} showsSender
- * @property {boolean} repeatsColumns Whether the previous row already shows these JSON keys.
+ * @property {boolean} hasSameColumns Whether the previous row already shows these JSON keys.
  */
 /** @typedef {DividerRow | ItemRow} Row */
 
@@ -70,12 +70,12 @@ function groupWithPrevious(item, previous) {
     previous?.type === "message" &&
     previous.from === item.from &&
     previous.channel === item.channel;
-  if (!isSameSender) return { showsSender: true, repeatsColumns: false };
+  if (!isSameSender) return { showsSender: true, hasSameColumns: false };
 
   const columns = item.headers.title ? null : columnsOf(item.data);
   return {
     showsSender: Date.parse(item.at) - Date.parse(previous.at) > GROUP_INTERVAL_MS,
-    repeatsColumns: columns !== null && String(columns) === String(columnsOf(previous.data)),
+    hasSameColumns: columns !== null && String(columns) === String(columnsOf(previous.data)),
   };
 }
 

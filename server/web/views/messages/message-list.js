@@ -69,7 +69,7 @@ export class MessageList {
     this.#container.onscroll = () => this.#onScroll();
     this.#container.onkeydown = (event) => this.#onKeyDown(event);
     this.#jumpButton.onclick = () => this.#jumpToEnd();
-    context.on("switchConversation", () => {
+    context.on("conversationSwitched", () => {
       this.#container.setAttribute("aria-label", `Messages in ${nameOf(this.#state.current.key)}`);
       this.render();
     });
@@ -185,7 +185,7 @@ export class MessageList {
    */
   #signatureOf(row) {
     if (row.type === "divider") return row.text;
-    const { item, showsTime, showsSender, repeatsColumns } = row;
+    const { item, showsTime, showsSender, hasSameColumns } = row;
     const { user, bots, connection } = this.#state;
     const messageState = item.type === "message" && [
       this.#isExpanded(item),
@@ -193,7 +193,7 @@ export class MessageList {
       bots.has(item.from),
       user.name,
     ];
-    return JSON.stringify([showsTime, showsSender, repeatsColumns, messageState]);
+    return JSON.stringify([showsTime, showsSender, hasSameColumns, messageState]);
   }
 
   /** @param {ItemRow["item"]} item */

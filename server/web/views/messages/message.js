@@ -149,7 +149,7 @@ function renderContent(message, { current, search, user }, options) {
  * @param {ReadonlyState} state
  * @param {RowOptions} options
  */
-export function renderItem({ item, showsTime, showsSender, repeatsColumns }, state, options) {
+export function renderItem({ item, showsTime, showsSender, hasSameColumns }, state, options) {
   const time =
     showsTime &&
     el("time", { datetime: item.at, title: formatDateTime(item.at) }, formatTime(item.at));
@@ -173,7 +173,7 @@ export function renderItem({ item, showsTime, showsSender, repeatsColumns }, sta
     headers.priority < Priority.DEFAULT && "low",
     isPending && "pending",
     !showsSender && "continuation",
-    repeatsColumns && "same-columns",
+    hasSameColumns && "same-columns",
   );
   const senderClass = classNames("sender", isBot && "bot", !showsSender && "visually-hidden");
   return el(

@@ -162,7 +162,7 @@ impl App {
             KeyAction::ScrollToOldest => self.scroll_to_oldest(),
             KeyAction::ScrollToNewest => self.active_mut().scroll_to_newest(),
             KeyAction::ToggleMemberList => self.show_members = !self.show_members,
-            KeyAction::ToggleConversationList => self.show_list = !self.show_list,
+            KeyAction::ToggleConversationList => self.show_conversation_list = !self.show_conversation_list,
             KeyAction::Search => self.start_search(),
             KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.exit_copy_mode(),
             KeyAction::CopyMode => self.enter_copy_mode(),
@@ -532,7 +532,7 @@ impl App {
             MouseEventKind::Down(MouseButton::Left) => {
                 let row = self
                     .last_frame
-                    .list_rows
+                    .conversation_rows
                     .iter()
                     .find(|(area, _)| area.contains(pointer));
                 if let Some(&(_, index)) = row {

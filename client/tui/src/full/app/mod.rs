@@ -156,7 +156,7 @@ pub(super) struct FrameLayout {
     /// The ID of the entry displayed in each row of the message pane.
     pub row_entries: Vec<Option<u64>>,
     /// The area and conversation index of each row in the conversation list.
-    pub list_rows: Vec<(Rect, usize)>,
+    pub conversation_rows: Vec<(Rect, usize)>,
 }
 
 /// The complete state of the full-screen interface.
@@ -175,7 +175,7 @@ pub(super) struct App {
     pub active_index: usize,
     pub mode: Mode,
     /// Whether the conversation list is enabled.
-    pub show_list: bool,
+    pub show_conversation_list: bool,
     /// Whether the member list is enabled.
     pub show_members: bool,
     /// The input history, oldest first.
@@ -223,7 +223,7 @@ impl App {
         let live_servers = vec![identity.server.clone()];
         App {
             keymap: config.keys.clone(),
-            show_list: config.show_conversations,
+            show_conversation_list: config.show_conversations,
             show_members: config.show_members,
             config,
             theme,

@@ -38,11 +38,12 @@ struct Panes {
 fn split_panes(app: &App, area: Rect) -> Panes {
     let is_copying = matches!(app.mode, Mode::Copy(_));
     let is_channel = matches!(app.active().kind, ConversationKind::Channel(_));
-    let list_width = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH {
-        LIST_WIDTH
-    } else {
-        0
-    };
+    let list_width =
+        if app.show_conversation_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH {
+            LIST_WIDTH
+        } else {
+            0
+        };
     let members_width = if app.show_members
         && !is_copying
         && is_channel
@@ -107,7 +108,7 @@ pub(super) fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
         ..FrameLayout::default()
     };
     messages::draw_title(app, buffer, panes.title);
-    layout.list_rows = sidebars::draw_conversations(app, buffer, panes.list);
+    layout.conversation_rows = sidebars::draw_conversations(app, buffer, panes.list);
     sidebars::draw_members(app, buffer, panes.members);
     layout.row_entries = messages::draw_messages(app, buffer, panes.messages);
     footer::draw_status(app, buffer, panes.status);

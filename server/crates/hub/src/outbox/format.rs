@@ -115,7 +115,7 @@ pub static FRAME: Format = native!("frame", Frame, false, Some(&FRAME_IDS));
 static FRAME_IDS: Format = native!("frame", Frame, true, None);
 /// The format of a client that has not sent anything yet, and whose encoding is therefore unknown.
 /// Uses text lines.
-pub static UNDECIDED: Format = native!("undecided", Text, false, None);
+pub static BEFORE_HANDSHAKE: Format = native!("undecided", Text, false, None);
 
 pub fn for_encoding(encoding: Encoding) -> &'static Format {
     match encoding {

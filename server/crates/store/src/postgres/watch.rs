@@ -45,7 +45,7 @@ impl Watch for PostgresWatch {
         self.connection()?.wait_for_notification(timeout).map(drop)
     }
 
-    fn incoming_channels(&mut self, limit: usize) -> Result<Vec<String>, Error> {
+    fn channels_with_sql_messages(&mut self, limit: usize) -> Result<Vec<String>, Error> {
         // The server that holds this advisory lock is the leader.
         if !self.is_leader {
             self.is_leader = self

@@ -12,7 +12,7 @@ impl Watch for SqliteReader {
         Ok(())
     }
 
-    fn incoming_channels(&mut self, _: usize) -> Result<Vec<String>, Error> {
+    fn channels_with_sql_messages(&mut self, _: usize) -> Result<Vec<String>, Error> {
         Ok(Vec::new())
     }
 

@@ -160,7 +160,7 @@ pub(crate) fn decode(
     let packet = if first_byte & 0xf0 == PUBLISH {
         reader.publish(first_byte)?
     } else {
-        reader.control_packet(first_byte)?
+        reader.non_publish_packet(first_byte)?
     };
     ensure(
         reader.rest.is_empty(),
@@ -220,7 +220,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes any packet other than `PUBLISH`.
-    fn control_packet(&mut self, kind: u8) -> Result<Packet<'a>> {
+    fn non_publish_packet(&mut self, kind: u8) -> Result<Packet<'a>> {
         // MQTT 3.1 sets DUP on every retransmitted packet that expects an acknowledgment.
         let allows_dup =
             self.version == Version::V31 && matches!(kind & !DUP, PUBREL | SUBSCRIBE | UNSUBSCRIBE);

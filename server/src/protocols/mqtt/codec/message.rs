@@ -62,21 +62,23 @@ pub(crate) fn to_hub_message<'a>(
     let mut headers = HeadersBuilder::default();
     let mut reply = None;
     headers.reserve(CONTENT_TYPE_HEADER);
-    headers.set(QOS_HEADER, itoa::Buffer::new().format(incoming.qos));
+    headers.append_protocol_header(QOS_HEADER, itoa::Buffer::new().format(incoming.qos));
     if incoming.retain {
-        headers.set(RETAIN_HEADER, "1");
+        headers.append_protocol_header(RETAIN_HEADER, "1");
     }
     for property in &incoming.properties.0 {
         match *property {
             (PAYLOAD_FORMAT, Value::Number(format)) => {
-                headers.set(UTF8_HEADER, &format.to_string())
+                headers.append_protocol_header(UTF8_HEADER, &format.to_string())
             }
-            (CONTENT_TYPE, Value::Text(text)) => headers.set(CONTENT_TYPE_HEADER, text),
+            (CONTENT_TYPE, Value::Text(text)) => {
+                headers.append_protocol_header(CONTENT_TYPE_HEADER, text)
+            }
             (RESPONSE_TOPIC, Value::Text(topic)) => reply = Some(TOPICS.valid_channel(topic)?),
             (CORRELATION_DATA, Value::Bytes(bytes)) => {
-                headers.set(CORRELATION_HEADER, &BASE64_STANDARD.encode(bytes))
+                headers.append_protocol_header(CORRELATION_HEADER, &BASE64_STANDARD.encode(bytes))
             }
-            (USER_PROPERTY, Value::Pair(name, value)) => headers.add(name, value)?,
+            (USER_PROPERTY, Value::Pair(name, value)) => headers.append_user_header(name, value)?,
             _ => {}
         }
     }

@@ -57,7 +57,7 @@ pub(super) struct Connection {
     /// Responses that have not been sent yet, in order.
     responses: Vec<Response>,
     /// The packet IDs whose `PUBREC` or `PUBCOMP` has not been sent yet.
-    unacked_packet_ids: BTreeSet<u16>,
+    pending_qos2_ids: BTreeSet<u16>,
     /// How many more socket reads are allowed before the responses must be sent (see
     /// `MAX_READ_AHEAD`). `None` unless responses are waiting for pending commands.
     reads_left: Option<u8>,
@@ -65,7 +65,7 @@ pub(super) struct Connection {
     changes: Vec<Change>,
     /// The size of the subscriptions that await their `SUBACK`. The tenant's quota does not include
     /// them yet.
-    unsaved_bytes: usize,
+    pending_filter_bytes: usize,
     /// The partially applied `SUBSCRIBE` or `UNSUBSCRIBE`, which blocks later packets.
     filter_request: Option<Box<FilterRequest>>,
     /// Whether there are new subscriptions that the peers have yet to confirm.
@@ -76,7 +76,7 @@ pub(super) struct Connection {
     /// Whether the next packet has already waited for the server to refresh its index of persistent
     /// sessions. A packet waits at most once.
     has_awaited_index: bool,
-    sends_large_frames: bool,
+    last_frame_was_large: bool,
     /// Set after a `DISCONNECT` or a fatal error.
     is_closing: bool,
 }
@@ -172,15 +172,15 @@ impl Connection {
             scans,
             next_scan: now,
             responses: Vec::new(),
-            unacked_packet_ids: BTreeSet::new(),
+            pending_qos2_ids: BTreeSet::new(),
             reads_left: None,
             changes: Vec::new(),
-            unsaved_bytes: 0,
+            pending_filter_bytes: 0,
             filter_request: None,
             needs_subscription_sync: false,
             needs_retained_refresh: false,
             has_awaited_index: false,
-            sends_large_frames: false,
+            last_frame_was_large: false,
             is_closing: false,
         }
     }
@@ -230,12 +230,12 @@ impl Connection {
             };
             // The `PUBLISH` and `PUBREL` of one packet ID are committed by different tasks. To keep
             // them in order, send the response to one before processing the next.
-            if qos2_packet_id.is_some_and(|packet_id| !self.unacked_packet_ids.insert(packet_id)) {
+            if qos2_packet_id.is_some_and(|packet_id| !self.pending_qos2_ids.insert(packet_id)) {
                 return Ok(true);
             }
 
             *unread = &unread[length..];
-            self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
+            self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
             if let Packet::Publish(message, packet_id) = &packet {
                 self.publish(message, *packet_id, pending, server, turn)?;
                 continue;
@@ -365,10 +365,10 @@ impl Connection {
     /// Adds a subscription and returns its `SUBACK` reason code.
     fn subscribe(&mut self, filter: TopicFilter, turn: &mut TurnContext) -> u8 {
         // Include the filters that await their `SUBACK`, because the quota does not count them yet.
-        let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
+        let bytes = self.pending_filter_bytes + filter_bytes(&filter.text);
         let check_quota = || {
             if self.session.is_persistent() {
-                self.mqtt.check_growth(self.client.tenant(), bytes)
+                self.mqtt.check_session_quota(self.client.tenant(), bytes)
             } else {
                 Ok(())
             }
@@ -376,7 +376,7 @@ impl Connection {
         match self.session.subscribe(filter, check_quota, turn) {
             Ok(filter) => {
                 let qos = filter.qos();
-                self.unsaved_bytes = bytes;
+                self.pending_filter_bytes = bytes;
                 self.record_change(|| Change::Subscribe((&filter).into()));
                 if filter.retained_pending {
                     self.scans
@@ -483,9 +483,9 @@ impl Connection {
             }
         }
 
-        self.unacked_packet_ids.clear();
+        self.pending_qos2_ids.clear();
         if self.filter_request.is_none() {
-            self.unsaved_bytes = 0;
+            self.pending_filter_bytes = 0;
         }
         if !packets.is_empty() {
             turn.write(&self.client, 0, |out| {
@@ -514,7 +514,7 @@ impl Connection {
             };
             match scan.step(&self.mqtt.retained, &self.session, turn) {
                 ScanStep::More => {}
-                ScanStep::Unsettled => {
+                ScanStep::NeedsCatchUp => {
                     self.mqtt.catch_up_retained(&self.client);
                     self.reads_left = Some(MAX_READ_AHEAD);
                 }
@@ -532,7 +532,7 @@ impl Connection {
         self.session.is_deferring.load(Ordering::Relaxed)
             && self.filter_request.is_none()
             && self.reads_left.is_none()
-            && !self.session.is_backed_up()
+            && !self.session.has_send_backlog()
             && (self.client.is_drained() || !self.client.outbox.is_backlogged())
     }
 
@@ -598,8 +598,8 @@ impl Protocol for Connection {
         self.filter_request.is_some() || self.reads_left.is_some() && !self.client.is_waiting()
     }
 
-    fn sends_large_frames(&self) -> bool {
-        self.sends_large_frames
+    fn last_frame_was_large(&self) -> bool {
+        self.last_frame_was_large
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -106,7 +106,7 @@ impl Connection {
             let unreleased = self.session.state.lock().unreleased_packet_ids.len();
             if self.session.is_persistent() && unreleased >= UNCHARGED_PACKET_IDS {
                 self.mqtt
-                    .check_growth(self.client.tenant(), PACKET_BYTES * unreleased)?;
+                    .check_session_quota(self.client.tenant(), PACKET_BYTES * unreleased)?;
             }
             self.session
                 .state

@@ -28,7 +28,7 @@ pub(crate) enum ScanStep {
     More,
     /// The next message may also be on its way as a live message. Call [`RetainedStore::catch_up`],
     /// then step again.
-    Unsettled,
+    NeedsCatchUp,
     /// The scan is complete.
     Done,
 }
@@ -81,7 +81,7 @@ impl RetainedScan {
                 let Some(awaited) = awaited else {
                     self.cursor = channel.to_string();
                     self.unsettled = Some(message);
-                    return ScanStep::Unsettled;
+                    return ScanStep::NeedsCatchUp;
                 };
                 // The cached message was replaced during the wait. Send the old one, because its
                 // replacement will follow as a live message.

@@ -371,7 +371,7 @@ impl Mqtt {
             .count();
         // Copies that were sent immediately are usually acknowledged before they need to be stored.
         let must_store =
-            !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
+            !targets.is_empty() || connected.iter().any(|session| session.has_send_backlog());
         if !must_store || messages.is_empty() {
             return offline_count as u64;
         }

@@ -234,7 +234,7 @@ impl Mqtt {
         );
         self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
         if request.expiry_s > 0 {
-            self.check_session_quota(request, stored.as_deref())?;
+            self.check_open_quota(request, stored.as_deref())?;
         }
 
         if let Some(old) = &old {
@@ -387,7 +387,11 @@ impl Mqtt {
     }
 
     /// Checks that a tenant's persistent sessions may grow by `bytes`. Fails with `too-many`.
-    pub(super) fn check_growth(&self, owner: Tenant, bytes: usize) -> Result<(), ProtocolError> {
+    pub(super) fn check_session_quota(
+        &self,
+        owner: Tenant,
+        bytes: usize,
+    ) -> Result<(), ProtocolError> {
         let capacity = quota::capacity(&self.server.hub.limits) / 2;
         self.index
             .read()
@@ -516,7 +520,7 @@ impl Mqtt {
         }
     }
 
-    fn check_session_quota(
+    fn check_open_quota(
         &self,
         request: &SessionRequest,
         old: Option<&StoredSession>,
@@ -528,7 +532,7 @@ impl Mqtt {
             return if is_small {
                 Ok(())
             } else {
-                self.check_growth(owner, extra_bytes(request))
+                self.check_session_quota(owner, extra_bytes(request))
             };
         }
         // An anonymous address has the same limit for persistent sessions as for connections. A
@@ -539,7 +543,7 @@ impl Mqtt {
         {
             return Err(exceeded("persistent sessions"));
         }
-        self.check_growth(
+        self.check_session_quota(
             owner,
             SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()),
         )
