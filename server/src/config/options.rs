@@ -119,9 +119,9 @@ options! {
         "Total size of attachments in the database. A user's oldest attachments are evicted \
          first; 0 disables attachments";
     "tls" "WORDS" ["none"] (many)
-        "Comma-separated TLS settings: self-signed generates a certificate in the data directory; \
-         required rejects unencrypted clients from other machines; nats-first expects NATS clients \
-         to begin with the TLS handshake";
+        "Comma-separated TLS settings: 'self-signed' generates a certificate in the data \
+         directory; 'required' rejects unencrypted clients from other machines; 'nats-first' \
+         expects NATS clients to begin with the TLS handshake";
     "tls-cert" "FILE" ["none"]
         "TLS certificate chain in PEM format. Reloaded when the file changes";
     "tls-key" "FILE" ["none"]
@@ -135,8 +135,9 @@ options! {
         "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
          than cores has no benefit";
     "data-dir" "PATH" ["$XDG_DATA_HOME/hubbub, or ~/.local/share/hubbub"] (selector)
-        "Directory for this server's data, such as the operator token. Each server needs its own: \
-         with --name, or if another server is running, the default is the subdirectory NAME";
+        "Directory for this server's data, such as the operator token. Each server needs its own \
+         directory. If --name is set or another server is running, the default is a subdirectory \
+         named after the server";
     "pid-file" "PATH" ["hubbubd.pid in the data directory"] (selector)
         "File to write the process ID to. It is locked while the server runs";
     "ready-file" "PATH" ["none"]
@@ -157,8 +158,8 @@ options! {
     "max-frame" "BYTES" ["1MiB"]
         "Maximum size of a JSON line or frame. Clients that exceed it are disconnected";
     "max-packet" "BYTES" ["4MiB"]
-        "Maximum size of an MQTT packet. Clients that exceed it are disconnected. Defaults to \
-         --max-frame if that option is changed";
+        "Maximum size of an MQTT packet. Clients that exceed it are disconnected. If you set \
+         --max-frame but not this option, both take the same value";
     "max-queue" "BYTES" ["8MiB"]
         "Maximum output queued for one client before it is disconnected as a slow consumer. The \
          limit shrinks when memory is low";
@@ -166,7 +167,8 @@ options! {
         "How long a client may leave queued output unread before it is disconnected as a slow \
          consumer";
     "idle-timeout" "DURATION" ["60s"]
-        "How long a client may stay connected before its first command, or without any permissions";
+        "How long the server waits before it disconnects a client that has sent no command or has \
+         no permissions";
     "max-subscriptions" "N" ["10000"]
         "Maximum number of subscriptions per client";
     "user-connections" "N" ["0"]
@@ -188,8 +190,8 @@ options! {
     "store" "URL" ["hubbub.db"]
         "Database: hubbub.db for an SQLite file in --data-dir, shared by the servers on one \
          machine; a URL such as postgres://hubbub@db.example.org/hubbub for several machines; or \
-         memory, which is lost on restart. Flags are visible to all local users, so put a URL \
-         with a password in the configuration file or the environment";
+         'memory' for a database whose contents are lost on restart. Flags are visible to all \
+         local users, so put a URL with a password in the configuration file or the environment";
     "keep" "CHANNEL=TIME" ["none"] (many)
         "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
          messages are committed to disk before they are acknowledged";
