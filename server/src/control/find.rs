@@ -12,8 +12,8 @@ use hubbub_shared::run_file::{ReadyInfo, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.
-pub(super) const IN_MEMORY_ERROR: &str = "a hub with --store memory has no database file, and \
-    reads its secret from --cluster-secret-file";
+pub(super) const IN_MEMORY_ERROR: &str = "a hub with --store memory has no database file; its \
+    cluster secret is in the file given by --cluster-secret-file";
 
 /// The result of [`find`].
 pub(super) enum Target {

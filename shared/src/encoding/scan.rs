@@ -401,8 +401,8 @@ fn long_plain_prefix_len(bytes: &[u8]) -> usize {
 }
 
 /// Sets the high bit of each byte in `word` that is a quote, backslash or control character,
-/// testing all eight bytes at once. Only the lowest set bit is reliable, because the subtractions
-/// can borrow from higher bytes.
+/// testing all eight bytes at once. Only the lowest set bit is reliable, because a borrow in
+/// the subtractions can cause false positives in higher bytes.
 fn special_bytes(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGH_BITS: u64 = 0x8080_8080_8080_8080;

@@ -3,8 +3,8 @@
 use super::Item;
 use crate::encoding::{Encoding, MessageRef, json};
 
-/// Appends a batch of messages. `first` supplies the fields that they share, and the sequence
-/// number and id of the first message.
+/// Appends a batch of messages. `first` supplies the fields that are common to the whole batch,
+/// and the sequence number and id of the first message.
 ///
 /// This is a faster equivalent of converting each item with [`Item::in_batch`] and passing it to
 /// [`Encoding::push_message`].

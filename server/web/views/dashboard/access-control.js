@@ -43,7 +43,7 @@ const OWN_PASSWORD_FIELD = {
   name: "ownPassword",
   label: "Your password",
   isPassword: true,
-  placeholder: "Needed to outlast logout",
+  placeholder: "Keeps the token valid after logout",
 };
 /** @type {Field[]} */
 const RULE_FIELDS = [
@@ -165,7 +165,7 @@ export function tokensSection({ state, actions: { dashboard } }) {
 }
 
 /**
- * Renders the form that tests the ACL: "Can deploy publish to alerts.disk?"
+ * Renders the form that tests the ACL: "Can alice publish to alerts.disk?"
  * @param {Actions["dashboard"]} dashboard
  */
 function renderAccessCheck(dashboard) {

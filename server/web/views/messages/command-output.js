@@ -10,7 +10,7 @@ import { singleLine, truncate } from "../../lib/text.js";
 const MAX_ROWS = 100;
 const MAX_COLUMNS = 16;
 const MAX_CELL_LENGTH = 500;
-/** Omitted to save width, as are columns that contain only UUIDs. */
+/** Columns that are hidden to save width. Columns that contain only UUIDs are hidden too. */
 const HIDDEN_COLUMNS = ["port", "duration_s"];
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;

@@ -275,7 +275,8 @@ fn retried_publishes_keep_distinct_job_ids() {
     let hub = storage.hub().start();
     let _worker = connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on");
     let mut publisher = hub.client(Encoding::Json);
-    // The idempotency keys of `jobs.a` are consecutive, but its message IDs are not.
+    // The keys `a1` and `a2` are consecutive. The IDs of these two messages are not, because a
+    // message to `jobs.b` is published between them.
     let publishes = [("jobs.a", "a1"), ("jobs.b", "b1"), ("jobs.a", "a2")].map(
         |(channel, key)| json!({"op": "publish", "channel": channel, "data": key, "once": key}),
     );

@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Clients by key, with constant-time updates and lookups, and array-like iteration.
 pub(crate) type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
 
-/// A subscription that is served individually, because it is in a group or has a handler.
+/// A subscription whose messages are encoded separately from those of other subscribers.
+///
+/// This applies to the members of a [`Group`], and to subscriptions that have a handler.
 pub struct Member {
     pub client: Arc<Client>,
     /// The client-assigned subscription number.
@@ -44,7 +46,7 @@ pub struct Subscribers {
     groups: Vec<Group>,
 }
 
-/// A set of subscribers among which messages are distributed, each message going to one member.
+/// A queue group: a set of subscribers in which each message goes to only one member.
 pub struct Group {
     pub name: Arc<str>,
     /// Set if this is a consumer group, whose members acknowledge messages. Such a group continues

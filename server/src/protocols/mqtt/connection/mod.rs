@@ -63,8 +63,8 @@ pub(super) struct Connection {
     reads_left: Option<u8>,
     /// Changes to the persistent session that have not been submitted to the write buffer.
     changes: Vec<Change>,
-    /// The size of the subscriptions that await their `SUBACK`. The tenant's quota does not include
-    /// them yet.
+    /// The total size of the topic filters whose `SUBACK` has not been sent. The tenant's quota
+    /// does not include them yet.
     pending_filter_bytes: usize,
     /// The partially applied `SUBSCRIBE` or `UNSUBSCRIBE`, which blocks later packets.
     filter_request: Option<Box<FilterRequest>>,
@@ -229,7 +229,7 @@ impl Connection {
                 _ => None,
             };
             // The `PUBLISH` and `PUBREL` of one packet ID are committed by different tasks. To keep
-            // them in order, send the response to one before processing the next.
+            // them in order, respond to the first packet before processing the second.
             if qos2_packet_id.is_some_and(|packet_id| !self.pending_qos2_ids.insert(packet_id)) {
                 return Ok(true);
             }
