@@ -301,7 +301,7 @@ fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
 }
 
 fn subscription_revoked(channel: &str) -> String {
-    format!("read access to {channel} was revoked; unsubscribed")
+    format!("the subscription to {channel} was revoked")
 }
 
 fn service_revoked(service: &str) -> String {

@@ -372,7 +372,7 @@ fn tui_handles_login_and_revoked_access() {
     terminal.wait_for_text("bob │ hello from bob");
 
     hub.operator().call("deny bob team.x").ok();
-    terminal.wait_for_text("read access to team.x was revoked");
+    terminal.wait_for_text("subscription to team.x was revoked");
     terminal.wait_until_absent("2 team.x");
     // The reason for the disconnect is printed after the full-screen UI has closed.
     hub.operator().call("account delete bob").ok();

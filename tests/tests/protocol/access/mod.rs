@@ -348,7 +348,7 @@ fn revocation_takes_effect_immediately(encoding: Encoding) {
     admin.call("deny reader team.b").ok();
     let notice = reader.line();
     assert!(
-        notice.contains("read access to team.b was revoked"),
+        notice.contains("subscription to team.b was revoked"),
         "{notice}"
     );
     assert_eq!(reader.call("subscribe team.>").code(), "not-allowed");

@@ -12,7 +12,7 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
     let mut anonymous = hub.client(Encoding::Text);
     anonymous.call("subscribe ops").ok();
     let mut operator = add_admin(&hub);
-    assert!(anonymous.line().contains("read access to ops was revoked"));
+    assert!(anonymous.line().contains("subscription to ops was revoked"));
 
     for line in [
         "publish ops x",
@@ -147,7 +147,7 @@ fn operator_subscription_survives_creation_of_first_account() {
     assert!(
         anonymous
             .failed(1)
-            .contains("read access to ops was revoked"),
+            .contains("subscription to ops was revoked"),
         "{anonymous:?}"
     );
 }
@@ -199,5 +199,5 @@ fn first_account_disables_anonymous_access_on_unconnected_server() {
     assert!(anonymous.call("servers").ok().starts_with("1 server;"));
 
     add_admin(&alpha);
-    assert!(anonymous.line().contains("read access to ops was revoked"));
+    assert!(anonymous.line().contains("subscription to ops was revoked"));
 }
