@@ -167,11 +167,11 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
             .iter()
             .map(|pattern| (pattern.clone(), name.clone()))
             .collect();
-        let since_ms = since.map(ReplayStart::unix_ms);
+        let backfill_after = since.map(ReplayStart::backfill_after);
         return groups::create_and_join(
             call,
             keys,
-            since_ms,
+            backfill_after,
             Box::new(move |ctx| add_subscriptions(ctx, patterns, group, consumer_config)),
         );
     }

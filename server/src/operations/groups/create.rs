@@ -31,9 +31,8 @@ pub(crate) type JoinFn = Box<dyn FnOnce(RequestContext<'_>) -> Result<Outcome> +
 /// A pending `subscribe … ack=on`.
 pub(crate) struct PendingJoin {
     pub keys: Vec<GroupKey>,
-    /// The time from which a new group is backfilled with history, in milliseconds since the Unix
-    /// epoch.
-    pub since_ms: Option<i64>,
+    /// The HLC value after which a new group is backfilled with history.
+    pub backfill_after: Option<u64>,
     pub join: JoinFn,
 }
 
@@ -44,7 +43,7 @@ struct CreateGroups {
     owner: Option<String>,
     max_groups: usize,
     max_owned: usize,
-    since_ms: Option<i64>,
+    backfill_after: Option<u64>,
     /// How far the clock that generates message ids is ahead of the wall clock, in milliseconds.
     id_clock_offset_ms: i64,
 }
@@ -126,7 +125,7 @@ impl PendingJoin {
             } else {
                 usize::MAX
             },
-            since_ms: self.since_ms,
+            backfill_after: self.backfill_after,
             id_clock_offset_ms: server.hub.channels.history.clock_ms(ctx.turn.now.unix_ms)
                 - ctx.turn.now.unix_ms,
         };
@@ -200,9 +199,8 @@ fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<O
 }
 
 impl CreateGroups {
-    /// Commits the groups and returns their current rows. If `since_ms` is set, each new group is
-    /// backfilled with its first page of history, so that its members start with the oldest
-    /// messages.
+    /// Commits the groups and returns their current rows. If `backfill_after` is set, each new
+    /// group receives its first page of history, so that its members start with the oldest messages.
     async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
         engine.hints.broadcast(Hint::Groups);
@@ -274,17 +272,11 @@ impl CreateGroups {
                 owner,
                 MessageId::hlc_at(now_ms),
             )?;
-            if let Some(since_ms) = self.since_ms {
+            if let Some(after) = self.backfill_after {
                 // Extend the backfill past the present, to cover messages that other servers accept
                 // before they have loaded the group.
                 let until = MessageId::hlc_at(now_ms + BACKFILL_DELAY.as_millis() as i64);
-                backfills.push(groups::add_backfill(
-                    sql,
-                    &row,
-                    None,
-                    MessageId::last_before(since_ms).hlc,
-                    until,
-                )?);
+                backfills.push(groups::add_backfill(sql, &row, None, after, until)?);
             }
             rows.push(row);
         }

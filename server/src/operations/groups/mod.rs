@@ -69,7 +69,7 @@ pub(super) fn parse_consumer_config(
 pub(super) fn create_and_join(
     call: Call<'_>,
     mut keys: Vec<GroupKey>,
-    since_ms: Option<i64>,
+    backfill_after: Option<u64>,
     join: JoinFn,
 ) -> Result<Outcome> {
     keys.sort();
@@ -97,7 +97,7 @@ pub(super) fn create_and_join(
     }
     PendingJoin {
         keys,
-        since_ms,
+        backfill_after,
         join,
     }
     .run(call.into_context())

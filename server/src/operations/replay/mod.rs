@@ -76,15 +76,14 @@ impl ReplayStart {
         }
     }
 
-    /// Returns the earliest time that a replayed message can have, in milliseconds since the Unix
-    /// epoch.
-    pub(super) fn unix_ms(self) -> i64 {
+    /// Returns the HLC value after which a new consumer group is backfilled with history.
+    pub(super) fn backfill_after(self) -> u64 {
         match self {
             ReplayStart::AfterClientCursor(Cursor { id, position })
-            | ReplayStart::AfterLocalCursor(Cursor { id, position }) => position
-                .map_or(id, |position| id.min(MessageId::durable(position)))
-                .unix_ms(),
-            ReplayStart::At(at_ms) => at_ms,
+            | ReplayStart::AfterLocalCursor(Cursor { id, position }) => {
+                position.map_or(id.hlc, |position| id.hlc.min(position))
+            }
+            ReplayStart::At(_) => self.id().hlc,
         }
     }
 }

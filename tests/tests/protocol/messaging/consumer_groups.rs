@@ -169,3 +169,22 @@ fn new_group_can_start_from_history() {
     other.call("subscribe jobs group=new ack=on").ok();
     other.assert_no_events();
 }
+
+#[test]
+fn new_group_starts_after_given_message_id() {
+    let hub = Hub::with(["--keep", "durable=1d"]);
+    let mut bob = hub.client(Encoding::Json);
+    for channel in ["durable", "cached"] {
+        let ids =
+            [1, 2, 3].map(|n| bob.call(&format!("publish {channel} {n}")).json()["id"].clone());
+        let since = ids[1].as_str().unwrap();
+
+        let mut member = hub.client(Encoding::Json);
+        member
+            .call(&format!(
+                "subscribe {channel} group=late ack=on since={since}"
+            ))
+            .ok();
+        assert_eq!(next_job(&mut member).2, "3", "{channel}");
+    }
+}
