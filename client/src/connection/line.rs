@@ -98,8 +98,8 @@ impl Line {
         since: Option<Since>,
     ) -> Self {
         let line = command_with_channels("subscribe", patterns);
-        // Group members share the messages between them, so a group subscription cannot replay
-        // history.
+        // Group members share the messages between them, so a member never resumes from a cursor.
+        // Only a new consumer group can start in the past, through its configuration.
         let Some(Membership { group, config }) = membership else {
             return match since {
                 Some(since) => line.text("since", &since.to_string()),

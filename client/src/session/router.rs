@@ -176,6 +176,15 @@ impl Router {
             sub.start = start;
         }
         self.replaying.retain(|other| *other != id);
+        if let Some(Membership {
+            config: Some(config),
+            ..
+        }) = &mut sub.membership
+        {
+            // The group now exists. If it is deleted during an outage, recreating it from the same
+            // start would repeat jobs that were already acknowledged.
+            config.since = None;
+        }
         if let Some(start) = start {
             // Use the position from the hub's reply, even if it is behind the current one. The
             // position (in the commit order of durable messages) applies to the whole connection,

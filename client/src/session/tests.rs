@@ -424,6 +424,35 @@ fn subscribe_completes_on_first_replayed_message() {
 }
 
 #[test]
+fn start_of_consumer_group_is_not_resent_once_confirmed() {
+    use crate::client::consumer::{ConsumerConfig, Membership};
+
+    let (mut session, _events) = session();
+    let membership = Membership {
+        group: "workers".to_owned(),
+        config: Some(ConsumerConfig {
+            since: Some("1h".parse().unwrap()),
+            ..ConsumerConfig::default()
+        }),
+    };
+    let (sender, _jobs) = queue(10, 1 << 20);
+    let patterns = vec![Pattern::parse("jobs").unwrap()];
+    session
+        .router
+        .add(1, patterns, Some(membership), None, sender);
+    let resends_since = |session: &mut Session| {
+        session.on_disconnected("reset");
+        let mut lines = Vec::new();
+        session.restore(hello("bob"), "a:1", &mut lines);
+        text(&lines).contains("since")
+    };
+
+    assert!(resends_since(&mut session));
+    session.router.confirm(1, None);
+    assert!(!resends_since(&mut session));
+}
+
+#[test]
 fn failed_replay_ends_subscription_instead_of_skipping_messages() {
     let (mut session, _events) = session();
     let ops = subscribe(&mut session, 1, "ops");
