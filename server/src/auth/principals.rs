@@ -8,7 +8,7 @@ use super::records::{Account, Changes, Role, Token};
 use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_TOKEN_DEPTH;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -59,9 +59,10 @@ impl<'a> Overlay<'a> {
         };
 
         match credential {
-            Credential::Password(version) if *version != account.password_version => not_allowed(
-                format!("the password of {} was changed; log in again", id.name),
-            ),
+            Credential::Password(version) if *version != account.password_version => {
+                let message = format!("the password of {} was changed; log in again", id.name);
+                Err(ProtocolError::denied(DenialReason::LoginRequired, message))
+            }
             Credential::Token(token) if self.token(token).is_none() => {
                 not_allowed("your token was revoked")
             }
