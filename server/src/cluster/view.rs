@@ -74,7 +74,7 @@ struct Addrs {
 }
 
 impl ClusterView {
-    /// Creates a manager with no addresses and no known members.
+    /// Creates a view with no addresses and no known members.
     pub fn new(
         name: &str,
         id: Uuid,
