@@ -67,7 +67,8 @@ impl<'a> HeadersBuilder<'a> {
     }
 }
 
-/// Reverses the escaping of [`HeadersBuilder::add`]. Returns `None` for a protocol-defined header.
+/// Reverses the escaping of [`HeadersBuilder::append_user_header`]. Returns `None` for a
+/// protocol-defined header.
 pub(crate) fn original_header_name(name: &str) -> Option<&str> {
     match name.rsplit_once('#') {
         Some((bare, number)) if number.parse::<u8>().is_ok() => Some(bare),
