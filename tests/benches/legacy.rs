@@ -199,7 +199,7 @@ fn measure(options: &Options) -> Result<()> {
     }
     println!(
         "typed messages compared with plain JSON: \
-             cargo bench -p hubbub-client --bench typed_message"
+         cargo bench -p hubbub-client --bench typed_message"
     );
     Ok(())
 }
@@ -236,7 +236,7 @@ impl Benchmark {
 /// Saturates the worker pool until the returned connections are dropped.
 fn saturate(hub: &Hub) -> Result<Vec<TcpStream>> {
     let request = "{\"op\":\"request\",\"id\":1,\"service\":\"fibonacci\",\
-                       \"data\":1000000,\"timeout_ms\":600000}\n";
+                   \"data\":1000000,\"timeout_ms\":600000}\n";
     let mut attackers = Vec::new();
     for _ in 0..ATTACKERS {
         let mut attacker = TcpStream::connect(hub.addr())?;

@@ -273,8 +273,8 @@ mod tests {
 
     fn render_message(format: OutputFormat) -> String {
         let message: Message = serde_json::from_value(json!({
-                        "channel": "ops", "from": "bob", "seq": 3, "origin": "a-1", "at": "T",
-                        "data": "x\u{1b}\ny", "via": "*", "headers": {"k": "v"},
+            "channel": "ops", "from": "bob", "seq": 3, "origin": "a-1", "at": "T",
+            "data": "x\u{1b}\ny", "via": "*", "headers": {"k": "v"},
         }))
         .expect("a message");
         let mut out = Vec::new();
@@ -299,8 +299,8 @@ mod tests {
     #[test]
     fn binary_payload_is_summarized_only_in_human_format() {
         let message: Message = serde_json::from_value(json!({
-                        "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T",
-                        "data": "/9j/4A==", "headers": {"encoding": "base64"},
+            "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T",
+            "data": "/9j/4A==", "headers": {"encoding": "base64"},
         }))
         .expect("a message");
         for (format, line) in [

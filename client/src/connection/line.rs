@@ -385,7 +385,7 @@ mod tests {
         assert_eq!(
             text(Line::subscribe(&patterns, Some(&workers(None)), None).finish(Some(3))),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\",\"deploys.>\"],\"group\":\"workers\",\
-                         \"id\":3}\n"
+             \"id\":3}\n"
         );
         assert_eq!(
             text(
@@ -397,7 +397,7 @@ mod tests {
                 .finish(None)
             ),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"group\":\"workers\",\"ack\":true,\
-                         \"in_flight\":1,\"wait\":\"30000ms\",\"attempts\":5}\n"
+             \"in_flight\":1,\"wait\":\"30000ms\",\"attempts\":5}\n"
         );
         assert_eq!(
             text(hello(
@@ -412,7 +412,7 @@ mod tests {
                 true
             )),
             "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\
-                         \"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
+             \"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
         );
         assert_eq!(
             text(Line::serve("add", "").finish(Some(1))),

@@ -231,9 +231,9 @@ async fn reconnect(
     let closed = shared.send_buffer.closed().fuse();
     pin_mut!(connecting, closed);
     select_biased! {
-                connection = connecting => {
-                    connection.inspect_err(|error| close_after_rejected_login(shared, error)).map_err(Some)
-                },
+        connection = connecting => {
+            connection.inspect_err(|error| close_after_rejected_login(shared, error)).map_err(Some)
+        },
         () = closed => Err(None),
     }
 }

@@ -655,7 +655,7 @@ mod tests {
     fn message(channel: &str, origin: &str, seq: u64) -> Message {
         let json = format!(
             "{{\"channel\":\"{channel}\",\"from\":\"bob\",\"seq\":{seq},\"origin\":\"{origin}\",\
-                     \"at\":\"now\",\"data\":1}}"
+             \"at\":\"now\",\"data\":1}}"
         );
         serde_json::from_str(&json).unwrap()
     }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 fn hello(name: &str) -> HelloReply {
     let json = format!(
         "{{\"client_id\":\"c\",\"name\":\"{name}\",\"server\":\"alpha\",\"origin\":\"alpha-1\",\
-             \"version\":\"1\",\"limits\":{{}}}}"
+         \"version\":\"1\",\"limits\":{{}}}}"
     );
     serde_json::from_str(&json).unwrap()
 }

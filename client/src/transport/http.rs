@@ -321,10 +321,10 @@ mod tests {
     fn invalid_handshake_headers_are_detected() {
         // The example from RFC 6455 §1.3.
         let valid = "HTTP/1.1 101 Switching Protocols\r\n\
-                             Upgrade: WebSocket\r\n\
-                             Connection: keep-alive, Upgrade\r\n\
-                             sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\
-                             Server: x\r\n\r\n";
+                     Upgrade: WebSocket\r\n\
+                     Connection: keep-alive, Upgrade\r\n\
+                     sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\
+                     Server: x\r\n\r\n";
         for (from, to, invalid) in [
             ("", "", None),
             ("s3p", "S3p", Some("Sec-WebSocket-Accept")),

@@ -315,7 +315,7 @@ fn draining_server_redirects_new_clients() {
         let closing = |extra: &str| {
             format!(
                 "{{\"event\":\"closing\",\"code\":\"draining\",\"message\":\"bye\",\
-                                 \"retry_ms\":0{extra}}}\n"
+                 \"retry_ms\":0{extra}}}\n"
             )
         };
         // `try` lists the addresses that the client is redirected to.

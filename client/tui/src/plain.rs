@@ -128,9 +128,9 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
                         queued_lines.push_back(line);
                     }
                 }
-                                Ok(ReadlineEvent::Interrupted)
-                                    if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) =>
-                                {
+                Ok(ReadlineEvent::Interrupted)
+                    if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) =>
+                {
                     interrupted_at = Some(Instant::now());
                     printer.print_line(&style.dim("* press Ctrl-C again to quit"));
                 }

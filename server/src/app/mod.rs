@@ -325,10 +325,10 @@ async fn serve(
     }
     closed?;
     log::info!(
-                seconds = server.cluster.uptime_s(Now::read()),
-                clients_total = hub.counters.clients_total.get(),
-                messages_in = hub.counters.messages_in.get(),
-                messages_out = hub.counters.messages_out.get();
+        seconds = server.cluster.uptime_s(Now::read()),
+        clients_total = hub.counters.clients_total.get(),
+        messages_in = hub.counters.messages_in.get(),
+        messages_out = hub.counters.messages_out.get();
         "hubbubd stopped"
     );
     Ok(())
@@ -351,15 +351,15 @@ fn announce_ready(
     let peer_addr = ready_info.peer_addr.map(|addr| addr.to_string());
     let scheme = if tls.is_some() { "https" } else { "http" };
     log::info!(
-                name = ready_info.name.as_str(),
-                addr:% = addr,
-                pid = ready_info.pid,
-                version = env!("CARGO_PKG_VERSION"),
-                peer_addr = peer_addr.as_deref(),
-                cluster = config.cluster.name.as_str(),
-                threads = config.threads,
-                max_clients = config.limits.max_clients,
-                data_dir:% = data_dir.display(),
+        name = ready_info.name.as_str(),
+        addr:% = addr,
+        pid = ready_info.pid,
+        version = env!("CARGO_PKG_VERSION"),
+        peer_addr = peer_addr.as_deref(),
+        cluster = config.cluster.name.as_str(),
+        threads = config.threads,
+        max_clients = config.limits.max_clients,
+        data_dir:% = data_dir.display(),
         database = ready_info.database.as_deref();
         "ready; open {scheme}://{} in a browser", on_loopback(addr)
     );

@@ -226,22 +226,22 @@ mod tests {
         ) {
             let texts = |rules: Vec<(bool, String)>| {
                 let access = |grants| if grants { "read" } else { "none" };
-                                let to_text = |(grants, pattern): (bool, String)| {
-                                    format!("{}={pattern}", access(grants))
-                                };
-                                rules.into_iter().map(to_text).collect::<Vec<_>>().join(" ")
+                let to_text = |(grants, pattern): (bool, String)| {
+                    format!("{}={pattern}", access(grants))
+                };
+                rules.into_iter().map(to_text).collect::<Vec<_>>().join(" ")
             };
             let rules = rules(&texts(own), &texts(everyone));
             let pattern = Pattern::parse(&requested).expect("valid pattern");
             let can_read = |text: &str| {
-                                let subject = Subject::new(SubjectKind::Channel, text).expect(text);
-                                evaluate(rules.iter(), Permission::Read, &subject).is_ok()
+                let subject = Subject::new(SubjectKind::Channel, text).expect(text);
+                evaluate(rules.iter(), Permission::Read, &subject).is_ok()
             };
             prop_assert!(!pattern.matches(&channel) || !can_read(&requested) || can_read(&channel));
             // A filtered subscription is accepted if its pattern matches any readable channel.
             let subject = Subject::new(SubjectKind::Channel, &requested).expect("valid pattern");
-                        let is_accepted = grants_any_part(rules.iter(), Permission::Read, &subject);
-                        prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || is_accepted);
+            let is_accepted = grants_any_part(rules.iter(), Permission::Read, &subject);
+            prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || is_accepted);
         }
     }
 }

@@ -518,9 +518,9 @@ mod tests {
             let (mut filter, mut seen) = (ReplayFilter::default(), BTreeSet::new());
             for sequence in steps {
                 let highest = seen.last().copied().unwrap_or(0);
-                                let is_in_window = seen.is_empty() || sequence + WINDOW_SIZE > highest;
-                                let is_new = !seen.contains(&sequence) && is_in_window;
-                                prop_assert_eq!(filter.admit(header(sequence), NOW).is_ok(), is_new);
+                let is_in_window = seen.is_empty() || sequence + WINDOW_SIZE > highest;
+                let is_new = !seen.contains(&sequence) && is_in_window;
+                prop_assert_eq!(filter.admit(header(sequence), NOW).is_ok(), is_new);
                 seen.insert(sequence);
             }
         }

@@ -93,8 +93,8 @@ options! {
          users";
     "lan" "BOOL" ["false"]
         "Discover cluster members on the local network by multicast";
-        "run-dir" "PATH"
-            ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
+    "run-dir" "PATH"
+        ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
         "Runtime directory through which a user's servers on this machine discover each other";
     "until-stdin-ends" "BOOL" ["false"]
         "Stop when standard input is closed, so that a server started by another program does not \

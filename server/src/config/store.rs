@@ -113,7 +113,7 @@ impl Resolver {
         if !matches!(store, StoreConfig::Memory) {
             if has_secret {
                 let warning = "ignoring the cluster secret: servers with a database use the secret \
-                                               stored there";
+                               stored there";
                 self.raw.warnings.push(warning.to_owned());
             }
             return store;

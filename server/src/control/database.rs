@@ -133,7 +133,7 @@ pub fn rotate_secret(
     writeln!(
         out,
         "servers will switch to the new secret in {switch_after_s} s and reject the old one in \
-                 {reject_after_s} s"
+         {reject_after_s} s"
     )?;
     Ok(EXIT_SUCCESS)
 }

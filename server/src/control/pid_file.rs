@@ -268,7 +268,7 @@ fn conflict_message(path: &Path, mut file: &File) -> String {
     };
     format!(
         "cannot acquire the pid file {}: {lock_owner}; stop it with `hubbubd shutdown`, or choose \
-                 a different --data-dir or --pid-file",
+         a different --data-dir or --pid-file",
         path.display()
     )
 }

@@ -52,12 +52,12 @@ pub(crate) fn login_failed(
         return;
     };
     log::warn!(
-                addr:% = client.ip(),
-                account = account.unwrap_or("-"),
-                method,
-                protocol = client.format().name,
-                reason:% = error,
-                suppressed;
+        addr:% = client.ip(),
+        account = account.unwrap_or("-"),
+        method,
+        protocol = client.format().name,
+        reason:% = error,
+        suppressed;
         "login failed"
     );
 }

@@ -315,13 +315,13 @@ mod tests {
         assert_eq!(
             event.render(TEXT),
             "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d \
-                         name=\"x\\ny z=\\\"1\\\" \\u007f\"\n"
+             name=\"x\\ny z=\\\"1\\\" \\u007f\"\n"
         );
         assert_eq!(
             event.render(JSON),
             "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\
-                         \"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\
-                         \"name\":\"x\\ny z=\\\"1\\\" \\u007f\"}\n"
+             \"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\
+             \"name\":\"x\\ny z=\\\"1\\\" \\u007f\"}\n"
         );
     }
 
@@ -334,7 +334,7 @@ mod tests {
         assert_eq!(
             event.render(JSON),
             "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"real\",\
-                         \"msg_\":\"forged\",\"level_\":\"error\",\"time_\":0}\n"
+             \"msg_\":\"forged\",\"level_\":\"error\",\"time_\":0}\n"
         );
     }
 
@@ -373,10 +373,10 @@ mod tests {
 
     proptest! {
         #[test]
-                fn any_bytes_become_one_safe_line(
-                    bytes in proptest::collection::vec(any::<u8>(), 0..200),
-                    at in any::<i64>(),
-                ) {
+        fn any_bytes_become_one_safe_line(
+            bytes in proptest::collection::vec(any::<u8>(), 0..200),
+            at in any::<i64>(),
+        ) {
             for style in [TEXT, JSON] {
                 let line = Event::parse(&bytes, at).render(style);
                 let body = line.strip_suffix('\n').unwrap();
@@ -388,20 +388,20 @@ mod tests {
         }
 
         #[test]
-                fn any_event_becomes_one_safe_line(
-                    message in any::<String>(),
-                    key in any::<String>(),
-                    value in any::<String>(),
-                ) {
-                    let rest = format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value));
-                    let line = femme_line(&rest);
+        fn any_event_becomes_one_safe_line(
+            message in any::<String>(),
+            key in any::<String>(),
+            value in any::<String>(),
+        ) {
+            let rest = format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value));
+            let line = femme_line(&rest);
             let json = Event::parse(&line, 0).render(JSON);
             let parsed: Value = serde_json::from_str(&json).unwrap();
             prop_assert_eq!(&parsed["msg"], &message);
             let text = Event::parse(&line, 0).render(TEXT);
             for line in [json, text] {
-                                let body = line.strip_suffix('\n').unwrap();
-                                prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)));
+                let body = line.strip_suffix('\n').unwrap();
+                prop_assert!(!body.chars().any(|ch| ch != '\t' && needs_escape(ch)));
             }
         }
     }

@@ -512,23 +512,23 @@ mod tests {
             read_size in 1..50_usize,
         ) {
             let (first, second) = text.as_bytes().split_at(split.index(text.len() + 1));
-                        let frames = [
-                            frame(TEXT, false, first),
-                            frame(PING, true, b"?"),
-                            frame(CONTINUATION, true, second),
-                        ];
-                        let bytes = frames.concat();
-                        let expected = [
-                            Decoded::Ping(b"?".to_vec()),
-                            Decoded::Message(Data::Text, text.into_bytes()),
-                        ];
+            let frames = [
+                frame(TEXT, false, first),
+                frame(PING, true, b"?"),
+                frame(CONTINUATION, true, second),
+            ];
+            let bytes = frames.concat();
+            let expected = [
+                Decoded::Ping(b"?".to_vec()),
+                Decoded::Message(Data::Text, text.into_bytes()),
+            ];
             prop_assert_eq!(decode(&bytes, read_size), expected);
         }
 
         #[test]
-                fn decoding_is_independent_of_read_size(
-                    bytes in prop::collection::vec(any::<u8>(), 0..40),
-                ) {
+        fn decoding_is_independent_of_read_size(
+            bytes in prop::collection::vec(any::<u8>(), 0..40),
+        ) {
             prop_assert_eq!(decode(&bytes, 1), decode(&bytes, usize::MAX));
         }
     }

@@ -173,8 +173,8 @@ mod tests {
             dropped in proptest::collection::vec(any::<bool>(), 60),
         ) {
             let mut queue = FairQueue::default();
-                        let keys: Vec<EntryKey> =
-                            (0..).zip(&callers).map(|(id, caller)| (flow(*caller), id)).collect();
+            let keys: Vec<EntryKey> =
+                (0..).zip(&callers).map(|(id, caller)| (flow(*caller), id)).collect();
             for key in &keys {
             queue.insert(*key, ());
             }
@@ -188,12 +188,12 @@ mod tests {
             }
             let served = drain_order(&mut queue);
             for caller in 0..5 {
-                                let positions: Vec<usize> =
-                                    (0..served.len()).filter(|n| served[*n].0 == caller).collect();
-                                for pair in positions.windows(2) {
-                                    prop_assert!(pair[1] - pair[0] <= 5, "{:?}", served);
-                                    prop_assert!(served[pair[0]].1 < served[pair[1]].1);
-                                }
+                let positions: Vec<usize> =
+                    (0..served.len()).filter(|n| served[*n].0 == caller).collect();
+                for pair in positions.windows(2) {
+                    prop_assert!(pair[1] - pair[0] <= 5, "{:?}", served);
+                    prop_assert!(served[pair[0]].1 < served[pair[1]].1);
+                }
             }
             let mut sorted = served;
             sorted.sort_by_key(|(_, id)| *id);

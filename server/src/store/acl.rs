@@ -201,11 +201,11 @@ pub(crate) fn write_state(
     welcome: Option<&str>,
 ) -> Result<(), Error> {
     let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome)
-                VALUES (1, $1, $2, coalesce($3, ''))
-                ON CONFLICT (id) DO UPDATE
-                SET had_acl = acl_state.had_acl OR excluded.had_acl,
-                    had_account = acl_state.had_account OR excluded.had_account,
-                    welcome = coalesce($3, acl_state.welcome)";
+        VALUES (1, $1, $2, coalesce($3, ''))
+        ON CONFLICT (id) DO UPDATE
+        SET had_acl = acl_state.had_acl OR excluded.had_acl,
+            had_account = acl_state.had_account OR excluded.had_account,
+            welcome = coalesce($3, acl_state.welcome)";
     sql.execute(upsert, &[&has_acl, &has_account, &welcome])
         .map(drop)
 }
@@ -374,8 +374,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     changes.tokens.extend(rows!(
         "token",
         "SELECT id, name, serial, hash, label, expires_ms, can, issued_by,
-                    logged_out, token.created_ms
-                FROM token JOIN account ON key = token.account",
+            logged_out, token.created_ms
+        FROM token JOIN account ON key = token.account",
         "id",
         |keys| list(&keys.tokens),
         |row| decode_token(row).map(Some)
@@ -472,13 +472,12 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
         sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
     }
 
-    let upsert =
-                "INSERT INTO account
-                    (key, name, serial, role, password, password_version, name_reused_ms, created_ms)
-                VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
-                ON CONFLICT (key) DO UPDATE
-                SET role = excluded.role, password = excluded.password,
-                    password_version = excluded.password_version";
+    let upsert = "INSERT INTO account
+            (key, name, serial, role, password, password_version, name_reused_ms, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+        ON CONFLICT (key) DO UPDATE
+        SET role = excluded.role, password = excluded.password,
+            password_version = excluded.password_version";
     let rows = upserted(&changes.accounts).map(|(key, account)| {
         vec![
             key.to_param(),
@@ -502,10 +501,10 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
     )?;
 
     let upsert = "INSERT INTO token
-                    (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
-                VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
-                ON CONFLICT (id) DO UPDATE
-                SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
+            (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+        ON CONFLICT (id) DO UPDATE
+        SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
     let encoded: Vec<_> = upserted(tokens)
         .map(|(_, token)| {
             (

@@ -91,28 +91,28 @@ mod tests {
     proptest! {
         #[test]
         fn payload_and_headers_round_trip(
-                        payload in prop_oneof![
-                            prop::collection::vec(any::<u8>(), 0..9),
-                            Just(b"aGk=".to_vec()),
-                        ],
-                        expected in prop::collection::vec(
-                            ("a|a#2|a#1|encoding|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"),
-                            0..6,
-                        ),
+            payload in prop_oneof![
+                prop::collection::vec(any::<u8>(), 0..9),
+                Just(b"aGk=".to_vec()),
+            ],
+            expected in prop::collection::vec(
+                ("a|a#2|a#1|encoding|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"),
+                0..6,
+            ),
         ) {
             let mut headers = HeadersBuilder::default();
             headers.append_protocol_header("mqtt-qos", "1");
             for (name, value) in &expected {
                 headers.append_user_header(name, value).expect("within the header limit");
             }
-                        let message = Message::from_bytes(&payload, headers.headers, None);
-                        let mut unpacked = Vec::new();
+            let message = Message::from_bytes(&payload, headers.headers, None);
+            let mut unpacked = Vec::new();
             let item = message.item();
             prop_assert!(item.headers.is_some_and(|json| Headers::parse(json).is_ok()));
             let bytes = unpack(item.payload, item.headers, |name, value| {
-                                if let Some(name) = original_header_name(name) {
-                                    unpacked.push((name.to_owned(), value.to_owned()));
-                                }
+                if let Some(name) = original_header_name(name) {
+                    unpacked.push((name.to_owned(), value.to_owned()));
+                }
             });
             prop_assert_eq!((&*bytes, &unpacked), (&*payload, &expected));
         }

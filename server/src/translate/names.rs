@@ -260,26 +260,26 @@ mod tests {
 
     proptest! {
         #[test]
-                fn topic_round_trips(
-                    topic in "([a/.%$*> ü😀\u{308}\u{200b}]|%2F|%2E|%2f|25|%00|%C2|%85|\\$sys){1,12}",
-                ) {
-                    let channel = TOPICS.valid_channel(&topic).expect("valid channel");
-                    prop_assert_eq!(&name_of(&TOPICS, &channel), &topic);
+        fn topic_round_trips(
+            topic in "([a/.%$*> ü😀\u{308}\u{200b}]|%2F|%2E|%2f|25|%00|%C2|%85|\\$sys){1,12}",
+        ) {
+            let channel = TOPICS.valid_channel(&topic).expect("valid channel");
+            prop_assert_eq!(&name_of(&TOPICS, &channel), &topic);
         }
 
         #[test]
-                fn subject_round_trips(
-                    tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|25){1,4}", 1..4),
-                ) {
-                    let subject = tokens.join(".");
-                    let channel = SUBJECTS.valid_channel(&subject).expect("valid channel");
-                    prop_assert_eq!(&name_of(&SUBJECTS, &channel), &subject);
+        fn subject_round_trips(
+            tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|25){1,4}", 1..4),
+        ) {
+            let subject = tokens.join(".");
+            let channel = SUBJECTS.valid_channel(&subject).expect("valid channel");
+            prop_assert_eq!(&name_of(&SUBJECTS, &channel), &subject);
         }
 
         #[test]
-                fn every_channel_has_unique_valid_name(
-                    texts in prop::collection::vec("([a/+#%. \0\u{85}]|25|2F|20|C2%85){0,4}", 1..3),
-                ) {
+        fn every_channel_has_unique_valid_name(
+            texts in prop::collection::vec("([a/+#%. \0\u{85}]|25|2F|20|C2%85){0,4}", 1..3),
+        ) {
             let encode = |text: &String| {
                 let mut token = String::new();
                 token::encode(text, false, &mut token);
@@ -288,8 +288,8 @@ mod tests {
             let channel = texts.iter().map(encode).collect::<Vec<_>>().join(".");
             for syntax in [TOPICS, SUBJECTS] {
                 let name = name_of(&syntax, &channel);
-                                let is_allowed = |ch: char| ch == syntax.separator || !syntax.is_reserved(ch);
-                                prop_assert!(!name.is_empty() && name.chars().all(is_allowed));
+                let is_allowed = |ch: char| ch == syntax.separator || !syntax.is_reserved(ch);
+                prop_assert!(!name.is_empty() && name.chars().all(is_allowed));
                 prop_assert_eq!(syntax.channel(&name), &*channel);
             }
         }

@@ -47,9 +47,9 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 fn import_jobs(sql: &mut dyn Transaction, legacy_queue: i64, group: GroupId) -> Result<(), Error> {
     // The column `place` orders the jobs of a queue.
     let select = "SELECT place, attempt, message
-            FROM legacy_job
-            WHERE queue = $1 AND place > $2
-            ORDER BY place LIMIT $3";
+        FROM legacy_job
+        WHERE queue = $1 AND place > $2
+        ORDER BY place LIMIT $3";
     let mut after = -1_i64;
     loop {
         let rows = sql.query(select, &[&legacy_queue, &after, &PAGE_ROWS])?;

@@ -11,9 +11,9 @@ use hubbub_store::{Error, Row, Transaction};
 /// Converts each row to a timer in the durable queue, skipping any whose ID already exists.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     let select = "SELECT server, id, due_ms, created_ms, channel, sender, principal,
-                    is_json, payload, headers, reply
-                FROM legacy_schedule
-                ORDER BY due_ms, id";
+            is_json, payload, headers, reply
+        FROM legacy_schedule
+        ORDER BY due_ms, id";
     let rows = sql.query(select, &[])?;
     if rows.is_empty() {
         return Ok(());

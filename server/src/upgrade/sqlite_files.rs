@@ -30,8 +30,8 @@ pub(crate) fn file_has_acl(directory: &Path) -> Result<bool, Error> {
         return Ok(false);
     }
     let select = "SELECT 1
-            FROM access
-            WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' LIMIT 1";
+        FROM access
+        WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' LIMIT 1";
     Ok(reader.query_opt(select, &[])?.is_some())
 }
 

@@ -99,7 +99,8 @@ impl World {
         );
         trace!(
             self,
-            "client {client_idx} receives seq {seq} from {origin} on {channel}: message {n} of publisher {publisher}"
+            "client {client_idx} receives seq {seq} from {origin} on {channel}: \
+             message {n} of publisher {publisher}"
         );
         let sim_client = &mut self.clients[client_idx];
         let last = sim_client

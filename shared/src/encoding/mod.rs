@@ -508,57 +508,57 @@ mod tests {
         #[test]
         fn spliced_payload_matches_full_encoding(
             text in "(\\PC|\n|\x1b){0,20}",
-                        json in prop::sample::select(vec![
-                            "1", "[1,\n 2]", "[1, 2]", r#""a b""#, r#""a\n""#, "\"\u{7f}\"", "\"ü\"",
-                        ]),
-                        is_json in any::<bool>(),
-                        extra in prop::option::of(Just("x")),
-                    ) {
-                        let payload = if is_json { Payload::Json(json) } else { Payload::Text(&text) };
-                        let message = MessageRef {
-                            channel: "ops",
-                            from: "bob",
-                            seq: 7,
-                            id: extra.map(|_| MessageId::default()),
-                            origin: "alpha-1",
-                            at: "2026",
-                            payload,
-                            via: extra,
-                            headers: extra.map(|_| r#"{"title":"b\n"}"#),
-                            reply: extra,
-                        };
+            json in prop::sample::select(vec![
+                "1", "[1,\n 2]", "[1, 2]", r#""a b""#, r#""a\n""#, "\"\u{7f}\"", "\"ü\"",
+            ]),
+            is_json in any::<bool>(),
+            extra in prop::option::of(Just("x")),
+        ) {
+            let payload = if is_json { Payload::Json(json) } else { Payload::Text(&text) };
+            let message = MessageRef {
+                channel: "ops",
+                from: "bob",
+                seq: 7,
+                id: extra.map(|_| MessageId::default()),
+                origin: "alpha-1",
+                at: "2026",
+                payload,
+                via: extra,
+                headers: extra.map(|_| r#"{"title":"b\n"}"#),
+                reply: extra,
+            };
             for encoding in Encoding::ALL {
                 let (mut whole, mut spliced) = (Vec::new(), Vec::new());
                 encoding.push_message(&message, &mut whole);
                 if let Some(payload) = encoding.verbatim_payload(payload) {
                     let at = encoding.push_without_payload(&message, payload.len(), &mut spliced);
                     spliced.splice(at..at, payload.bytes());
-                                        prop_assert_eq!(
-                                            String::from_utf8_lossy(&spliced),
-                                            String::from_utf8_lossy(&whole)
-                                        );
+                    prop_assert_eq!(
+                        String::from_utf8_lossy(&spliced),
+                        String::from_utf8_lossy(&whole)
+                    );
                 }
             }
-                        let json_payload = Encoding::Json.verbatim_payload(Payload::Json("[1, 2]"));
-                        prop_assert_eq!(json_payload, Some("[1, 2]"));
-                        let text_payload = Encoding::Text.verbatim_payload(Payload::Json(r#""a b""#));
-                        prop_assert_eq!(text_payload, Some("a b"));
+            let json_payload = Encoding::Json.verbatim_payload(Payload::Json("[1, 2]"));
+            prop_assert_eq!(json_payload, Some("[1, 2]"));
+            let text_payload = Encoding::Text.verbatim_payload(Payload::Json(r#""a b""#));
+            prop_assert_eq!(text_payload, Some("a b"));
         }
 
         #[test]
         fn decoding_is_independent_of_chunking(
             bytes in prop_oneof![
-                                prop::collection::vec(
-                                    prop_oneof![Just(b'\n'), Just(b'\r'), Just(b'{'), Just(b'a'), any::<u8>()],
-                                    0..120,
-                                ),
-                                prop::collection::vec(prop::collection::vec(any::<u8>(), 0..45), 0..5)
-                                    .prop_map(|frames| {
-                                        frames
-                                            .iter()
-                                            .flat_map(|f| [&(f.len() as u32).to_be_bytes()[..], f].concat())
-                                            .collect()
-                                    }),
+                prop::collection::vec(
+                    prop_oneof![Just(b'\n'), Just(b'\r'), Just(b'{'), Just(b'a'), any::<u8>()],
+                    0..120,
+                ),
+                prop::collection::vec(prop::collection::vec(any::<u8>(), 0..45), 0..5)
+                    .prop_map(|frames| {
+                        frames
+                            .iter()
+                            .flat_map(|f| [&(f.len() as u32).to_be_bytes()[..], f].concat())
+                            .collect()
+                    }),
             ],
             splits in prop::collection::vec(any::<prop::sample::Index>(), 0..12),
         ) {

@@ -303,9 +303,9 @@ mod tests {
             keys in r#"\{"op":"(publish|ping)",("id":1,)?"channel":""#,
             json_names in prop::array::uniform2(r##"[a\\"#]{1,2}"##),
             more in r#"",("x":1,)?"#,
-                        values in prop::array::uniform2(
-                            r#"("data":)?(1|"a"|\[1|\{"a":1\}|"\\""),?("reply":"r")?\}? ?"#
-                        ),
+            values in prop::array::uniform2(
+                r#"("data":)?(1|"a"|\[1|\{"a":1\}|"\\""),?("reply":"r")?\}? ?"#
+            ),
         ) {
             let text = |n: usize| format!("{start}{}{}", names[n], tails[n]);
             let json = |n: usize| format!("{keys}{}{more}{}", json_names[n], values[n]);

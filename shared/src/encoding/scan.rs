@@ -492,11 +492,11 @@ mod tests {
 
     proptest! {
         #[test]
-                fn plain_prefix_ends_at_first_special_byte(
-                    at in 0usize..6000,
-                    after in 0usize..400,
-                    end in prop::sample::select(b"\"\\\n\0\x1fa\x7f\xff".to_vec()),
-                ) {
+        fn plain_prefix_ends_at_first_special_byte(
+            at in 0usize..6000,
+            after in 0usize..400,
+            end in prop::sample::select(b"\"\\\n\0\x1fa\x7f\xff".to_vec()),
+        ) {
             let mut bytes = vec![b'x'; at + 1 + after];
             bytes[at] = end;
             let plain = end > 0x1f && end != b'"' && end != b'\\';
@@ -510,9 +510,9 @@ mod tests {
         }
 
         #[test]
-                fn accepts_every_value_that_serde_json_writes(
-                    parts in prop::collection::vec((any::<String>(), any::<f64>()), 0..6),
-                ) {
+        fn accepts_every_value_that_serde_json_writes(
+            parts in prop::collection::vec((any::<String>(), any::<f64>()), 0..6),
+        ) {
             let value = serde_json::json!(parts);
             prop_assert!(is_valid(&value.to_string()));
         }

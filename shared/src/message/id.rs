@@ -15,7 +15,7 @@ use std::str::FromStr;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// The length of an id in characters.
 pub const LENGTH: usize = 12;
-/// The number of digits that encode the Unix time in milliseconds. Seven are enough until the year 2081.
+/// The number of digits that encode the Unix time in milliseconds. Seven last until the year 2081.
 const TIME_LENGTH: usize = 7;
 const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
 /// The width of the counter that orders ids within a millisecond. On overflow, the counter carries

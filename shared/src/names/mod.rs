@@ -95,7 +95,7 @@ pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
 
 fn check_client_name(text: &str) -> Result<(), ProtocolError> {
     const RULE: &str = "a name must be 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ | and \
-                            start with a letter, a digit or _";
+                        start with a letter, a digit or _";
     let bytes = text.as_bytes();
     let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"_-.[]{}^|".contains(b);
     let is_valid = bytes.len() <= MAX_NAME_BYTES
@@ -580,47 +580,47 @@ mod tests {
         fn overlap_agrees_with_brute_force(
             a in "[ab*](\\.[ab*]){0,2}(\\.>)?|>", b in "[ab*](\\.[ab*]){0,2}(\\.>)?|>"
         ) {
-                        // Each base-4 digit of `n` selects a token. `-` pads the end of a shorter name.
-                        let channels: Vec<String> = (0..4_usize.pow(5))
-                            .map(|n| {
-                                (0..5).map(|at| b"abc-"[n >> (2 * at) & 3] as char).collect::<String>()
-                            })
-                            .map(|padded| padded.trim_end_matches('-').to_owned())
-                            .filter(|letters| !letters.is_empty() && !letters.contains('-'))
-                            .map(|letters| letters.chars().map(String::from).collect::<Vec<_>>().join("."))
-                            .collect();
+            // Each base-4 digit of `n` selects a token. `-` pads the end of a shorter name.
+            let channels: Vec<String> = (0..4_usize.pow(5))
+                .map(|n| {
+                    (0..5).map(|at| b"abc-"[n >> (2 * at) & 3] as char).collect::<String>()
+                })
+                .map(|padded| padded.trim_end_matches('-').to_owned())
+                .filter(|letters| !letters.is_empty() && !letters.contains('-'))
+                .map(|letters| letters.chars().map(String::from).collect::<Vec<_>>().join("."))
+                .collect();
             let covered = |pattern: &str| -> std::collections::HashSet<&String> {
                 let pattern = Pattern::parse(pattern).expect("a pattern");
                 channels.iter().filter(|channel| pattern.matches(channel)).collect()
             };
             let (in_a, in_b) = (covered(&a), covered(&b));
-                        let expected = if in_b.is_subset(&in_a) {
-                            Some(true)
-                        } else {
-                            (!in_a.is_disjoint(&in_b)).then_some(false)
-                        };
+            let expected = if in_b.is_subset(&in_a) {
+                Some(true)
+            } else {
+                (!in_a.is_disjoint(&in_b)).then_some(false)
+            };
             prop_assert_eq!(overlap(&a, &b), expected);
         }
 
         #[test]
-                fn migrated_names_are_valid(
-                    old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}",
-                ) {
+        fn migrated_names_are_valid(
+            old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}",
+        ) {
             let new = migrate_stored_name(&old);
-                        prop_assert!(validate_channel_name(&new).is_ok(), "{new}");
-                        prop_assert!(!is_system_channel(&new), "{new}");
+            prop_assert!(validate_channel_name(&new).is_ok(), "{new}");
+            prop_assert!(!is_system_channel(&new), "{new}");
         }
 
         #[test]
         fn accepted_names_need_no_escaping(text in "\\PC{0,40}|[a-c$.*>#]{0,12}") {
             if let Ok(name) = ClientName::parse(&text) {
-                                let is_safe = |b: u8| b.is_ascii_graphic() && b != b'"' && b != b'\\';
-                                prop_assert!(name.as_str().bytes().all(is_safe));
+                let is_safe = |b: u8| b.is_ascii_graphic() && b != b'"' && b != b'\\';
+                prop_assert!(name.as_str().bytes().all(is_safe));
             }
             if let Ok(name) = ChannelName::parse(&text) {
                 prop_assert!(!name.as_str().contains(['"', '\\']));
-                                let escaped = crate::encoding::escape::escape_text(name.as_str());
-                                prop_assert_eq!(escaped, name.as_str());
+                let escaped = crate::encoding::escape::escape_text(name.as_str());
+                prop_assert_eq!(escaped, name.as_str());
                 // A literal name is a pattern that matches only itself.
                 let pattern = Pattern::parse(&text).expect("a channel is a pattern");
                 prop_assert!(!pattern.has_wildcards() && pattern.matches(name.as_str()));

@@ -174,12 +174,12 @@ commands! {
          opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel);
     Help "help" [] "[VERB]" "list all commands, or describe one" [opt("verb", RestOfLine)] Public;
     Hello "hello" [] "" "set connection options and get the server's limits"
-                [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
-                 opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),
-                 opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
-                 opt("ordered", JsonOnly)] Public JsonOnly;
-            Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
-                [opt("name", Word)] Public;
+        [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
+         opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),
+         opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
+         opt("ordered", JsonOnly)] Public JsonOnly;
+    Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
+        [opt("name", Word)] Public;
     Whoami "whoami" [] "" "show the details of your connection" [] Public;
     Ip "ip" [] "" "show your IP address" [] Public;
     Connected "connected" [] "" "show your connection's start time and duration" [] Public;
@@ -189,16 +189,16 @@ commands! {
         [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
          opt("scope", Flag)] AnyPermission;
     Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission;
-        Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
-            [opt("match", Word)] AnyPermission;
+    Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
+        [opt("match", Word)] AnyPermission;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"
         [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel);
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
         [req("channel", Word), opt("topic", RestOfLine)] Read(Channel);
-        Delete "delete" ["deletechannel"] "CHANNEL"
-            "delete a channel that you created, including its topic and history"
+    Delete "delete" ["deletechannel"] "CHANNEL"
+        "delete a channel that you created, including its topic and history"
         [req("channel", Word)] Write(Channel);
     Subscribe "subscribe" ["join", "sub"]
         "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
@@ -207,49 +207,49 @@ commands! {
          acknowledged; since= first replays the messages after a message id, a time or an age \
          such as 10m"
         [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
-                  opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)]
-                 Read(Channel);
+         opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)]
+        Read(Channel);
     Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "unsubscribe from channels"
         [opt("channels", Words), opt("channel", JsonOnly)] Public;
-        Ack "ack" [] "DELIVERY" "acknowledge a job from a group with ack=on"
-            [req("delivery", Word)] Public;
-        Nack "nack" [] "DELIVERY [DELAY]"
-            "reject a job so that it is redelivered, optionally after DELAY"
-            [req("delivery", Word), opt("delay", Word)] Public;
-        Working "working" [] "DELIVERY" "extend the ack timeout of a job"
-            [req("delivery", Word)] Public;
-        Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs"
-            [] AnyPermission;
-        Group "group" [] "delete|retry GROUP CHANNEL"
-            "delete a group with ack=on and its jobs, or requeue its dead letters"
-            [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)]
-            Read(Channel);
-        Who "who" ["names"] "CHANNEL" "list a channel's subscribers"
-            [req("channel", Word)] Read(Channel);
-        Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
-            [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)]
-            Write(Person);
+    Ack "ack" [] "DELIVERY" "acknowledge a job from a group with ack=on"
+        [req("delivery", Word)] Public;
+    Nack "nack" [] "DELIVERY [DELAY]"
+        "reject a job so that it is redelivered, optionally after DELAY"
+        [req("delivery", Word), opt("delay", Word)] Public;
+    Working "working" [] "DELIVERY" "extend the ack timeout of a job"
+        [req("delivery", Word)] Public;
+    Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs"
+        [] AnyPermission;
+    Group "group" [] "delete|retry GROUP CHANNEL"
+        "delete a group with ack=on and its jobs, or requeue its dead letters"
+        [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)]
+        Read(Channel);
+    Who "who" ["names"] "CHANNEL" "list a channel's subscribers"
+        [req("channel", Word)] Read(Channel);
+    Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
+        [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)]
+        Write(Person);
     History "history" [] "CHANNEL [N]"
         "show a channel's latest messages; after=WHEN shows the first messages after a message \
          id, a time or an age"
-                [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)]
-                Read(Channel);
+        [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)]
+        Read(Channel);
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
         "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such \
          as 20m"
-                [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data),
-                 opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel);
-            Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages"
-                [opt("match", Word)] AnyPermission;
-            Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]"
-                "cancel a scheduled message by its id, or by its channel and your key"
-                [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
-            Request "request" ["call"] "SERVICE TEXT…"
-                "send a request to a service and wait for the response"
-                [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),
-                 opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service);
-            Serve "serve" [] "SERVICE [ABOUT…]"
-                "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
+        [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data),
+         opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel);
+    Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages"
+        [opt("match", Word)] AnyPermission;
+    Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]"
+        "cancel a scheduled message by its id, or by its channel and your key"
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
+    Request "request" ["call"] "SERVICE TEXT…"
+        "send a request to a service and wait for the response"
+        [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),
+         opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service);
+    Serve "serve" [] "SERVICE [ABOUT…]"
+        "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
         [req("service", Word), opt("about", RestOfLine)] Read(Service);
     Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
@@ -273,38 +273,38 @@ commands! {
         "list accounts, tokens and rules; with WHO, show that account's permissions; with \
          SUBJECT, explain the access decision"
         [opt("who", Word), opt("right", Word), opt("subject", Word)] Public;
-        Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]"
-            "add, change or delete an account"
-            [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag),
-             opt("can", Flag), opt("password", RestOfLine)] Admin;
+    Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]"
+        "add, change or delete an account"
+        [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag),
+         opt("can", Flag), opt("password", RestOfLine)] Admin;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create or delete an access token; can=write=builds.> restricts the token to that \
          permission"
-                [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag),
-                 opt("can", Flag), opt("label", RestOfLine)] Public;
+        [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag),
+         opt("can", Flag), opt("label", RestOfLine)] Public;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; \
          default removes the rule"
         [req("who", Word), req("subject", Word), req("access", Word)] Admin;
-        Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none"
-            [req("who", Word), req("subject", Word)] Admin;
-        Kick "kick" [] "NAME [REASON…]" "disconnect a client"
-            [req("name", Word), opt("reason", RestOfLine)] Admin;
+    Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none"
+        [req("who", Word), req("subject", Word)] Admin;
+    Kick "kick" [] "NAME [REASON…]" "disconnect a client"
+        [req("name", Word), opt("reason", RestOfLine)] Admin;
     Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
         [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
     Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("whom", Word)] Admin;
-        Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
-            [opt("match", Word)] Admin;
-        Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel"
-            [req("channel", Word)] Admin;
-        Sessions "sessions" ["list sessions"] "[NAME]"
-            "list persistent MQTT sessions, optionally by client id or name"
-            [opt("name", Word)] Admin;
-        Discard "discard" [] "SESSION_ID" "delete a persistent MQTT session and its queued messages"
-            [req("session_id", Word)] Admin;
-        Import "import" [] "" "import messages in the format returned by history"
-            [req("messages", JsonOnly)] Admin JsonOnly;
+    Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
+        [opt("match", Word)] Admin;
+    Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel"
+        [req("channel", Word)] Admin;
+    Sessions "sessions" ["list sessions"] "[NAME]"
+        "list persistent MQTT sessions, optionally by client id or name"
+        [opt("name", Word)] Admin;
+    Discard "discard" [] "SESSION_ID" "delete a persistent MQTT session and its queued messages"
+        [req("session_id", Word)] Admin;
+    Import "import" [] "" "import messages in the format returned by history"
+        [req("messages", JsonOnly)] Admin JsonOnly;
     Drain "drain" [] "[DEADLINE_MS]" "disconnect all clients gracefully, then stop the server"
         [opt("deadline_ms", Word)] Admin;
     Shutdown "shutdown" [] "[DEADLINE_MS]" "same as drain"

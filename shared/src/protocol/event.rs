@@ -402,17 +402,17 @@ mod tests {
     proptest! {
         /// If the fast path accepts a mutated message, serde must produce the same result.
         #[test]
-                fn fast_path_agrees_with_serde(
-                    at in 0usize..200,
-                    inserted in "[\\PC\t]{0,3}",
-                    deleted in 0usize..4,
-                ) {
-                    let line = message_json(("", ""));
-                    let boundary = |at: usize| {
-                        (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap()
-                    };
-                    let (head, tail) = (&line[..boundary(at)], &line[boundary(at + deleted)..]);
-                    let mutated = format!("{head}{inserted}{tail}");
+        fn fast_path_agrees_with_serde(
+            at in 0usize..200,
+            inserted in "[\\PC\t]{0,3}",
+            deleted in 0usize..4,
+        ) {
+            let line = message_json(("", ""));
+            let boundary = |at: usize| {
+                (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap()
+            };
+            let (head, tail) = (&line[..boundary(at)], &line[boundary(at + deleted)..]);
+            let mutated = format!("{head}{inserted}{tail}");
             if let Some(message) = Message::parse_canonical(&mutated) {
                 let general = serde_json::from_str::<Message>(&mutated);
                 prop_assert_eq!(format!("{message:?}"), format!("{:?}", general.unwrap()));

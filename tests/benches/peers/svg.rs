@@ -146,7 +146,7 @@ impl Panel {
             let _ = writeln!(
                 out,
                 "<path d=\"M{LEFT} {y:.1}H{}\" stroke=\"#dddddd\"/>\
-                                 <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
+                 <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
                 WIDTH - RIGHT,
                 LEFT - 6.0,
                 y + 4.0,

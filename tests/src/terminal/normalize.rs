@@ -245,8 +245,8 @@ mod tests {
     proptest! {
         #[test]
         fn line_widths_are_preserved(text in "[ 0-9a-f:.\\-Tms\nµSatNov│]{0,200}") {
-                        let width = |line: &str| line.chars().count();
-                        let widths = |text: &str| text.split('\n').map(width).collect::<Vec<_>>();
+            let width = |line: &str| line.chars().count();
+            let widths = |text: &str| text.split('\n').map(width).collect::<Vec<_>>();
             prop_assert_eq!(widths(&normalize(&text)), widths(&text));
         }
 

@@ -17,7 +17,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "listing channels and subscribers, \
-                       with 100 clients subscribed to 1,000 patterns each",
+               with 100 clients subscribed to 1,000 patterns each",
         limit: LATENCY_LIMIT,
         run: list_with_many_patterns,
     },

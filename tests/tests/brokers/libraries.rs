@@ -184,7 +184,7 @@ fn mosquitto_tools_complete_scenario() {
     run_to_exit(cluster, 0, "mosquitto_pub -t team/state -m on -r -q 1").ok();
 
     let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p \
-             --will-topic team/will --will-payload gone";
+         --will-topic team/will --will-payload gone";
     let mut sensor = spawn(cluster, 1, line).unwrap();
     assert_eq!(sensor.expect_line(), ":on");
     let requester = spawn(cluster, 0, "mosquitto_rr -t team/ask -e team/answer -m ?").unwrap();

@@ -307,8 +307,8 @@ fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
         .publish("jobs/a", "x", NO_RETAIN);
     storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job
-                WHEN new.key IS NOT NULL AND new.channel IS NOT NULL
-                BEGIN SELECT raise(ABORT, 'injected'); END",
+        WHEN new.key IS NOT NULL AND new.channel IS NOT NULL
+        BEGIN SELECT raise(ABORT, 'injected'); END",
     );
     member.disconnect();
     wait_for_postponed_redeliveries(&storage, 1);

@@ -131,8 +131,8 @@ fn notification_fields_reach_exec_and_text_output() {
     let mut bob = hub.named(Encoding::Json, "bob");
     let attachment = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
     let headers = json!({
-                "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1",
-                "attachment": attachment,
+        "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1",
+        "attachment": attachment,
     });
     bob.call_json(
         json!({"op": "publish", "channel": "ops", "data": "disk full", "headers": headers}),

@@ -360,8 +360,8 @@ impl Clients {
         {
             let object = parse_line(line);
             let response = (object["event"] == "request").then(|| {
-                            json!({"op": "respond", "request_id": object["request_id"], "data": object["data"]})
-                        });
+                json!({"op": "respond", "request_id": object["request_id"], "data": object["data"]})
+            });
             let time = self.now();
             self.record(time, &Entry::Received { conn, object });
             if let Some(response) = response {

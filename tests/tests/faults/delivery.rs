@@ -194,7 +194,8 @@ impl DeliveryChecker {
                 SEQ_UNIQUE,
                 at,
                 format!(
-                    "seq {seq} of {origin} on {channel} identifies both messages {previous} and {id}"
+                    "seq {seq} of {origin} on {channel} identifies both messages \
+                     {previous} and {id}"
                 ),
             );
         }

@@ -89,7 +89,7 @@ impl EventChecker {
                 let (client_server, opened) = (client.server, client.opened.as_secs_f64());
                 let label = format!(
                     "client {client_conn} of server {client_server}, {id}, \
-                                     connected at {opened:.3} s"
+                     connected at {opened:.3} s"
                 );
                 match (client.closed, watcher.clients.get(id)) {
                     (None, None) if client.opened > since => {

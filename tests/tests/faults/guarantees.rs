@@ -17,9 +17,9 @@ pub(crate) struct Guarantee {
 
 macro_rules! define_guarantees {
     ($($document:literal: $($name:ident $quote:literal,)*)*) => {
-                $($(
-                    pub(crate) const $name: Guarantee = Guarantee { document: $document, quote: $quote };
-                )*)*
+        $($(
+            pub(crate) const $name: Guarantee = Guarantee { document: $document, quote: $quote };
+        )*)*
         /// All guarantees declared in this module.
         pub(crate) const ALL: &[Guarantee] = &[$($($name,)*)*];
     };
@@ -36,19 +36,19 @@ define_guarantees! {
     SEQ_UNIQUE "a `seq` never identifies two messages",
     NO_DUPLICATES "A client receives a message once, however many of its subscriptions match.",
     SUBSCRIBER_COUNT "counts the clients that the message was queued for, and each group as one.",
-        CLOSING_AFTER_QUEUED_DATA
-            "When the server closes a connection, it first sends the queued data and then `closing`.",
+    CLOSING_AFTER_QUEUED_DATA
+        "When the server closes a connection, it first sends the queued data and then `closing`.",
     CLOSING_IS_LAST "`closing` is the last event on a connection.",
     CLOSING_REASON "| `draining` | server | The server is about to stop. |",
-        CLOSING_RETRY_DELAY
-            "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
-        CLOSING_SUGGESTS_PEERS
-            "`try` lists the client addresses of other servers in order of preference.",
+    CLOSING_RETRY_DELAY
+        "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
+    CLOSING_SUGGESTS_PEERS
+        "`try` lists the client addresses of other servers in order of preference.",
     DRAIN_COMPLETES_REQUESTS
         "It rejects new requests with `draining`, but still delivers the responses to pending \
          ones.",
-        REQUEST_FAILOVER
-            "If a provider disconnects before responding, the request goes to another provider",
+    REQUEST_FAILOVER
+        "If a provider disconnects before responding, the request goes to another provider",
     REQUEST_DEADLINE "A request fails with `timeout` after `timeout_ms`, which defaults to 5,000.",
     CLUSTER_EVENTS "Each server reports the events of the whole cluster to its own clients.",
     "reference/guarantees.md":
@@ -56,10 +56,10 @@ define_guarantees! {
         "A subscriber that misses messages observes a jump in `seq`, a `gap` notice, or a \
          disconnect.",
     "guides/high-availability.md":
-        CLUSTER_DELIVERY
-            "A message published on one server reaches the subscribers on all servers once each",
-        GROUP_AT_MOST_ONCE
-            "each message goes to at most one member, if possible on the publisher's server.",
+    CLUSTER_DELIVERY
+        "A message published on one server reaches the subscribers on all servers once each",
+    GROUP_AT_MOST_ONCE
+        "each message goes to at most one member, if possible on the publisher's server.",
     SUBSCRIBE_DEADLINE
         "`subscribe` is acknowledged when all linked servers have confirmed the subscription, or \
          after 250 ms",

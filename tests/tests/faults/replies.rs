@@ -247,7 +247,8 @@ impl ReplyChecker {
                 history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
             if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_paused {
                 let details = format!(
-                    "client {conn} sent {command} at {sent_at:.3?}, but was disconnected before a reply"
+                    "client {conn} sent {command} at {sent_at:.3?}, but was disconnected \
+                     before a reply"
                 );
                 violations.push(DRAIN_COMPLETES_REQUESTS, at, details);
             } else if command["op"] == "publish" {

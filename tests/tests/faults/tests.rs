@@ -39,8 +39,8 @@ const INVALID: &[(Guarantee, &str)] = &[
     (
         guarantees::ONE_REPLY,
         r#"1 > {"op":"ping","id":9}
-               1 < {"re":9,"ok":{}}
-               1 < {"re":9,"ok":{}}"#,
+           1 < {"re":9,"ok":{}}
+           1 < {"re":9,"ok":{}}"#,
     ),
     (
         guarantees::ORDER,
@@ -69,24 +69,24 @@ const INVALID: &[(Guarantee, &str)] = &[
     (
         guarantees::SUBSCRIBER_COUNT,
         r#"converged
-               1 > {"op":"publish","channel":"room","data":"5","id":5}
-               1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":2}}
-               deliver 2 5 1"#,
+           1 > {"op":"publish","channel":"room","data":"5","id":5}
+           1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":2}}
+           deliver 2 5 1"#,
     ),
     (guarantees::CLOSING_AFTER_QUEUED_DATA, "end 2"),
     (
         guarantees::CLOSING_AFTER_QUEUED_DATA,
         r#"fault Drain 1
-               2 > {"op":"publish","channel":"room","data":"5","id":5}
-               2 < {"re":5,"ok":{"origin":"b-1","seq":1,"subscribers":1}}
-               2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
-               end 2"#,
+           2 > {"op":"publish","channel":"room","data":"5","id":5}
+           2 < {"re":5,"ok":{"origin":"b-1","seq":1,"subscribers":1}}
+           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+           end 2"#,
     ),
     (
         guarantees::CLOSING_IS_LAST,
         r#"fault Drain 1
-               2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
-               deliver 2 5 1"#,
+           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+           deliver 2 5 1"#,
     ),
     (
         guarantees::CLOSING_REASON,
@@ -95,39 +95,39 @@ const INVALID: &[(Guarantee, &str)] = &[
     (
         guarantees::CLOSING_RETRY_DELAY,
         r#"fault Drain 1
-               2 < {"event":"closing","code":"draining","retry_ms":900,"try":["a"]}"#,
+           2 < {"event":"closing","code":"draining","retry_ms":900,"try":["a"]}"#,
     ),
     (
         guarantees::CLOSING_SUGGESTS_PEERS,
         r#"fault Drain 1
-               2 < {"event":"closing","code":"draining","retry_ms":900,"try":[]}"#,
+           2 < {"event":"closing","code":"draining","retry_ms":900,"try":[]}"#,
     ),
     (
         guarantees::CLOSING_SUGGESTS_PEERS,
         r#"fault Drain 1
-               2 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}"#,
+           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}"#,
     ),
     (
         guarantees::DRAIN_COMPLETES_REQUESTS,
         r#"1 > {"op":"ping","id":9}
-               wait 3
-               fault Drain 0
-               1 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}
-               end 1"#,
+           wait 3
+           fault Drain 0
+           1 < {"event":"closing","code":"draining","retry_ms":9,"try":["b"]}
+           end 1"#,
     ),
     (
         guarantees::REQUEST_FAILOVER,
         r#"2 > {"op":"serve","service":"s","id":7}
-               2 < {"re":7,"ok":{}}
-               wait 20
-               1 > {"op":"request","service":"s","id":8}
-               1 < {"re":8,"error":{"code":"no-responders"}}"#,
+           2 < {"re":7,"ok":{}}
+           wait 20
+           1 > {"op":"request","service":"s","id":8}
+           1 < {"re":8,"error":{"code":"no-responders"}}"#,
     ),
     (
         guarantees::REQUEST_DEADLINE,
         r#"1 > {"op":"request","service":"s","timeout_ms":1000,"id":8}
-               wait 20
-               1 < {"re":8,"error":{"code":"timeout"}}"#,
+           wait 20
+           1 < {"re":8,"error":{"code":"timeout"}}"#,
     ),
     (
         guarantees::CLUSTER_EVENTS,
@@ -136,8 +136,8 @@ const INVALID: &[(Guarantee, &str)] = &[
     (
         guarantees::CLUSTER_EVENTS,
         r#"open 3 0
-                   3 > {"op":"hello","id":8}
-                   3 < {"re":8,"ok":{"client_id":"u3"}}"#,
+           3 > {"op":"hello","id":8}
+           3 < {"re":8,"ok":{"client_id":"u3"}}"#,
     ),
     (guarantees::CLUSTER_DELIVERY, "publish 5 1"),
     (
@@ -147,37 +147,37 @@ const INVALID: &[(Guarantee, &str)] = &[
     (
         guarantees::LOSS_DETECTABLE,
         r#"open 3 1
-               3 > {"op":"subscribe","channel":"jobs","group":"g","id":3}
-               3 < {"re":3,"ok":{}}
-               fault Partition 1
-               1 > {"op":"publish","channel":"jobs","data":"5","id":5}
-               1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":1}}
-               healed 1"#,
+           3 > {"op":"subscribe","channel":"jobs","group":"g","id":3}
+           3 < {"re":3,"ok":{}}
+           fault Partition 1
+           1 > {"op":"publish","channel":"jobs","data":"5","id":5}
+           1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":1}}
+           healed 1"#,
     ),
     (
         guarantees::GROUP_AT_MOST_ONCE,
         r#"open 3 1
-               3 > {"op":"subscribe","channel":"jobs","group":"g","id":3}
-               3 < {"re":3,"ok":{}}
-               open 4 1
-               4 > {"op":"subscribe","channel":"*","group":"g","id":4}
-               4 < {"re":4,"ok":{}}
-               1 > {"op":"publish","channel":"jobs","data":"5","id":5}
-               1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":1}}
-               deliver 3 5 1
-               deliver 4 5 1"#,
+           3 > {"op":"subscribe","channel":"jobs","group":"g","id":3}
+           3 < {"re":3,"ok":{}}
+           open 4 1
+           4 > {"op":"subscribe","channel":"*","group":"g","id":4}
+           4 < {"re":4,"ok":{}}
+           1 > {"op":"publish","channel":"jobs","data":"5","id":5}
+           1 < {"re":5,"ok":{"origin":"a-1","seq":1,"subscribers":1}}
+           deliver 3 5 1
+           deliver 4 5 1"#,
     ),
     (
         guarantees::SUBSCRIBE_DEADLINE,
         r#"1 > {"op":"subscribe","channel":"x","id":8}
-               wait 20
-               1 < {"re":8,"ok":{}}"#,
+           wait 20
+           1 < {"re":8,"ok":{}}"#,
     ),
     (
         guarantees::LIST_DEADLINE,
         r#"1 > {"op":"clients","id":8}
-               wait 20
-               1 < {"re":8,"ok":{}}"#,
+           wait 20
+           1 < {"re":8,"ok":{}}"#,
     ),
     (
         guarantees::CLOSED_ONCE,
@@ -190,29 +190,37 @@ const VALID: &[&str] = &[
     "publish 5 1\ndeliver 2 5 1\npublish 6 2\ndeliver 2 6 2\nconverged\npublish 7 3\ndeliver 2 7 3",
     // The loss is detectable from a jump in `seq`, or from a notice.
     "publish 5 1
-         deliver 2 5 1
-         fault Partition 0
-         publish 6 2
-         healed 0
-         publish 7 3
-         deliver 2 7 3",
+     deliver 2 5 1
+     fault Partition 0
+     publish 6 2
+     healed 0
+     publish 7 3
+     deliver 2 7 3",
     r#"fault Kill 0
-           publish 5 1
-           exited 0
-           healed 0
-           2 < {"event":"notice","code":"gap"}"#,
+       publish 5 1
+       exited 0
+       healed 0
+       2 < {"event":"notice","code":"gap"}"#,
     "fault Kill 1\nend 2\npublish 5 1\nexited 1\nhealed 1",
     r#"fault Drain 1
-           2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
-           end 2
-           publish 5 1"#,
+       2 < {"event":"closing","code":"draining","retry_ms":9,"try":["a"]}
+       end 2
+       publish 5 1"#,
 ];
 
 fn parse_entries(line: &str) -> Vec<Entry> {
     let words: Vec<&str> = line.split(' ').collect();
     let number = |index: usize| words[index].parse::<usize>().unwrap();
     let object = || serde_json::from_str::<Value>(line.splitn(3, ' ').nth(2).unwrap()).unwrap();
-    let message = |channel: &str, seq: usize, data: Value| json!({"event": "message", "channel": channel, "origin": "a-1", "seq": seq, "data": data});
+    let message = |channel: &str, seq: usize, data: Value| {
+        json!({
+            "event": "message",
+            "channel": channel,
+            "origin": "a-1",
+            "seq": seq,
+            "data": data,
+        })
+    };
     vec![match words[0] {
         "open" => Entry::Opened {
             conn: number(1),

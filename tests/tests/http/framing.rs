@@ -128,7 +128,7 @@ fn pipelined_responses_do_not_wait_for_incomplete_request() {
         format!("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n{n:03}")
     };
     let upgrade = "GET /ops/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n\
-             Sec-WebSocket-Key: a\r\n\r\n";
+         Sec-WebSocket-Key: a\r\n\r\n";
     for (trailing_input, status) in [
         ("POST /ops HT", None),
         (upgrade, Some(101)),

@@ -187,7 +187,7 @@ fn connection_serves_consecutive_requests() {
 
     // Pipelined chunked requests, then one with `Expect: 100-continue`.
     let chunked = "POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n\
-             3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
+         3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
     socket.send(chunked.repeat(3));
     for _ in 0..3 {
         assert_eq!(read(&mut socket).ok()["message"], "abcd");
@@ -324,8 +324,8 @@ fn templates_in_headers_override_built_in_template() {
         "Attach: https://ovens/{{.id}}.jpg",
     ];
     let body = json!({
-                "status": "firing", "title": "Hot", "message": "312", "externalURL": "https://grafana",
-                "id": 12345678, "tags": ["a", "b"],
+        "status": "firing", "title": "Hot", "message": "312", "externalURL": "https://grafana",
+        "id": 12345678, "tags": ["a", "b"],
     });
     let published = hub
         .http("POST /ops?template=grafana", &headers, body.to_string())

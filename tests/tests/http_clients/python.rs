@@ -144,7 +144,7 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
 
     native.feed(
         "{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n\
-             {\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n",
+         {\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n",
     );
     // `re` is the `id` of the command that the reply belongs to.
     assert_eq!(next(&mut native)["re"], 1);

@@ -76,10 +76,10 @@ fn forward(
 /// contains `marker`. Durable messages have `origin = 1`.
 fn on_insert(pg: &Postgres, url: &str, marker: &str, statement: &str) {
     let sql = format!(
-                "CREATE FUNCTION trouble() RETURNS trigger LANGUAGE plpgsql
-                 AS $$ BEGIN {statement}; RETURN new; END $$;
-                 CREATE TRIGGER trouble BEFORE INSERT ON hubbub.message FOR EACH ROW
-                 WHEN (new.payload LIKE '%{marker}%' AND new.origin = 1) EXECUTE FUNCTION trouble()"
+        "CREATE FUNCTION trouble() RETURNS trigger LANGUAGE plpgsql
+         AS $$ BEGIN {statement}; RETURN new; END $$;
+         CREATE TRIGGER trouble BEFORE INSERT ON hubbub.message FOR EACH ROW
+         WHEN (new.payload LIKE '%{marker}%' AND new.origin = 1) EXECUTE FUNCTION trouble()"
     );
     pg.sql(url, &sql);
 }

@@ -208,10 +208,10 @@ fn migration_waits_for_lingering_session() {
     // Simulate the session of a server that has just stopped. It holds the server's advisory lock
     // until another session waits for that lock.
     let linger = "DO $$ BEGIN
-            WHILE NOT EXISTS (
-                SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))
-            ) LOOP PERFORM pg_sleep(0.01); END LOOP;
-        END $$";
+        WHILE NOT EXISTS (
+            SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))
+        ) LOOP PERFORM pg_sleep(0.01); END LOOP;
+    END $$";
     let mut psql = pg.psql(&url);
     psql.args([
         "-c",

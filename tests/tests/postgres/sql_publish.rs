@@ -27,8 +27,8 @@ fn publish_is_atomic_with_application_transaction() {
             let headers = r#"{"title": "Shop"}"#;
             let sql = format!(
                 "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
-                             SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{headers}');
-                             {commit_or_rollback}"
+                 SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{headers}');
+                 {commit_or_rollback}"
             );
             pg.sql(&url, &sql);
         };

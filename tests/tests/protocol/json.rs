@@ -60,12 +60,12 @@ fn command_without_id_gets_reply_only_on_error() {
     let mut socket = hub.socket();
     socket.send(
         "{\"op\":\"name\",\"name\":\"quiet\"}\n\
-             {\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n",
+         {\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n",
     );
     socket.send(
         "{\"op\":\"whois\",\"name\":\"nobody\"}\n\
-             {\"op\":\"whoami\",\"id\":null}\n\
-             {\"op\":\"whoami\",\"id\":7}\n",
+         {\"op\":\"whoami\",\"id\":null}\n\
+         {\"op\":\"whoami\",\"id\":7}\n",
     );
     let error = socket.expect_line();
     assert!(

@@ -210,8 +210,8 @@ fn second_legacy_import_does_not_restore_deleted_accounts(storage: &Storage) {
         };
         storage.sql(&format!(
             "INSERT INTO access VALUES ('{key}', {at_ms}, {entry})
-                         ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry
-                         WHERE access.entry = ''"
+             ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry
+             WHERE access.entry = ''"
         ));
     };
     let stage_account = |name: &str, at_ms| {

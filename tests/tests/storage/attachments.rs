@@ -199,7 +199,7 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(storage: &Storage) 
     // State 0 means that the attachment is still being written.
     storage.sql(&format!(
         "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0
-             WHERE name = '{incomplete}'"
+         WHERE name = '{incomplete}'"
     ));
     assert_eq!(
         names.each_ref().map(|name| download(&hub, name).is_some()),

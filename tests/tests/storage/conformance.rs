@@ -78,7 +78,7 @@ fn values_round_trip(storage: &Storage) {
     );
 
     let select = "SELECT metadata, payload, owner, is_leased FROM job \
-                      WHERE key = ANY($2) AND queue = ANY($1)";
+                  WHERE key = ANY($2) AND queue = ANY($1)";
     let keys = vec!["it's $1".to_owned(), "\0".to_owned()];
     let row = database
         .reader()

@@ -295,7 +295,7 @@ fn scanner_detects_unescaped_attacks() {
     }
 
     let legitimate = "\u{1b}[?1049h\u{1b}[2J\u{1b}[1;1H\u{1b}[38;2;1;2;3m\u{1b}]2;hubbub\u{7}\
-             text │ שלום 漢\r\n\u{1b}(B\u{1b}7";
+         text │ שלום 漢\r\n\u{1b}(B\u{1b}7";
     assert_eq!(
         find_leaks(legitimate.as_bytes(), |_| false),
         Vec::<String>::new()

@@ -57,7 +57,7 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     };
     let Some(account) = client.account() else {
         let message = "cannot save the operator token, which changes whenever the server starts; \
-                           create an account with hubbub account add NAME --admin";
+                       create an account with hubbub account add NAME --admin";
         return Err(Failure::usage(message));
     };
 

@@ -182,7 +182,7 @@ impl Options {
         }
         if self.addr.starts_with(TLS) {
             let message = "this client does not support TLS for the persistent protocol: use \
-                                       HOST:PORT without tls://";
+                           HOST:PORT without tls://";
             return Err(Error::bad_argument(message));
         }
         if !is_module_prefix(&self.module_prefix) {

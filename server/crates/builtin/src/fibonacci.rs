@@ -35,7 +35,8 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     })
 }
 
-/// Computes F(n) by fast doubling. With the Lucas numbers L, F(2k) = F(k) L(k) and L(2k) = L(k)² ± 2.
+/// Computes F(n) by fast doubling. With the Lucas numbers L, F(2k) = F(k) L(k) and
+/// L(2k) = L(k)² ± 2.
 ///
 /// Fails if canceled. Formatting the result takes longer than computing it, and cannot be canceled.
 pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, ProtocolError> {

@@ -54,8 +54,8 @@ pub struct Timestamp {
 thread_local! {
     /// The most recently formatted second, and its text up to the decimal point. Caching it avoids
     /// most calls to chrono.
-        static CACHED_SECOND: Cell<(i64, ArrayString<24>)> =
-            const { Cell::new((i64::MIN, ArrayString::new_const())) };
+    static CACHED_SECOND: Cell<(i64, ArrayString<24>)> =
+        const { Cell::new((i64::MIN, ArrayString::new_const())) };
 }
 
 impl Timestamp {

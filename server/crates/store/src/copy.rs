@@ -108,12 +108,12 @@ fn tables() -> impl DoubleEndedIterator<Item = &'static str> {
 /// [`Database::origin`], which uniquely identifies the source.
 fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
     let has_other_data = "SELECT 1 FROM hub WHERE coalesce(
-                    copying_from <> $1,
-                    EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%')
-                        OR EXISTS (SELECT 1 FROM acl_state))";
+            copying_from <> $1,
+            EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%')
+                OR EXISTS (SELECT 1 FROM acl_state))";
     if sql.query_opt(has_other_data, &[&origin])?.is_some() {
         let message = "the target already contains a hub's data; use an empty database (to move \
-                               several servers' files, merge them first)";
+                       several servers' files, merge them first)";
         return Err(Error::new(ErrorKind::Other, message));
     }
 

@@ -110,10 +110,10 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
                 // If this is the `channel` table, copy the ACL rules so that the renamed channel's
                 // history stays protected.
                 let copy_rules = "INSERT INTO acl_rule
-                                        SELECT who, $1, access, account
-                                        FROM acl_rule
-                                        WHERE subject = $2
-                                        ON CONFLICT DO NOTHING";
+                    SELECT who, $1, access, account
+                    FROM acl_rule
+                    WHERE subject = $2
+                    ON CONFLICT DO NOTHING";
                 if column.select == COLUMNS[0].select {
                     sql.execute(copy_rules, &[&new, &old])?;
                 }

@@ -14,8 +14,8 @@ macro_rules! select_messages {
             "SELECT (SELECT name FROM channel WHERE id = message.channel), ",
             is_live!(),
             ", place, server, seq, (SELECT name FROM origin WHERE id = message.origin),
-                            at_ms, sender, is_json, payload, payload_bytes, headers, reply
-                        FROM "
+                at_ms, sender, is_json, payload, payload_bytes, headers, reply
+            FROM "
         )
     };
 }

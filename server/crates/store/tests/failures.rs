@@ -267,8 +267,8 @@ fn non_database_file_is_rejected() {
 fn flip_bit(path: &Path) {
     let connection = rusqlite::Connection::open(path).unwrap();
     let select = "SELECT (rootpage - 1) * page_size
-            FROM sqlite_schema, pragma_page_size
-            WHERE name = 'message'";
+        FROM sqlite_schema, pragma_page_size
+        WHERE name = 'message'";
     let offset: i64 = connection.query_row(select, [], |row| row.get(0)).unwrap();
     drop(connection);
     let file = File::options().read(true).write(true).open(path).unwrap();

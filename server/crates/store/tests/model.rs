@@ -72,15 +72,15 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (channel(), 1..20usize, 0..50u64)
             .prop_map(|(channel, count, floor)| Step::Append { channel, count, floor }),
-                1 => (channel(), 0..9usize)
-                    .prop_map(|(channel, from_end)| Step::RetryAppend { channel, from_end }),
+        1 => (channel(), 0..9usize)
+            .prop_map(|(channel, from_end)| Step::RetryAppend { channel, from_end }),
         4 => (channel(), 1..20usize, 0..5u64)
             .prop_map(|(channel, count, skipped)| Step::Save { channel, count, skipped }),
         2 => (channel(), 0..30u64, 0..2_000u64)
             .prop_map(|(channel, messages, bytes)| Step::Trim { channel, messages, bytes }),
-                2 => (channel(), ".{1,9}", proptest::option::of(retention)).prop_map(
-                    |(channel, topic, retention)| Step::SetMetadata { channel, topic, retention }
-                ),
+        2 => (channel(), ".{1,9}", proptest::option::of(retention)).prop_map(
+            |(channel, topic, retention)| Step::SetMetadata { channel, topic, retention }
+        ),
         1 => channel().prop_map(|channel| Step::Delete { channel }),
         1 => channel().prop_map(|channel| Step::Evict { channel }),
         2 => (1..30usize).prop_map(|limit| Step::Clean { limit }),
@@ -503,11 +503,11 @@ fn run(steps: Vec<Step>) {
 }
 
 proptest! {
-        #![proptest_config(ProptestConfig {
-            cases: 40,
-            failure_persistence: None,
-            ..ProptestConfig::default()
-        })]
+    #![proptest_config(ProptestConfig {
+        cases: 40,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn database_matches_model(steps in proptest::collection::vec(step(), 1..60)) {
         run(steps);

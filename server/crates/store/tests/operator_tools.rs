@@ -87,7 +87,7 @@ fn history_view_is_readable_with_sqlite3() {
     );
     // The column `place` holds a message's hybrid logical clock (HLC) value.
     let plan = "EXPLAIN QUERY PLAN
-            SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
+        SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
     let plan = sqlite3(&path, plan).join("\n");
     assert!(
         plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"),

@@ -357,10 +357,10 @@ fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], runnin
     };
     match running.iter().find(uses_port) {
         Some(server) => log::info!(
-                        addr:% = addr,
-                        default_port,
-                        used_by = server.ready.name.as_str(),
-                        pid = server.ready.pid;
+            addr:% = addr,
+            default_port,
+            used_by = server.ready.name.as_str(),
+            pid = server.ready.pid;
             "default port for {purpose} is in use by another server; using port {}", addr.port()
         ),
         None => log::info!(
@@ -399,7 +399,7 @@ fn legacy_bind_error(
     };
     anyhow::anyhow!(
         "{context}: the port is in use by {port_owner}; stop it, or choose another port with \
-                 --legacy {name}=127.0.0.1:PORT"
+         --legacy {name}=127.0.0.1:PORT"
     )
 }
 

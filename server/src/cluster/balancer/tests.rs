@@ -406,17 +406,17 @@ proptest! {
     /// Checks the redirect targets for arbitrary loads and arbitrary earlier decisions.
     #[test]
     fn redirects_avoid_full_draining_and_busier_servers(
-                rounds in prop::collection::vec(
-                    (any_load(), prop::collection::vec(any_load(), 0..6)),
-                    1..20,
-                ),
+        rounds in prop::collection::vec(
+            (any_load(), prop::collection::vec(any_load(), 0..6)),
+            1..20,
+        ),
     ) {
         let mut balancer = Balancer::new(OWN_ID);
         for (own, loads) in rounds {
-                        let peers: Vec<PeerLoad> = (1..).zip(loads).map(|(n, load)| peer(n, load)).collect();
+            let peers: Vec<PeerLoad> = (1..).zip(loads).map(|(n, load)| peer(n, load)).collect();
             let scores = balancer.score_servers(&own, &peers);
-                        let expected: Vec<u32> =
-                            peers.iter().map(|peer| balancer.estimated_clients(peer)).collect();
+            let expected: Vec<u32> =
+                peers.iter().map(|peer| balancer.estimated_clients(peer)).collect();
             let Placement::Redirect(targets) = balancer.place(&own, &peers) else { continue };
             prop_assert!(!targets.is_empty() && targets.len() <= MAX_TARGETS);
             let forced = own.draining || is_full(&own, own.clients);
@@ -424,8 +424,8 @@ proptest! {
             for n in server_numbers(&targets) {
                 let PeerLoad { load, .. } = peers[n - 1];
                 prop_assert!(!load.draining && expected[n - 1] < load.max_clients);
-                                let candidate =
-                                    scores.candidates.iter().find(|c| server_number(c.addr) == n).unwrap();
+                let candidate =
+                    scores.candidates.iter().find(|c| server_number(c.addr) == n).unwrap();
                 prop_assert!(forced || candidate.score < scores.own_score);
                 prop_assert!(candidate.score >= last, "best first");
                 last = candidate.score;
@@ -434,10 +434,10 @@ proptest! {
             for n in server_numbers(&balancer.drain_targets(&peers)) {
                 let load = peers[n - 1].load;
                 prop_assert!(!load.draining);
-                                prop_assert!(
-                                    has_capacity(&load) || is_unreported(&load),
-                                    "full servers are never targets"
-                                );
+                prop_assert!(
+                    has_capacity(&load) || is_unreported(&load),
+                    "full servers are never targets"
+                );
             }
             prop_assert!(balancer.redirects.len() <= peers.len().max(6));
         }
@@ -445,9 +445,9 @@ proptest! {
 
     #[test]
     fn no_redirects_within_margin(
-                min_clients in 0u32..10_000,
-                excess in prop::collection::vec(0.0f64..1.0, 1..8),
-                cpu in 0u16..1000,
+        min_clients in 0u32..10_000,
+        excess in prop::collection::vec(0.0f64..1.0, 1..8),
+        cpu in 0u16..1000,
     ) {
         let margin = (f64::from(min_clients) * MARGIN_PER_MILLE / 1000.0).max(MIN_MARGIN);
         let load = |fraction: f64| Load {
@@ -456,8 +456,8 @@ proptest! {
             max_clients: u32::MAX,
             ..load(0)
         };
-                let peers: Vec<PeerLoad> =
-                    (1..).zip(&excess[1..]).map(|(n, fraction)| peer(n, load(*fraction))).collect();
+        let peers: Vec<PeerLoad> =
+            (1..).zip(&excess[1..]).map(|(n, fraction)| peer(n, load(*fraction))).collect();
         prop_assert!(place_once(load(excess[0]), &peers).is_empty());
     }
 }
@@ -478,16 +478,16 @@ proptest! {
         }
         // The limit is the margin, which is a fifth of the fair share of 333, plus slack for stale
         // reports.
-                let client_counts: Vec<_> = cluster.loads.iter().map(|load| load.clients).collect();
-                prop_assert!(cluster.spread() <= 110, "{:?}", client_counts);
+        let client_counts: Vec<_> = cluster.loads.iter().map(|load| load.clients).collect();
+        prop_assert!(cluster.spread() <= 110, "{:?}", client_counts);
     }
 
     /// Clients connect to random servers, with a bias toward lower numbers.
     #[test]
     fn spread_is_bounded_by_margin_and_report_delay(
-                servers in 2u8..6,
-                report_interval in 1usize..50,
-                picks in prop::collection::vec((0usize..6, 0usize..6), 1500),
+        servers in 2u8..6,
+        report_interval in 1usize..50,
+        picks in prop::collection::vec((0usize..6, 0usize..6), 1500),
     ) {
         let mut cluster = Cluster::new(servers);
         let servers = usize::from(servers);
@@ -499,12 +499,12 @@ proptest! {
         }
         let margin = (1500.0 / servers as f64 * MARGIN_PER_MILLE / 1000.0).max(MIN_MARGIN);
         let allowed = 2.0 * margin + report_interval as f64;
-                prop_assert!(
-                    f64::from(cluster.spread()) <= allowed,
-                    "{} of {allowed}: {:?}",
-                    cluster.spread(),
-                    cluster.loads.iter().map(|load| load.clients).collect::<Vec<_>>()
-                );
+        prop_assert!(
+            f64::from(cluster.spread()) <= allowed,
+            "{} of {allowed}: {:?}",
+            cluster.spread(),
+            cluster.loads.iter().map(|load| load.clients).collect::<Vec<_>>()
+        );
     }
 
     /// Clients connect round-robin.
@@ -522,18 +522,18 @@ proptest! {
 
     /// A load that oscillates by one client toggles redirecting at most once.
     #[test]
-        fn redirecting_does_not_flap(
-            own in 0u32..2_000,
-            client_counts in prop::collection::vec(0u32..2_000, 1..5),
-        ) {
-            let peers = peers_with(&client_counts);
+    fn redirecting_does_not_flap(
+        own in 0u32..2_000,
+        client_counts in prop::collection::vec(0u32..2_000, 1..5),
+    ) {
+        let peers = peers_with(&client_counts);
         let mut balancer = Balancer::new(OWN_ID);
         let (mut toggles, mut previous) = (0, None);
         for n in 0..50u32 {
             balancer.redirects.clear();
             balancer.place(&load(own + n % 2), &peers);
-                        let toggled = previous.is_some_and(|previous| previous != balancer.is_redirecting);
-                        toggles += u32::from(toggled);
+            let toggled = previous.is_some_and(|previous| previous != balancer.is_redirecting);
+            toggles += u32::from(toggled);
             previous = Some(balancer.is_redirecting);
         }
         prop_assert!(toggles <= 1, "{toggles}");

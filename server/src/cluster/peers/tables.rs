@@ -186,9 +186,9 @@ mod tests {
     proptest! {
         /// The digest depends only on the current rows, not on earlier changes.
         #[test]
-                fn equal_tables_have_equal_digests(
-                    changes in prop::collection::vec((0u8..6, 0u32..3), 0..40),
-                ) {
+        fn equal_tables_have_equal_digests(
+            changes in prop::collection::vec((0u8..6, 0u32..3), 0..40),
+        ) {
             let mut table = Table::default();
             for (key, ungrouped) in changes {
                 table.set(&key.to_string(), (ungrouped > 0).then(|| interest(ungrouped)));

@@ -156,7 +156,7 @@ impl Server {
             .map(Account::id);
         let Some(account) = account else {
             let message = "the certificate names no account, or predates the deletion of an \
-                                       account of this name";
+                           account of this name";
             let error = ProtocolError::new(Code::NotAllowed, message);
             audit::login_failed(client, "certificate", Some(&name), &error);
             return false;

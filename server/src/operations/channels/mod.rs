@@ -328,7 +328,7 @@ fn parse_group_name(text: &str) -> Result<Arc<str>> {
     let invalid_name = |_| {
         let message = format!(
             "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ \
-                 - .",
+             - .",
             quote(text)
         );
         ProtocolError::new(Code::BadName, message)

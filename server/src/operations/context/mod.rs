@@ -140,7 +140,7 @@ impl Server {
     /// `storage` if the servers share no database.
     pub fn engine(&self) -> Result<&Engine> {
         let message = "this operation requires a shared database, but the cluster runs with \
-                               --store memory; use --store postgres://…";
+                       --store memory; use --store postgres://…";
         self.engine
             .as_ref()
             .ok_or_else(|| ProtocolError::new(Code::Storage, message))

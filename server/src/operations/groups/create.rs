@@ -200,7 +200,8 @@ fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<O
 
 impl CreateGroups {
     /// Commits the groups and returns their current rows. If `backfill_after` is set, each new
-    /// group receives its first page of history, so that its members start with the oldest messages.
+    /// group receives its first page of history, so that its members start with the oldest
+    /// messages.
     async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
         engine.hints.broadcast(Hint::Groups);

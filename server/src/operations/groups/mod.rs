@@ -144,7 +144,7 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
                 }
                 Err(_) => {
                     let message = "the database has not stored this acknowledgment yet; the \
-                                                       server will retry, but the message may be redelivered";
+                                   server will retry, but the message may be redelivered";
                     hub.send_error(
                         &client,
                         id.as_deref(),

@@ -292,7 +292,7 @@ impl WriteOp for EnqueueJobs {
 
 fn enqueue_error() -> ProtocolError {
     let message = "the message was delivered to live subscribers, but the database did not \
-                       confirm its jobs for groups with ack=on; try again later with the same \
-                       idempotency key to avoid a duplicate";
+                   confirm its jobs for groups with ack=on; try again later with the same \
+                   idempotency key to avoid a duplicate";
     ProtocolError::new(Code::Storage, message)
 }

@@ -17,9 +17,9 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 
 macro_rules! files {
     ($($name:literal)*) => {
-                const FILES: &[(&str, &[u8])] = &[
-                    $(($name, include_bytes!(concat!("../../../web/", $name)))),*
-                ];
+        const FILES: &[(&str, &[u8])] = &[
+            $(($name, include_bytes!(concat!("../../../web/", $name)))),*
+        ];
     };
 }
 

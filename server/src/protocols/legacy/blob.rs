@@ -422,10 +422,10 @@ mod tests {
         /// The end of a bare object is found at its closing brace, however the input is split.
         #[test]
         fn end_of_bare_object_is_found(
-                        text in "[a-z\"\\\\{}\\[\\]]{0,12}",
-                        number in any::<u32>(),
-                        split in 0..100_usize,
-                        trailing in "[{} ]{0,4}",
+            text in "[a-z\"\\\\{}\\[\\]]{0,12}",
+            number in any::<u32>(),
+            split in 0..100_usize,
+            trailing in "[{} ]{0,4}",
         ) {
             let object = serde_json::json!({ "a": [text.clone(), { text: number }] }).to_string();
             let input = format!("{object}{trailing}");

@@ -278,23 +278,23 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_acks_never_reorder_or_duplicate_messages(
-                        steps in prop::collection::vec(
-                            (1..3_u8, prop::sample::select(vec![PUBACK, PUBREC, PUBCOMP]), 0..9_u16),
-                            0..60,
-                        ),
+            steps in prop::collection::vec(
+                (1..3_u8, prop::sample::select(vec![PUBACK, PUBREC, PUBCOMP]), 0..9_u16),
+                0..60,
+            ),
         ) {
-                        let mut queue = OutboundQueue::default();
-                        let mut unacked = std::collections::BTreeMap::new();
+            let mut queue = OutboundQueue::default();
+            let mut unacked = std::collections::BTreeMap::new();
             for (n, (qos, kind, packet_id)) in (0..).zip(steps) {
                 // Force the packet IDs to wrap around.
                 queue.last_packet_id = u16::MAX - 1;
-                                let delivery = Delivery { qos, ..Delivery::default() };
-                                let entry = QueueEntry::new((MessageId::default(), n), delivery);
+                let delivery = Delivery { qos, ..Delivery::default() };
+                let entry = QueueEntry::new((MessageId::default(), n), delivery);
                 queue.push(entry.with_message("a", &Item::new(Payload::Text("x"))));
                 let sent = queue.send_next().expect("an entry was just pushed");
-                                prop_assert_eq!(sent.id.1, n);
-                                prop_assert!(sent.delivery.packet_id > 0);
-                                prop_assert!(unacked.insert(sent.delivery.packet_id, n).is_none());
+                prop_assert_eq!(sent.id.1, n);
+                prop_assert!(sent.delivery.packet_id > 0);
+                prop_assert!(unacked.insert(sent.delivery.packet_id, n).is_none());
                 if let Some(AckOutcome::Done(entry)) = queue.ack(kind, packet_id, 0) {
                     prop_assert_eq!(unacked.remove(&packet_id), Some(entry.id.1));
                     prop_assert_eq!(entry.is_released, entry.delivery.qos == 2);

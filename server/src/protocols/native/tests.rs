@@ -207,14 +207,14 @@ proptest! {
     #[test]
     fn batching_does_not_change_delivered_messages(
         encoding in prop::sample::select(Encoding::ALL.to_vec()),
-                choices in prop::collection::vec(
-                    prop::array::uniform3(prop_oneof![Just(0usize), Just(1), 0usize..100]),
-                    1..14,
-                ),
+        choices in prop::collection::vec(
+            prop::array::uniform3(prop_oneof![Just(0usize), Just(1), 0usize..100]),
+            1..14,
+        ),
     ) {
-                let encode = |(n, choice)| encode_command(encoding, n, choice);
-                let commands: Vec<_> = choices.into_iter().enumerate().map(encode).collect();
-                let [batched, one_by_one] = received_both_ways(&commands);
+        let encode = |(n, choice)| encode_command(encoding, n, choice);
+        let commands: Vec<_> = choices.into_iter().enumerate().map(encode).collect();
+        let [batched, one_by_one] = received_both_ways(&commands);
         prop_assert_eq!(batched, one_by_one);
     }
 }

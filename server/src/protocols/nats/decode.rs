@@ -334,8 +334,8 @@ mod tests {
 
         #[test]
         fn partial_input_is_incomplete_or_decodes_identically(
-                        text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|INFO|-ERR|PU|ü|)\
-                                 ( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"
+            text in "(PUB|HPUB|sub|UNSUB|PING|CONNECT|INFO|-ERR|PU|ü|)\
+                     ( (a|[0-4]|-1|99999999999999999999)){0,4}\r?\n[x\r\n]{0,6}"
         ) {
             let (bytes, whole) = (text.as_bytes(), decode(text.as_bytes(), 3));
             for len in 0..bytes.len() {

@@ -128,8 +128,8 @@ impl ReplyTarget {
                 reply["endpoints"] = json!([{
                     "name": name, "subject": subject, "queue_group": "q", "last_error": "",
                     "num_requests": service.requests, "num_errors": service.errors,
-                                        "average_processing_time": median_ns,
-                                        "processing_time": median_ns.saturating_mul(service.requests),
+                    "average_processing_time": median_ns,
+                    "processing_time": median_ns.saturating_mul(service.requests),
                 }]);
             }
             self.push_reply(Ok(Payload::Text(&reply.to_string())), out);

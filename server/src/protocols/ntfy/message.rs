@@ -42,8 +42,8 @@ struct Content<'a> {
     /// The type of the event. `gap` means that messages may be missing, and `error` means that the
     /// stream is ending early.
     #[schemars(extend("enum" = [
-            "message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"
-        ]))]
+        "message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"
+    ]))]
     event: &'a str,
     /// The channel. In `open` and `keepalive` events, it lists the stream's channels, separated by
     /// commas. In `gap` and `error` events, it is empty.

@@ -418,7 +418,7 @@ fn parse_since(
             }
             _ => {
                 let message = "since must be all, none, a message id, a Unix time in seconds, or a \
-                                               duration such as 10m";
+                               duration such as 10m";
                 return Err(HttpError::new(40008, message));
             }
         },

@@ -631,7 +631,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             {
                 rows.row(&format!(
                     "{group} channel={channel} members={members} waiting={waiting} \
-                                     in_flight={in_flight}"
+                     in_flight={in_flight}"
                 ));
             }
             with_omission_notes(pluralize(list.groups.len(), "group"), false, &list.missing)

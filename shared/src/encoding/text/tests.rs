@@ -202,69 +202,69 @@ proptest! {
         channel in "ok|error|request|closing:|[$]?[A-Za-z0-9_+=@:/~-]{1,9}",
     ) {
         prop_assert!(ClientName::parse(&name).is_ok() && ChannelName::parse(&channel).is_ok());
-                let json = json!(text).to_string();
-                let error = ProtocolError::new(Code::Internal, text.clone());
-                for payload in [Payload::Text(&text), Payload::Json(&json)] {
-                    let (origin, at, from) = ("alpha-1", "2026", &*name);
-                    let headers = json!({ "title": text }).to_string();
-                    let message = MessageRef {
-                        channel: &channel,
-                        from,
-                        seq: 1,
-                        id: None,
-                        origin,
-                        at,
-                        payload,
-                        via: None,
-                        headers: Some(headers.as_str()),
-                        reply: None,
-                    };
-                    let mut line = Vec::new();
-                    push_message(&message, &mut line);
-                    prop_assert!(line.starts_with(b"["));
-                    prop_assert_eq!(memchr::memchr(b'\n', &line), Some(line.len() - 1));
+        let json = json!(text).to_string();
+        let error = ProtocolError::new(Code::Internal, text.clone());
+        for payload in [Payload::Text(&text), Payload::Json(&json)] {
+            let (origin, at, from) = ("alpha-1", "2026", &*name);
+            let headers = json!({ "title": text }).to_string();
+            let message = MessageRef {
+                channel: &channel,
+                from,
+                seq: 1,
+                id: None,
+                origin,
+                at,
+                payload,
+                via: None,
+                headers: Some(headers.as_str()),
+                reply: None,
+            };
+            let mut line = Vec::new();
+            push_message(&message, &mut line);
+            prop_assert!(line.starts_with(b"["));
+            prop_assert_eq!(memchr::memchr(b'\n', &line), Some(line.len() - 1));
 
-                    let direct = Outgoing::Direct(DirectRef { from, origin, at, payload });
-                    prop_assert_eq!(line_prefixes(&direct), ["<"]);
-                    let request = Outgoing::Request("1", &channel, from, payload);
-                    prop_assert_eq!(line_prefixes(&request), ["request "]);
-                    prop_assert_eq!(line_prefixes(&Outgoing::Response(None, &channel, payload)), ["ok"]);
-                }
-                prop_assert_eq!(line_prefixes(&Outgoing::Notice("welcome", &text)), ["* "]);
-                prop_assert_eq!(line_prefixes(&Outgoing::Closing(&error, 0, &[])), ["* closing: "]);
-                prop_assert_eq!(line_prefixes(&Outgoing::Error(None, &error)), ["error "]);
-                let published =
-                    PublishedRef { origin: "alpha-1", seq: 1, id: MessageId::default(), subscribers: 1 };
-                prop_assert_eq!(line_prefixes(&Outgoing::Published(None, &channel, published)), ["ok"]);
+            let direct = Outgoing::Direct(DirectRef { from, origin, at, payload });
+            prop_assert_eq!(line_prefixes(&direct), ["<"]);
+            let request = Outgoing::Request("1", &channel, from, payload);
+            prop_assert_eq!(line_prefixes(&request), ["request "]);
+            prop_assert_eq!(line_prefixes(&Outgoing::Response(None, &channel, payload)), ["ok"]);
+        }
+        prop_assert_eq!(line_prefixes(&Outgoing::Notice("welcome", &text)), ["* "]);
+        prop_assert_eq!(line_prefixes(&Outgoing::Closing(&error, 0, &[])), ["* closing: "]);
+        prop_assert_eq!(line_prefixes(&Outgoing::Error(None, &error)), ["error "]);
+        let published =
+            PublishedRef { origin: "alpha-1", seq: 1, id: MessageId::default(), subscribers: 1 };
+        prop_assert_eq!(line_prefixes(&Outgoing::Published(None, &channel, published)), ["ok"]);
 
-                let client = json!({
-                    "client_id": "c", "name": name, "ip": "::1", "port": 1, "connected_at": "2026",
-                    "duration_s": 1.0, "server": "alpha", "encoding": "text", "channels": [channel],
-                    "welcome": text, "reason": text,
-                });
-                let message = json!({
-                    "channel": channel, "from": name, "seq": 1, "origin": "alpha-1", "at": "2026",
-                    "data": text,
-                });
-                let service = json!({
-                    "name": channel, "about": text, "providers": 1, "requests": 1, "errors": 0,
-                    "p50_us": 1, "p99_us": 1,
-                });
-                let channel_info = json!({
-                    "name": channel, "topic": text, "subscribers": 1, "messages": 1, "created_at": "2026",
-                });
-                for list in [
-                    Reply::Clients(list_reply("clients", client.clone())),
-                    Reply::History(list_reply("messages", message)),
-                    Reply::Services(list_reply("services", service)),
-                    Reply::Channels(list_reply("channels", channel_info)),
-                ] {
-                    prop_assert_eq!(line_prefixes(&Outgoing::Ok(None, &list)), ["  ", "ok"]);
-                }
-                let whois = Reply::Whoami(serde_json::from_value(client).expect("a client"));
-                let rows = line_prefixes(&Outgoing::Ok(None, &whois));
-                prop_assert_eq!(rows.len(), 10);
-                prop_assert!(rows[..9].iter().all(|row| *row == "  ") && rows[9] == "ok");
+        let client = json!({
+            "client_id": "c", "name": name, "ip": "::1", "port": 1, "connected_at": "2026",
+            "duration_s": 1.0, "server": "alpha", "encoding": "text", "channels": [channel],
+            "welcome": text, "reason": text,
+        });
+        let message = json!({
+            "channel": channel, "from": name, "seq": 1, "origin": "alpha-1", "at": "2026",
+            "data": text,
+        });
+        let service = json!({
+            "name": channel, "about": text, "providers": 1, "requests": 1, "errors": 0,
+            "p50_us": 1, "p99_us": 1,
+        });
+        let channel_info = json!({
+            "name": channel, "topic": text, "subscribers": 1, "messages": 1, "created_at": "2026",
+        });
+        for list in [
+            Reply::Clients(list_reply("clients", client.clone())),
+            Reply::History(list_reply("messages", message)),
+            Reply::Services(list_reply("services", service)),
+            Reply::Channels(list_reply("channels", channel_info)),
+        ] {
+            prop_assert_eq!(line_prefixes(&Outgoing::Ok(None, &list)), ["  ", "ok"]);
+        }
+        let whois = Reply::Whoami(serde_json::from_value(client).expect("a client"));
+        let rows = line_prefixes(&Outgoing::Ok(None, &whois));
+        prop_assert_eq!(rows.len(), 10);
+        prop_assert!(rows[..9].iter().all(|row| *row == "  ") && rows[9] == "ok");
         let topic = TopicReply { channel, topic: text.clone(), set_by: Some(name), set_at: None };
         for single_line in [Reply::Topic(topic), Reply::Text(TextReply { text })] {
             prop_assert_eq!(line_prefixes(&Outgoing::Ok(None, &single_line)), ["ok"]);

@@ -252,8 +252,8 @@ mod tests {
             let class = request_class(DEFAULT_MODULE_PREFIX, &stem);
             let parsed = RequestClass::parse(&class).expect("the class of a request");
             prop_assert_eq!(parsed.name(), name);
-                        let expected = response_class(DEFAULT_MODULE_PREFIX, &stem);
-                        prop_assert_eq!(parsed.response_class(), expected);
+            let expected = response_class(DEFAULT_MODULE_PREFIX, &stem);
+            prop_assert_eq!(parsed.response_class(), expected);
         }
 
         #[test]
@@ -266,9 +266,9 @@ mod tests {
 
         /// Parsing never panics, and an accepted class name can be rebuilt from its parts.
         #[test]
-                fn arbitrary_classes_parse_safely(
-                    class in r#"[a-zR.m"\\\x00ü_]{0,12}(\.[mpx]?requests)?\.?[A-Za-z"ß]{0,8}(Request)?"#,
-                ) {
+        fn arbitrary_classes_parse_safely(
+            class in r#"[a-zR.m"\\\x00ü_]{0,12}(\.[mpx]?requests)?\.?[A-Za-z"ß]{0,8}(Request)?"#,
+        ) {
             if let Some(parsed) = RequestClass::parse(&class) {
                 prop_assert_eq!(request_class(parsed.module_prefix, parsed.stem), class.clone());
                 prop_assert!(class.is_ascii() && !class.contains(['"', '\\', ' ']));

@@ -82,7 +82,7 @@ impl<'a> Message<'a> {
         }
         if members.op.is_some() {
             let message = "op is not supported in the persistent protocol; open another \
-                                       connection for native commands";
+                           connection for native commands";
             return Err(ProtocolError::new(Code::BadCommand, message));
         }
 
@@ -440,14 +440,14 @@ mod tests {
 
     proptest! {
         #[test]
-                fn arbitrary_input_never_panics(
-                    text in r#"\{?("(name|py/object|data|op)":("[a-z.\\u]{0,9}"|null|\{("py/object":)?|[0-9]),?){0,4}\}?"#,
-                ) {
+        fn arbitrary_input_never_panics(
+            text in r#"\{?("(name|py/object|data|op)":("[a-z.\\u]{0,9}"|null|\{("py/object":)?|[0-9]),?){0,4}\}?"#,
+        ) {
             for dialect in [Dialect::Plain, Dialect::Pickle] {
                 if let Ok(message) = Message::parse(&text, dialect) {
                     let payload = message.payload();
-                                        let parsed = serde_json::from_str::<serde_json::Value>(&payload);
-                                        prop_assert!(parsed.is_ok(), "{payload}");
+                    let parsed = serde_json::from_str::<serde_json::Value>(&payload);
+                    prop_assert!(parsed.is_ok(), "{payload}");
                 }
                 let _ = Message::parse_canonical(&text, dialect);
             }
@@ -455,16 +455,16 @@ mod tests {
         }
 
         #[test]
-                fn fast_path_agrees_with_parser(
-                    name in "[a-z-]{1,9}",
-                    data in "[0-9]{1,3}|\"[a-z},:]{0,9}\"|[{]\"a\":[0-9][}]",
-                ) {
+        fn fast_path_agrees_with_parser(
+            name in "[a-z-]{1,9}",
+            data in "[0-9]{1,3}|\"[a-z},:]{0,9}\"|[{]\"a\":[0-9][}]",
+        ) {
             prop_assume!(!data.starts_with('0') || data.len() == 1);
             let text = format!(r#"{{"name":"{name}","data":{data}}}"#);
-                        prop_assert_eq!(
-                            Message::parse_canonical(&text, Dialect::Plain),
-                            Message::parse(&text, Dialect::Plain).ok()
-                        );
+            prop_assert_eq!(
+                Message::parse_canonical(&text, Dialect::Plain),
+                Message::parse(&text, Dialect::Plain).ok()
+            );
         }
     }
 }

@@ -265,10 +265,10 @@ mod tests {
 
     proptest! {
         #[test]
-                fn data_round_trips_in_both_dialects(
-                    pairs in prop::collection::btree_map("\\PC{0,6}", any::<i32>(), 0..5),
-                    text in "\\PC{0,9}",
-                ) {
+        fn data_round_trips_in_both_dialects(
+            pairs in prop::collection::btree_map("\\PC{0,6}", any::<i32>(), 0..5),
+            text in "\\PC{0,9}",
+        ) {
             let object = serde_json::to_string(&pairs).expect("map serializes");
             for dialect in [Dialect::Plain, Dialect::Pickle] {
                 let mut out = Vec::new();
@@ -285,8 +285,8 @@ mod tests {
                 let type_name = message.response_type_name().expect("request has a response type");
                 let response = encode_response(dialect, &type_name, Payload::Text(&text));
                 let response = Message::parse(&response, dialect).expect("a message");
-                                let decoded_text = serde_json::from_str::<String>(response.data).ok();
-                                prop_assert_eq!(decoded_text, Some(text.clone()));
+                let decoded_text = serde_json::from_str::<String>(response.data).ok();
+                prop_assert_eq!(decoded_text, Some(text.clone()));
             }
         }
     }

@@ -44,7 +44,7 @@ const INVALID: &[(Guarantee, &str)] = &[
     (
         checker::ATTACHMENT,
         "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, \
-                 end-round, reset-confirmations",
+         end-round, reset-confirmations",
     ),
     // A revoked token is accepted by the server that revoked it.
     (

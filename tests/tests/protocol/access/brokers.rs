@@ -38,7 +38,7 @@ fn assert_permissions(rows: &[Row]) {
     let scoped_token_args = |permission| {
         format!(
             "root can={permission}=team.>,{permission}=service:>,\
-                     read-write=lobby,read-write=%24SRV.>"
+             read-write=lobby,read-write=%24SRV.>"
         )
     };
     // Each entry has a label, the role in the matrix whose permissions it should have, and a token.

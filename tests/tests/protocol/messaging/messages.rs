@@ -225,8 +225,8 @@ fn message_event_matches_documented_format() {
     }
 
     let published = bob.call_json(json!({
-                "op": "publish", "channel": "#ops",
-                "data": {"text": "Build 512 failed\nsee log", "n": [1, 2]},
+        "op": "publish", "channel": "#ops",
+        "data": {"text": "Build 512 failed\nsee log", "n": [1, 2]},
         "headers": {"severity": "high"}, "reply": "ops.answers",
     }));
     let ok = published.json().clone();
@@ -280,7 +280,7 @@ fn multiline_json_is_delivered_on_one_line() {
     let mut framed = hub.named(Encoding::Frame, "bob");
 
     let pretty = "{\n\t\"op\": \"publish\",\r\n \"id\": 1, \"channel\": \"ops\",\n \
-                      \"data\": {\n  \"a b\": [1,\n 2]\n }\n}";
+                  \"data\": {\n  \"a b\": [1,\n 2]\n }\n}";
     let bytes = hubbub_tests::client::codec::frame(pretty.as_bytes());
     framed.socket().send(bytes);
     framed.reply("a pretty-printed command").ok();

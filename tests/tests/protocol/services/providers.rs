@@ -372,8 +372,8 @@ fn requests_complete_out_of_order() {
     let mut client = hub.client(Encoding::Json);
     client.socket().send(
         "{\"op\":\"request\",\"id\":\"first\",\"service\":\"work\",\"data\":1}\n\
-                 {\"op\":\"request\",\"id\":\"second\",\"service\":\"work\",\"data\":2}\n\
-                 {\"op\":\"ping\",\"id\":\"third\"}\n",
+         {\"op\":\"request\",\"id\":\"second\",\"service\":\"work\",\"data\":2}\n\
+         {\"op\":\"ping\",\"id\":\"third\"}\n",
     );
     assert!(
         client

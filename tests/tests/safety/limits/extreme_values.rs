@@ -15,13 +15,13 @@ fn extreme_values() -> Vec<String> {
         .into_iter()
         .flat_map(|bits| [(1_u128 << bits) - 1, 1 << bits]);
     let words = "-1 -9223372036854775808 9223372036854775 1e999 0.5 NaN null true \
-                     [] [[]] {} [\"\"] \"\\ud800\" \
-                     18446744073709551615s 9223372036854775807ms 584542046090y 1000y 1ns \
-                     1s/16EiB 1s/1e999GB \
-                     0000-01-01T00:00:00+23:59 9999-12-31T23:59:60-23:59 \
-                     +262142-12-31t23:59 -262143-01-01t0:00 \
-                     zzzzzzz00000 zzzzzzzzzzzz ffffffffffffffff k-18446744073709551615 \
-                     $ # > @ . é \u{202e} \0";
+                 [] [[]] {} [\"\"] \"\\ud800\" \
+                 18446744073709551615s 9223372036854775807ms 584542046090y 1000y 1ns \
+                 1s/16EiB 1s/1e999GB \
+                 0000-01-01T00:00:00+23:59 9999-12-31T23:59:60-23:59 \
+                 +262142-12-31t23:59 -262143-01-01t0:00 \
+                 zzzzzzz00000 zzzzzzzzzzzz ffffffffffffffff k-18446744073709551615 \
+                 $ # > @ . é \u{202e} \0";
     let repeated = ["9", "é", "a.", "*", ",", "["].map(|unit| unit.repeat(700));
     let words = words
         .split(' ')
@@ -154,8 +154,8 @@ fn native_commands_tolerate_extreme_arguments() {
 fn ntfy_tolerates_extreme_parameters() {
     let hub = Hub::start();
     let publish_parameters = "title message priority tags click icon actions attach filename \
-                                  delay markdown template sid up content-length transfer-encoding \
-                                  host x-forwarded-for";
+                              delay markdown template sid up content-length transfer-encoding \
+                              host x-forwarded-for";
     for (request_line, names) in [
         ("POST /ops", publish_parameters),
         (
@@ -177,7 +177,7 @@ fn ntfy_tolerates_extreme_parameters() {
             &mut hub.socket(),
             format!(
                 "POST /ops HTTP/1.1\r\nHost: localhost\r\n\
-                                 Transfer-Encoding: chunked\r\n\r\n{size}\r\n"
+                 Transfer-Encoding: chunked\r\n\r\n{size}\r\n"
             ),
         );
     }

@@ -316,7 +316,7 @@ fn many_deleted_records_do_not_hide_rules(storage: &Storage) {
     let token = create_restricted_hub(storage);
     storage.sql(
         "WITH RECURSIVE numbers(n) AS
-                     (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
+             (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
          INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
     );
     assert_requires_login(&storage.hub().start(), &token);

@@ -470,7 +470,7 @@ fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
         );
     }
     let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) \
-                       GROUP BY name ORDER BY name";
+                   GROUP BY name ORDER BY name";
     assert_eq!(storage.sql(waiting), ["idle|3", "workers|8"]);
 }
 
@@ -496,8 +496,8 @@ fn legacy_queues_of_several_servers_are_merged(storage: &Storage) {
     ] {
         storage.sql(&format!(
             "INSERT INTO legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
-                         SELECT {values} FROM message
-                         WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
+             SELECT {values} FROM message
+             WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
         ));
     }
     storage.sql(&format!(

@@ -240,9 +240,9 @@ mod tests {
                 {"name": "bob", "role": "user", "password": true},
                 {"name": "deploy", "role": "user", "password": false},
             ],
-                        "tokens": [
-                            {"id": "3f9c", "account": "deploy", "label": "ci", "can": ["write=builds.>"]},
-                        ],
+            "tokens": [
+                {"id": "3f9c", "account": "deploy", "label": "ci", "can": ["write=builds.>"]},
+            ],
             "rules": [
                 {"who": "deploy", "access": "write", "subject": "builds.>"},
                 {"who": "everyone", "access": "read", "subject": "status"},

@@ -66,9 +66,9 @@ pub(crate) async fn with_progress<T>(
     loop {
         select_biased! {
             output = work => return output,
-                        _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {
-                            bar.set_position(completed().min(total));
-                        }
+            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {
+                bar.set_position(completed().min(total));
+            }
         }
     }
 }

@@ -247,11 +247,11 @@ async fn wait_for_window(
             limit = capacity => return Ok(limit),
             event = events.next().fuse() => check_event(event)?,
             _ = timeout => {
-                                let size = window_size(&bench.args);
-                                let waited = humantime::format_duration(bench.idle_timeout);
-                                let message = format!(
-                                    "a subscriber received none of the {size} messages in flight within {waited}"
-                                );
+                let size = window_size(&bench.args);
+                let waited = humantime::format_duration(bench.idle_timeout);
+                let message = format!(
+                    "a subscriber received none of the {size} messages in flight within {waited}"
+                );
                 return Err(Failure::new(Exit::Rejected, message));
             }
         }

@@ -353,8 +353,8 @@ mod tests {
             server: 1,
         };
         serde_json::from_value(serde_json::json!({
-                        "channel": channel, "from": "bob", "seq": seq, "origin": "a-1", "at": "T", "id": id,
-                        "data": 1,
+            "channel": channel, "from": "bob", "seq": seq, "origin": "a-1", "at": "T", "id": id,
+            "data": 1,
         }))
         .unwrap()
     }

@@ -395,13 +395,13 @@ mod tests {
         assert_eq!(
             sample_report(400, Vec::new()).text(Style::PLAIN),
             "                          CLIENTS  REQUESTS  FAILED  SECONDS  REQUESTS/S\n\
-                         this run, in one process      100       400       0    0.500         800\n\
-                         the old server at first        10        40       0   24.059           2\n\
-                         the old server optimised       10        40       0    0.059         678\n\
-                         \n\
-                         LATENCY                                    P50      P90      P99     MAX\n\
-                         request, including connect             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
-                         client completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
+             this run, in one process      100       400       0    0.500         800\n\
+             the old server at first        10        40       0   24.059           2\n\
+             the old server optimised       10        40       0    0.059         678\n\
+             \n\
+             LATENCY                                    P50      P90      P99     MAX\n\
+             request, including connect             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
+             client completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
         );
         let json = sample_report(400, Vec::new()).json();
         assert_eq!(

@@ -91,8 +91,8 @@ impl RunningServer {
             "address": self.addr,
             "name": self.run_file.ready.name,
             "cluster": self.run_file.cluster,
-                        // `own` is true if `hubbub legacy blob start` launched the server.
-                        "own": self.is_managed(),
+            // `own` is true if `hubbub legacy blob start` launched the server.
+            "own": self.is_managed(),
             "since": since.map(|since| since.to_rfc3339()),
             "uptime_s": since.map(|since| (now - since).num_seconds().max(0)),
             "data_dir": self.run_file.data_dir,
@@ -237,13 +237,13 @@ async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Resu
         }
         select_biased! {
             result = exited => {
-                                return result.map_err(|error| {
-                                    Failure::usage(format!("cannot wait for pid {pid}: {error}"))
-                                });
+                return result.map_err(|error| {
+                    Failure::usage(format!("cannot wait for pid {pid}: {error}"))
+                });
             }
             _ = FutureExt::fuse(Timer::after(remaining.min(PROGRESS_INTERVAL))) => {
-                                let elapsed = format_seconds(started.elapsed().as_secs_f64());
-                                status.show(format!("waiting for pid {pid} to stop, {elapsed}"));
+                let elapsed = format_seconds(started.elapsed().as_secs_f64());
+                status.show(format!("waiting for pid {pid} to stop, {elapsed}"));
             }
         }
     }

@@ -99,7 +99,7 @@ pub(super) async fn run(
         Some(dir) => dir.clone(),
         None => {
             let message = "neither XDG_DATA_HOME nor HOME is set; specify the server's data \
-                                   directory with --data-dir";
+                           directory with --data-dir";
             let base = default_data_dir().ok_or_else(|| Failure::usage(message))?;
             base.join(BLOB)
         }

@@ -310,10 +310,10 @@ mod tests {
 
     proptest! {
         #[test]
-                fn decoding_is_independent_of_chunking(
-                    words in vec(".{0,20}", 0..20),
-                    sizes in vec(1_usize..30, 1..40),
-                ) {
+        fn decoding_is_independent_of_chunking(
+            words in vec(".{0,20}", 0..20),
+            sizes in vec(1_usize..30, 1..40),
+        ) {
             let json = serde_json::to_string(&words).expect("strings are serializable");
             for (framing, encoded) in [
                 (Framing::LengthPrefixed, framed(json.as_bytes())),
@@ -322,8 +322,8 @@ mod tests {
                 let (mut decoder, mut rest) = (ResponseDecoder::new(framing), &encoded[..]);
                 let mut sizes = sizes.iter().cycle();
                 loop {
-                                        let size = *sizes.next().expect("the cycle is infinite");
-                                        let (chunk, tail) = rest.split_at(rest.len().min(size));
+                    let size = *sizes.next().expect("the cycle is infinite");
+                    let (chunk, tail) = rest.split_at(rest.len().min(size));
                     rest = tail;
                     let result = decoder.feed(chunk);
                     if rest.is_empty() {
@@ -337,12 +337,12 @@ mod tests {
         }
 
         #[test]
-                fn arbitrary_input_yields_json_or_error(
-                    chunks in vec(vec(any::<u8>(), 0..20), 0..10),
-                    bare in any::<bool>(),
-                ) {
-                    let framing = if bare { Framing::Bare } else { Framing::LengthPrefixed };
-                    let mut decoder = ResponseDecoder::new(framing);
+        fn arbitrary_input_yields_json_or_error(
+            chunks in vec(vec(any::<u8>(), 0..20), 0..10),
+            bare in any::<bool>(),
+        ) {
+            let framing = if bare { Framing::Bare } else { Framing::LengthPrefixed };
+            let mut decoder = ResponseDecoder::new(framing);
             for chunk in chunks {
                 match decoder.feed(&chunk) {
                     Ok(None) => {}

@@ -165,12 +165,12 @@ impl Summary {
             .parse::<u64>()
             .map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
         serde_json::json!({
-                        "id": id,
-                        "ran_s": round(self.elapsed.as_secs_f64()),
-                        "files": self.files,
-                        "bytes": self.bytes,
-                        "cpu_percent": round(self.cpu),
-                        "memory_percent": round(self.mean_memory()),
+            "id": id,
+            "ran_s": round(self.elapsed.as_secs_f64()),
+            "files": self.files,
+            "bytes": self.bytes,
+            "cpu_percent": round(self.cpu),
+            "memory_percent": round(self.mean_memory()),
         })
     }
 }

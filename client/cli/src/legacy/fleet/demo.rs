@@ -192,16 +192,16 @@ async fn run_demo(
             monitor.draw(args.runtime);
         }
         select_biased! {
-                        signal = FutureExt::fuse(signals.next()) => {
-                            if let Some(Ok(signal)) = signal {
-                                break Err(Abort::Signal(signal));
-                            }
-                        }
-                        result = monitor.process_next_event().fuse() => {
-                            if let Err(failure) = result {
-                                break Err(failure.into());
-                            }
-                        }
+            signal = FutureExt::fuse(signals.next()) => {
+                if let Some(Ok(signal)) = signal {
+                    break Err(Abort::Signal(signal));
+                }
+            }
+            result = monitor.process_next_event().fuse() => {
+                if let Err(failure) = result {
+                    break Err(failure.into());
+                }
+            }
             _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {}
         }
     };

@@ -87,7 +87,7 @@ pub(super) fn draw(report: &Report) -> String {
         let _ = writeln!(
             out,
             "<path class=\"line {class}\" d=\"M{x} 44h24\"/>\
-                         <text x=\"{}\" y=\"48\">{}: {} served</text>",
+             <text x=\"{}\" y=\"48\">{}: {} served</text>",
             x + 30.0,
             escape_xml(&server.name),
             format_count(server.result.served())
@@ -108,7 +108,7 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
         let _ = writeln!(
             out,
             "<path class=\"grid\" d=\"M{MARGIN_LEFT} {y:.1}H{}\"/>\
-                         <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{percent} %</text>",
+             <text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{percent} %</text>",
             WIDTH - MARGIN_RIGHT,
             MARGIN_LEFT - 8.0,
             y + 4.0
@@ -120,7 +120,7 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
         let _ = writeln!(
             out,
             "<path class=\"grid\" d=\"M{x:.1} {MARGIN_TOP}V{}\"/>\
-                         <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
+             <text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             HEIGHT - MARGIN_BOTTOM,
             HEIGHT - MARGIN_BOTTOM + 18.0,
             tick_label(us)

@@ -162,7 +162,9 @@ impl App {
             KeyAction::ScrollToOldest => self.scroll_to_oldest(),
             KeyAction::ScrollToNewest => self.active_mut().scroll_to_newest(),
             KeyAction::ToggleMemberList => self.show_members = !self.show_members,
-            KeyAction::ToggleConversationList => self.show_conversation_list = !self.show_conversation_list,
+            KeyAction::ToggleConversationList => {
+ self.show_conversation_list = !self.show_conversation_list;
+}
             KeyAction::Search => self.start_search(),
             KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.exit_copy_mode(),
             KeyAction::CopyMode => self.enter_copy_mode(),
@@ -192,16 +194,16 @@ impl App {
             KeyAction::LineEnd => self.handle_line_end_key(key),
             KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
             // As in a shell, Ctrl-D on an empty line means end of input.
-                        KeyAction::DeleteForward
-                            if self.active().draft.is_empty() && key.code != KeyCode::Delete =>
-                        {
-                            self.interrupt()
-                        }
+            KeyAction::DeleteForward
+                if self.active().draft.is_empty() && key.code != KeyCode::Delete =>
+            {
+                self.interrupt()
+            }
             KeyAction::DeleteForward => { self.active_mut().draft.editor_mut().delete_next_char(); }
             KeyAction::DeleteWord => { self.active_mut().draft.editor_mut().delete_word(); }
-                        KeyAction::DeleteToStart => {
-                            self.active_mut().draft.editor_mut().delete_line_by_head();
-                        }
+            KeyAction::DeleteToStart => {
+                self.active_mut().draft.editor_mut().delete_line_by_head();
+            }
             KeyAction::DeleteToEnd => { self.active_mut().draft.editor_mut().delete_line_by_end(); }
             KeyAction::Undo => { self.active_mut().draft.editor_mut().undo(); }
             KeyAction::Cancel => self.flash = None,

@@ -318,10 +318,10 @@ fn explicit_file_must_exist_and_be_readable() {
 
 proptest! {
     #[test]
-        fn arbitrary_config_does_not_panic(
-            text in "\\PC{0,80}|(time|away-after|name|theme) = '\\PC{0,20}'|\
-                     time = '(%[ -~]{1,3}){0,4}'",
-        ) {
+    fn arbitrary_config_does_not_panic(
+        text in "\\PC{0,80}|(time|away-after|name|theme) = '\\PC{0,20}'|\
+                 time = '(%[ -~]{1,3}){0,4}'",
+    ) {
         if let Ok(config) = parse(&text) {
             // An accepted format must not panic when used.
             let _ = chrono::Local::now().format(&config.time_format).to_string();

@@ -215,7 +215,7 @@ pub(super) fn time(value: Value<'_>) -> Result<String, ConfigError> {
 /// field is at its widest.
 fn max_time_width(format: &str) -> Result<usize, String> {
     const INVALID: &str = "is not a valid time format: use %H (hour), %M (minute), %S (second), \
-                               %d (day), %m (month) or %%";
+                           %d (day), %m (month) or %%";
     if format.len() > MAX_TIME_FORMAT_BYTES {
         return Err(format!(
             "is too long: at most {MAX_TIME_FORMAT_BYTES} bytes"

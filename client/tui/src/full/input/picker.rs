@@ -378,11 +378,11 @@ mod tests {
             let matches = rank(&query, &items);
             let folded: Vec<char> = query.chars().map(fold_case).collect();
             for (index, item) in items.iter().enumerate() {
-                                prop_assert_eq!(
-                                    matches.contains(&index),
-                                    is_subsequence(&folded, item),
-                                    "{:?} in {:?}", query, item
-                                );
+                prop_assert_eq!(
+                    matches.contains(&index),
+                    is_subsequence(&folded, item),
+                    "{:?} in {:?}", query, item
+                );
             }
             let mut deduped = matches.clone();
             deduped.sort_unstable();
@@ -391,10 +391,10 @@ mod tests {
         }
 
         #[test]
-                fn selection_stays_valid_under_arbitrary_operations(
-                    steps in proptest::collection::vec(0u8..6, 0..40),
-                    height in 0usize..7,
-                ) {
+        fn selection_stays_valid_under_arbitrary_operations(
+            steps in proptest::collection::vec(0u8..6, 0..40),
+            height in 0usize..7,
+        ) {
             let mut picker = Picker::new(["ops", "bob", "build.ops"].map(str::to_owned).to_vec());
             for step in steps {
                 match step {

@@ -545,10 +545,10 @@ mod tests {
 
     proptest! {
         #[test]
-                fn arbitrary_file_does_not_panic(
-                    text in "\\PC{0,60}|\
-                             \\{\"servers\":\\[\\{\"server\":\"a\",\"muted\":\\[\"\\PC{0,9}\"\\]\\}\\]\\}",
-                ) {
+        fn arbitrary_file_does_not_panic(
+            text in "\\PC{0,60}|\
+                     \\{\"servers\":\\[\\{\"server\":\"a\",\"muted\":\\[\"\\PC{0,9}\"\\]\\}\\]\\}",
+        ) {
             if let Some(file) = StateFile::parse(text.as_bytes()) {
                 prop_assert_eq!(StateFile::parse(&file.to_bytes().unwrap()), Some(file.clone()));
                 for entry in file.servers {

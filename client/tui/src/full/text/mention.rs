@@ -105,14 +105,14 @@ mod tests {
 
     proptest! {
         #[test]
-                fn reported_offset_is_real_match(
-                    text in any::<String>(),
-                    needle in "[a-zA-Zü日]{0,3}",
-                    from in 0usize..40,
-                ) {
+        fn reported_offset_is_real_match(
+            text in any::<String>(),
+            needle in "[a-zA-Zü日]{0,3}",
+            from in 0usize..40,
+        ) {
             if let Some(pos) = find_ignore_case(&text, &needle, from) {
-                                let tail = text[pos..].to_ascii_lowercase();
-                                prop_assert!(pos >= from && tail.starts_with(&needle.to_ascii_lowercase()));
+                let tail = text[pos..].to_ascii_lowercase();
+                prop_assert!(pos >= from && tail.starts_with(&needle.to_ascii_lowercase()));
             }
             let raw = serde_json::to_string(&text).expect("strings always serialize");
             mentions_any(&raw, &[needle]);

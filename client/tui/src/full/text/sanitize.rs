@@ -86,10 +86,10 @@ fn is_noncharacter(ch: char) -> bool {
 /// Hangul fillers) are 0, 1 or 2 columns wide.
 fn is_ignorable(ch: char) -> bool {
     matches!(ch,
-                '\u{ad}' | '\u{34f}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}'
-                | '\u{180b}'..='\u{180f}' | '\u{200b}' | '\u{2060}'..='\u{206f}' | '\u{3164}'
-                | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fff8}'
-                | '\u{1bca0}'..='\u{1bca3}' | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}')
+        '\u{ad}' | '\u{34f}' | '\u{115f}'..='\u{1160}' | '\u{17b4}'..='\u{17b5}'
+        | '\u{180b}'..='\u{180f}' | '\u{200b}' | '\u{2060}'..='\u{206f}' | '\u{3164}'
+        | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fff8}'
+        | '\u{1bca0}'..='\u{1bca3}' | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}')
 }
 
 /// Makes `text` safe to display. Idempotent.
@@ -413,7 +413,7 @@ mod tests {
     /// Generates strings that consist mostly of characters with special handling.
     fn tricky_text() -> impl Strategy<Value = String> {
         let special = "a x\n\r\t\x1b\u{301}\u{200d}\u{200c}\u{fe0f}日👍🏽🇩ي\u{94d}क\
-                               \u{1112}\u{1161}\u{202e}\u{200b}\u{e0041}⏎";
+                       \u{1112}\u{1161}\u{202e}\u{200b}\u{e0041}⏎";
         let ch = prop_oneof![
             proptest::sample::select(special.chars().collect::<Vec<_>>()),
             any::<char>(),
@@ -438,17 +438,17 @@ mod tests {
         #[test]
         fn sanitized_text_has_no_control_characters(text in tricky_text()) {
             let sanitized = sanitize(&text);
-                        prop_assert!(
-                            sanitized.chars().all(|c| c == '\n' || !needs_escape(c) && !c.is_control())
-                        );
-                        let joined: String = cells(&sanitized).map(|(cell, _)| cell).collect();
-                        prop_assert_eq!(joined, sanitized.as_ref());
+            prop_assert!(
+                sanitized.chars().all(|c| c == '\n' || !needs_escape(c) && !c.is_control())
+            );
+            let joined: String = cells(&sanitized).map(|(cell, _)| cell).collect();
+            prop_assert_eq!(joined, sanitized.as_ref());
             let mut sum = 0;
             for (cell, width) in cells(&sanitized) {
-                                prop_assert!(
-                                    cell == "\n" && width == 0 || (1..=2).contains(&width),
-                                    "{cell:?} {width}"
-                                );
+                prop_assert!(
+                    cell == "\n" && width == 0 || (1..=2).contains(&width),
+                    "{cell:?} {width}"
+                );
                 prop_assert!(cell.len() <= MAX_CELL_BYTES);
                 prop_assert_eq!(usize::from(width), if cell == "\n" { 0 } else { cell.width() });
                 sum += usize::from(width);

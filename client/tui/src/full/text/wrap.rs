@@ -264,21 +264,21 @@ mod tests {
 
     proptest! {
         #[test]
-                fn rows_preserve_all_visible_text_in_order(
-                    text in tricky_text(),
-                    first in 1..20usize,
-                    rest in 1..20usize,
-                ) {
-                    let rows = wrap(&text, first, rest);
-                    let visible = |text: &str| {
-                        cells(text)
-                            .map(|(cell, _)| cell)
-                            .filter(|cell| !matches!(*cell, " " | "\n"))
-                            .collect::<Vec<_>>()
-                            .concat()
-                    };
-                    let joined: String = rows.iter().map(|row| visible(&text[row.clone()])).collect();
-                    prop_assert_eq!(joined, visible(&text));
+        fn rows_preserve_all_visible_text_in_order(
+            text in tricky_text(),
+            first in 1..20usize,
+            rest in 1..20usize,
+        ) {
+            let rows = wrap(&text, first, rest);
+            let visible = |text: &str| {
+                cells(text)
+                    .map(|(cell, _)| cell)
+                    .filter(|cell| !matches!(*cell, " " | "\n"))
+                    .collect::<Vec<_>>()
+                    .concat()
+            };
+            let joined: String = rows.iter().map(|row| visible(&text[row.clone()])).collect();
+            prop_assert_eq!(joined, visible(&text));
             for pair in rows.windows(2) {
                 prop_assert!(pair[0].end <= pair[1].start);
                 let gap = &text[pair[0].end..pair[1].start];
@@ -291,26 +291,26 @@ mod tests {
         }
 
         #[test]
-                fn no_row_exceeds_its_width(
-                    text in tricky_text(),
-                    first in 1..20usize,
-                    rest in 1..20usize,
-                ) {
+        fn no_row_exceeds_its_width(
+            text in tricky_text(),
+            first in 1..20usize,
+            rest in 1..20usize,
+        ) {
             for (n, row) in wrap(&text, first, rest).into_iter().enumerate() {
                 let max_width = if n == 0 { first } else { rest };
                 let row = &text[row];
-                                prop_assert!(
-                                    width(row) <= max_width || max_width == 1 && cells(row).count() == 1,
-                                    "{row:?} in {max_width}"
-                                );
+                prop_assert!(
+                    width(row) <= max_width || max_width == 1 && cells(row).count() == 1,
+                    "{row:?} in {max_width}"
+                );
             }
         }
 
         #[test]
         fn ascii_fast_path_matches_general_path(
-                        text in prop_oneof![tricky_text(), "[a-c ]{0,60}"],
-                        start in 0..40usize,
-                        width in 1..20usize,
+            text in prop_oneof![tricky_text(), "[a-c ]{0,60}"],
+            start in 0..40usize,
+            width in 1..20usize,
         ) {
             let start = text.floor_char_boundary(start);
             if let Some(row) = break_ascii_row(&text, start, width) {
@@ -328,11 +328,11 @@ mod tests {
         }
 
         #[test]
-                fn unsanitized_text_does_not_panic(
-                    text in any::<String>(),
-                    first in 0..9usize,
-                    rest in 0..9usize,
-                ) {
+        fn unsanitized_text_does_not_panic(
+            text in any::<String>(),
+            first in 0..9usize,
+            rest in 0..9usize,
+        ) {
             prop_assert_eq!(wrap(&text, first, rest).len(), count_rows(&text, first, rest));
         }
     }

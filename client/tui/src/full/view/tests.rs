@@ -270,9 +270,9 @@ proptest! {
 
     /// Rendering must not panic or emit control characters after any sequence of events.
     #[test]
-        fn arbitrary_events_render_without_control_characters(
-            steps in prop::collection::vec(any_step(), 0..80),
-        ) {
+    fn arbitrary_events_render_without_control_characters(
+        steps in prop::collection::vec(any_step(), 0..80),
+    ) {
         let mut app = new_app("scrollback = 100");
         join(&mut app, &["ops", "dev"]);
         app.activate(1);
@@ -284,17 +284,17 @@ proptest! {
                 Step::Type(text) => type_text(&mut app, &text),
                 Step::Paste(text) => app.handle_paste(&text),
                 Step::Message(channel, text) => receive(&mut app, channel, "eve", json!(text)),
-                                Step::Json(text) => {
-                                    receive(&mut app, "ops", "eve", json!({ text.clone(): [text, 1, null] }))
-                                }
-                                Step::Disconnect => {
-                                    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "x".into() }))
-                                }
-                                Step::Reconnect => app.handle_incoming(Incoming::Event(Event::Reconnected {
-                                    name: "bob".into(),
-                                    server: "beta".into(),
-                                    addr: "b:1".into(),
-                                    previous_server: "alpha".into(),
+                Step::Json(text) => {
+                    receive(&mut app, "ops", "eve", json!({ text.clone(): [text, 1, null] }))
+                }
+                Step::Disconnect => {
+                    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "x".into() }))
+                }
+                Step::Reconnect => app.handle_incoming(Incoming::Event(Event::Reconnected {
+                    name: "bob".into(),
+                    server: "beta".into(),
+                    addr: "b:1".into(),
+                    previous_server: "alpha".into(),
                 })),
                 Step::Gap(missed) => app.handle_incoming(Incoming::Gap(Gap {
                     channel: "ops".into(), origin: "a-1".into(), missed,

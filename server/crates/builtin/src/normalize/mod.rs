@@ -48,7 +48,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
     let usage_error = || {
         ProtocolError::bad_argument(
             "normalize requires a name: a string, or \
-                         {\"name\":T,\"kind\":\"person\" or \"organisation\"}",
+             {\"name\":T,\"kind\":\"person\" or \"organisation\"}",
         )
     };
     let Some(object) = task.object() else {
@@ -64,7 +64,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
         Some(r#""organisation""#) => Some(Kind::Organization),
         Some(_) => {
             let message = "kind must be \"person\" or \"organisation\"; \
-                                       omit it to detect the kind automatically";
+                           omit it to detect the kind automatically";
             return Err(ProtocolError::bad_argument(message));
         }
     };
@@ -399,13 +399,13 @@ const MAX_TITLE_WORDS: usize = 3;
 /// Titles that precede a person's name. Entries are in the form returned by [`lookup_key`].
 #[rustfmt::skip] // avoid one entry per line
 const TITLES: &[&str] = &[
-        "mr", "mrs", "ms", "miss", "mx", "&", "and", "und", "et", "dr", "doctor", "prof", "professor",
-        "sir", "dame", "lord", "lady", "rev", "reverend", "hon", "rthon", "thehon", "therthon", "capt",
-        "captain", "sgt", "lt", "herr", "frau", "dring", "dipling", "diplkfm", "univprof", "mag", "med",
-        "rernat", "techn", "phil", "jur", "habil", "mult", "fh", "monsieur", "madame", "mademoiselle",
-        "mme", "mlle", "señor", "señora", "srta", "sra", "doña", "dra", "senhor", "senhora", "signor",
-        "signora", "sig", "sigra", "dott", "dottssa", "avv", "dhr", "mevr", "mevrouw", "drs", "mudr",
-        "judr", "phdr", "rndr", "гн", "гжа", "др",
+    "mr", "mrs", "ms", "miss", "mx", "&", "and", "und", "et", "dr", "doctor", "prof", "professor",
+    "sir", "dame", "lord", "lady", "rev", "reverend", "hon", "rthon", "thehon", "therthon", "capt",
+    "captain", "sgt", "lt", "herr", "frau", "dring", "dipling", "diplkfm", "univprof", "mag", "med",
+    "rernat", "techn", "phil", "jur", "habil", "mult", "fh", "monsieur", "madame", "mademoiselle",
+    "mme", "mlle", "señor", "señora", "srta", "sra", "doña", "dra", "senhor", "senhora", "signor",
+    "signora", "sig", "sigra", "dott", "dottssa", "avv", "dhr", "mevr", "mevrouw", "drs", "mudr",
+    "judr", "phdr", "rndr", "гн", "гжа", "др",
 ];
 
 /// Words that count as titles only with a period, because they are also surnames.
@@ -414,8 +414,8 @@ const DOTTED_TITLES: &[&str] = &["ing", "fr", "sr", "gen", "col", "sen", "gov"];
 /// Degrees and honors that follow a person's name.
 #[rustfmt::skip] // avoid one entry per line
 const DEGREES: &[&str] = &[
-        "phd", "dphil", "mphil", "msc", "bsc", "mba", "llm", "llb", "edd", "dds", "csc", "bsn", "esq",
-        "cpa", "obe", "mbe", "cbe",
+    "phd", "dphil", "mphil", "msc", "bsc", "mba", "llm", "llb", "edd", "dds", "csc", "bsn", "esq",
+    "cpa", "obe", "mbe", "cbe",
 ];
 
 /// Words that count as degrees only with periods or after a comma, because they are also names:
@@ -434,8 +434,8 @@ const GENERATIONS: &[(&str, &[&str])] = &[
 /// Name particles, which are written in lower case within a person's name.
 #[rustfmt::skip] // avoid one entry per line
 const PARTICLES: &[&str] = &[
-        "de", "del", "della", "di", "da", "dos", "du", "la", "las", "los", "van", "von", "zu", "der",
-        "den", "ten", "ter", "'t", "af", "av", "bin", "ibn", "al", "el", "y", "und", "and",
+    "de", "del", "della", "di", "da", "dos", "du", "la", "las", "los", "van", "von", "zu", "der",
+    "den", "ten", "ter", "'t", "af", "av", "bin", "ibn", "al", "el", "y", "und", "and",
 ];
 
 /// Words that are common in the names of organizations and rare in personal names.
@@ -443,23 +443,23 @@ const PARTICLES: &[&str] = &[
 const ORGANIZATION_WORDS: &[&str] = &[
     "university", "universität", "université", "universidad", "università", "college", "institute",
     "institut", "academy", "foundation", "stiftung", "fondation", "ministry", "ministerium", "bank",
-        "banque", "banco", "sparkasse", "insurance", "versicherung", "holding", "group", "gruppe",
-        "groupe", "industries", "technologies", "systems", "services", "partners", "association",
-        "verein", "society", "museum", "hospital", "nations", "club",
+    "banque", "banco", "sparkasse", "insurance", "versicherung", "holding", "group", "gruppe",
+    "groupe", "industries", "technologies", "systems", "services", "partners", "association",
+    "verein", "society", "museum", "hospital", "nations", "club",
 ];
 
 /// Words that are lower case within an organization's name.
 #[rustfmt::skip] // avoid one entry per line
 const LOWERCASE_WORDS: &[&str] = &[
-        "of", "the", "and", "for", "in", "on", "at", "to", "de", "del", "la", "du", "des", "di", "do",
-        "da", "und", "für", "der", "die", "das", "zu", "von", "van", "y", "et",
+    "of", "the", "and", "for", "in", "on", "at", "to", "de", "del", "la", "du", "des", "di", "do",
+    "da", "und", "für", "der", "die", "das", "zu", "von", "van", "y", "et",
 ];
 
 /// Acronyms that the no-vowel heuristic does not detect.
 #[rustfmt::skip] // avoid one entry per line
 const ACRONYMS: &[&str] = &[
-        "3M", "AEG", "AXA", "BASF", "BP", "EU", "HP", "IBM", "IKEA", "LG", "NASA", "NATO", "NEC", "SAP",
-        "TUI", "UBS", "UK", "UN", "UNESCO", "UNICEF", "UPS", "USA", "VW",
+    "3M", "AEG", "AXA", "BASF", "BP", "EU", "HP", "IBM", "IKEA", "LG", "NASA", "NATO", "NEC", "SAP",
+    "TUI", "UBS", "UK", "UN", "UNESCO", "UNICEF", "UPS", "USA", "VW",
 ];
 
 /// The maximum number of words in a legal form, as in `S. A. de C. V.`

@@ -181,8 +181,8 @@ proptest! {
         let mut model: HashMap<String, Vec<String>> = HashMap::new();
         for (n, (channel, count, length)) in batches.iter().enumerate() {
             let name = format!("c{channel}");
-                        let text = |m| format!("{n} {m} {}", "x".repeat(*length));
-                        let texts: Vec<String> = (0..*count).map(text).collect();
+            let text = |m| format!("{n} {m} {}", "x".repeat(*length));
+            let texts: Vec<String> = (0..*count).map(text).collect();
             publish(&channels, &name, &texts);
             model.entry(name).or_default().extend(texts);
             if n % save_every == 0 {

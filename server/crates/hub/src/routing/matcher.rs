@@ -379,11 +379,11 @@ mod tests {
     }
 
     prop_compose! {
-                fn pattern()(
-                    tokens in prop::collection::vec("a|b|\\*|\\$s", 1..4),
-                    ends_with_wildcard in any::<bool>(),
-                ) -> Option<Pattern> {
-                    let text = tokens.join(".") + if ends_with_wildcard { ".>" } else { "" };
+        fn pattern()(
+            tokens in prop::collection::vec("a|b|\\*|\\$s", 1..4),
+            ends_with_wildcard in any::<bool>(),
+        ) -> Option<Pattern> {
+            let text = tokens.join(".") + if ends_with_wildcard { ".>" } else { "" };
             Pattern::parse(&text).ok()
         }
     }
@@ -408,8 +408,8 @@ mod tests {
             }
             prop_assert_eq!(matcher.len(), subscribed.len() as u64);
             for channel in channels {
-                                let matching = subscribed.iter().filter(|p| p.matches(&channel));
-                                let naive: Vec<String> = matching.map(|p| p.to_string()).collect();
+                let matching = subscribed.iter().filter(|p| p.matches(&channel));
+                let naive: Vec<String> = matching.map(|p| p.to_string()).collect();
                 prop_assert_eq!(matching_patterns(&matcher, &channel), naive);
             }
             for pattern in &subscribed {

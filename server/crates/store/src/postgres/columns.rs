@@ -43,29 +43,29 @@ macro_rules! columns {
 macro_rules! add_messages {
     ($on_conflict:literal) => {
         concat!(
-                        "WITH added AS (
-                            INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes,
-                                is_json, sender, headers, reply, payload, payload_bytes)
-                            SELECT * FROM unnest((SELECT $1::bigint[]), $2::bigint[], $3::integer[],
-                                $4::bigint[], $5::integer[], $6::bigint[], $7::integer[], $8::boolean[],
-                                $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[]) ",
+            "WITH added AS (
+                INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes,
+                    is_json, sender, headers, reply, payload, payload_bytes)
+                SELECT * FROM unnest((SELECT $1::bigint[]), $2::bigint[], $3::integer[],
+                    $4::bigint[], $5::integer[], $6::bigint[], $7::integer[], $8::boolean[],
+                    $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[]) ",
             $on_conflict,
-                        " RETURNING channel, place, server, seq, origin, at_ms, bytes
-                        )
-                        UPDATE hubbub.channel
-                        SET last_seq = greatest(last_seq, new.seq),
-                            last_place = greatest(last_place, new.place),
-                            write_behind_place = greatest(write_behind_place, new.write_behind),
-                            oldest_ms = least(oldest_ms, new.oldest),
-                            messages = channel.messages + new.messages,
-                            bytes = channel.bytes + new.bytes
-                        FROM (
-                            SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq,
-                                max(place) AS place, count(*) AS messages,
-                                max(place) FILTER (WHERE server <> 0) AS write_behind,
-                                min(at_ms) AS oldest, sum(bytes) AS bytes
-                            FROM added GROUP BY channel) AS new
-                        WHERE channel.id = new.id AND channel.id = ANY((SELECT $1)::bigint[])"
+            " RETURNING channel, place, server, seq, origin, at_ms, bytes
+            )
+            UPDATE hubbub.channel
+            SET last_seq = greatest(last_seq, new.seq),
+                last_place = greatest(last_place, new.place),
+                write_behind_place = greatest(write_behind_place, new.write_behind),
+                oldest_ms = least(oldest_ms, new.oldest),
+                messages = channel.messages + new.messages,
+                bytes = channel.bytes + new.bytes
+            FROM (
+                SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq,
+                    max(place) AS place, count(*) AS messages,
+                    max(place) FILTER (WHERE server <> 0) AS write_behind,
+                    min(at_ms) AS oldest, sum(bytes) AS bytes
+                FROM added GROUP BY channel) AS new
+            WHERE channel.id = new.id AND channel.id = ANY((SELECT $1)::bigint[])"
         )
     };
 }
@@ -78,37 +78,37 @@ columns! {
     /// Messages to insert. Duplicates, which come from retrying an unconfirmed commit, are skipped
     /// and not counted again.
     MessageRows {
-                channel: i64, hlc: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32,
-                is_json: bool, sender: String, headers: Option<String>, reply: Option<String>,
-                payload: String, payload_bytes: Option<Vec<u8>>
+        channel: i64, hlc: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32,
+        is_json: bool, sender: String, headers: Option<String>, reply: Option<String>,
+        payload: String, payload_bytes: Option<Vec<u8>>
     }
     add_messages!("ON CONFLICT DO NOTHING")
 }
 
 columns! {
     /// Idempotency keys to insert.
-        DedupRows {
-            channel: i64, prefix: String, number: i64, count: i64, seq: i64, hlc: i64, server: i32,
-            at_ms: i64
-        }
-        "INSERT INTO hubbub.once
-        SELECT *
-        FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bigint[], $4::bigint[],
-            $5::bigint[], $6::bigint[], $7::integer[], $8::bigint[])
-        ON CONFLICT DO NOTHING"
+    DedupRows {
+        channel: i64, prefix: String, number: i64, count: i64, seq: i64, hlc: i64, server: i32,
+        at_ms: i64
+    }
+    "INSERT INTO hubbub.once
+    SELECT *
+    FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bigint[], $4::bigint[],
+        $5::bigint[], $6::bigint[], $7::integer[], $8::bigint[])
+    ON CONFLICT DO NOTHING"
 }
 
 columns! {
     /// Per-server channel counters to upsert.
     CounterRows { channel: i64, server: i32, last_seq: i64, published: i64 }
-        "INSERT INTO hubbub.counted AS old
-        SELECT channel, server, max(last_seq), max(published)
-        FROM unnest($1::bigint[], $2::integer[], $3::bigint[], $4::bigint[]) AS new
-            (channel, server, last_seq, published)
-        GROUP BY channel, server
-        ON CONFLICT (channel, server) DO UPDATE
-        SET last_seq = greatest(old.last_seq, excluded.last_seq),
-            published = greatest(old.published, excluded.published)"
+    "INSERT INTO hubbub.counted AS old
+    SELECT channel, server, max(last_seq), max(published)
+    FROM unnest($1::bigint[], $2::integer[], $3::bigint[], $4::bigint[]) AS new
+        (channel, server, last_seq, published)
+    GROUP BY channel, server
+    ON CONFLICT (channel, server) DO UPDATE
+    SET last_seq = greatest(old.last_seq, excluded.last_seq),
+        published = greatest(old.published, excluded.published)"
 }
 
 columns! {
@@ -116,13 +116,13 @@ columns! {
     /// ranges with the same prefix do not overlap, so at most one matching range starts before
     /// `first`.
     DedupLookups { channel: String, prefix: String, first: i64, last: i64 }
-        "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
-        FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[])
-            AS wanted (channel, stem, first, last)
-        JOIN hubbub.channel ON channel.name = wanted.channel
-        CROSS JOIN LATERAL (
-            SELECT * FROM hubbub.once
-            WHERE once.channel = channel.id AND once.stem = wanted.stem AND number < last
-            ORDER BY number DESC LIMIT last - first) AS once
-        WHERE number + count > first"
+    "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
+    FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[])
+        AS wanted (channel, stem, first, last)
+    JOIN hubbub.channel ON channel.name = wanted.channel
+    CROSS JOIN LATERAL (
+        SELECT * FROM hubbub.once
+        WHERE once.channel = channel.id AND once.stem = wanted.stem AND number < last
+        ORDER BY number DESC LIMIT last - first) AS once
+    WHERE number + count > first"
 }

@@ -35,9 +35,9 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// - Index scans are preferred, because a cached plan made for an empty table must also suit a full
 ///   one.
 const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock_timeout = '8s';
-        SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3;
-        SET tcp_user_timeout = 11000; SET statement_timeout = 0; SET client_min_messages = warning;
-        SET default_transaction_isolation = 'read committed';
+    SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3;
+    SET tcp_user_timeout = 11000; SET statement_timeout = 0; SET client_min_messages = warning;
+    SET default_transaction_isolation = 'read committed';
     SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
 /// Polls the connection's I/O. Yields `None` once the connection is closed.
@@ -76,7 +76,7 @@ impl Connection {
         listener.execute_batch("UNLISTEN hubbub_probe")?;
         if !has_notification {
             let message = "LISTEN does not work on this connection, as with PgBouncer in \
-                                       transaction mode; connect to PostgreSQL directly or use session pooling";
+                           transaction mode; connect to PostgreSQL directly or use session pooling";
             return Err(Error::new(ErrorKind::Other, message));
         }
         Ok(())

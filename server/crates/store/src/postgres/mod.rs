@@ -70,14 +70,13 @@ impl Postgres {
         schema::upgrade(&mut connection)?;
 
         // Assign a random unused number to this server, unless its name already has one.
-        let insert =
-                        "INSERT INTO hubbub.server (number, name)
-                        SELECT number, $1 FROM (
-                            SELECT 1 + (random() * 65534)::integer AS number, n
-                            FROM generate_series(1, 100) AS n) AS candidate
-                        WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number)
-                        ORDER BY n LIMIT 1
-                        ON CONFLICT (name) DO NOTHING";
+        let insert = "INSERT INTO hubbub.server (number, name)
+            SELECT number, $1 FROM (
+                SELECT 1 + (random() * 65534)::integer AS number, n
+                FROM generate_series(1, 100) AS n) AS candidate
+            WHERE NOT EXISTS (SELECT FROM hubbub.server WHERE server.number = candidate.number)
+            ORDER BY n LIMIT 1
+            ON CONFLICT (name) DO NOTHING";
         connection.execute(insert, &[&name])?;
         wait_for_previous_session(&mut connection, name)?;
 
@@ -91,9 +90,9 @@ impl Postgres {
         connection.execute_batch("RESET synchronous_commit")?;
 
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),
-                            (SELECT coalesce(max(last_place), 0) FROM hubbub.channel)
-                        FROM hubbub.server
-                        WHERE name = $1";
+                (SELECT coalesce(max(last_place), 0) FROM hubbub.channel)
+            FROM hubbub.server
+            WHERE name = $1";
         let row = connection.fetch_one(select, &[&name])?;
         let (server, origin, last_hlc) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
         let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
@@ -158,7 +157,7 @@ impl Postgres {
             AND wait_event_type IN ('Client', 'Lock')";
         connection.fetch_all(terminate, &[&self.backend_pid, &self.server])?;
         let message = "PostgreSQL is still processing the previous commit, or another server with \
-                               this name is connected";
+                       this name is connected";
         self.backend_pid = try_lock_server(&mut connection, self.server)?
             .ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
         Ok(connection)

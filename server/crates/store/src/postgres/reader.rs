@@ -89,10 +89,10 @@ impl Reader for PostgresReader {
         // counters for each channel.
         let select =
             "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0),
-                            stays, kept, keep_ms, keep_bytes, messages > 0
-                        FROM hubbub.channel
-                        LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1
-                        WHERE name IS NOT NULL";
+                stays, kept, keep_ms, keep_bytes, messages > 0
+            FROM hubbub.channel
+            LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1
+            WHERE name IS NOT NULL";
         let server = self.server;
         for row in self.connection()?.fetch_all(select, &[&server])? {
             let number = |column| {

@@ -78,26 +78,26 @@ struct BufferedRows {
 /// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version
-        FROM hubbub.channel
-        WHERE name = ANY((SELECT $1::text[])::text[])
-        ORDER BY id + 0 FOR UPDATE";
+    FROM hubbub.channel
+    WHERE name = ANY((SELECT $1::text[])::text[])
+    ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
 const SELECT_VERSIONS: &str = "SELECT groups_version,
         coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0)
     FROM hubbub.hub";
 const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
-        SELECT name, extract(epoch FROM now()) * 1000
-        FROM unnest($1::text[]) AS name
-        ON CONFLICT (name) DO NOTHING";
+    SELECT name, extract(epoch FROM now()) * 1000
+    FROM unnest($1::text[]) AS name
+    ON CONFLICT (name) DO NOTHING";
 const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the `durable_position` row if `$1` is true, and makes the commit synchronous if `$2` is
 /// true. Preserves the stronger `remote_apply` if the operator has set it.
 const CONFIGURE_TRANSACTION: &str =
     "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
-            set_config('synchronous_commit', CASE
-                WHEN NOT $2 THEN 'off'
-                WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply'
-                ELSE 'on' END, true)";
+        set_config('synchronous_commit', CASE
+            WHEN NOT $2 THEN 'off'
+            WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply'
+            ELSE 'on' END, true)";
 
 impl<'a> PostgresTransaction<'a> {
     pub(super) fn begin(
@@ -252,11 +252,10 @@ impl<'a> PostgresTransaction<'a> {
             return Ok(*id);
         }
 
-        let insert =
-                        "WITH new AS (
-                            INSERT INTO hubbub.origin (name) VALUES ($1)
-                            ON CONFLICT (name) DO NOTHING RETURNING id)
-                        SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
+        let insert = "WITH new AS (
+                INSERT INTO hubbub.origin (name) VALUES ($1)
+                ON CONFLICT (name) DO NOTHING RETURNING id)
+            SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
         let mut rows = self.connection.fetch_all(insert, &[&name])?;
         if rows.is_empty() {
             // Another transaction inserted it after this statement's snapshot was taken.
@@ -377,17 +376,16 @@ impl Transaction for PostgresTransaction<'_> {
         if groups.is_empty() || jobs.is_empty() {
             return Ok(());
         }
-        let insert =
-                        "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms,
-                            due_ms, attempts, bytes, metadata, payload)
-                        SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()),
-                            attempts, bytes, metadata, payload
-                        FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[],
-                            $6::bigint[], $7::bigint[], $8::text[], $9::bytea[]) WITH ORDINALITY AS new
-                            (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
-                        WHERE id = ANY($1)
-                        ORDER BY n, id
-                        ON CONFLICT DO NOTHING";
+        let insert = "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms,
+                due_ms, attempts, bytes, metadata, payload)
+            SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()),
+                attempts, bytes, metadata, payload
+            FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[],
+                $6::bigint[], $7::bigint[], $8::text[], $9::bytea[]) WITH ORDINALITY AS new
+                (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
+            WHERE id = ANY($1)
+            ORDER BY n, id
+            ON CONFLICT DO NOTHING";
         let values: Values = vec![
             Box::new(groups.to_vec()),
             column(jobs, |job| job.key.map(str::to_owned)),
@@ -504,12 +502,11 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
-        let update =
-                        "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
-                        UPDATE hubbub.channel
-                        SET name = NULL
-                        WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0 AND deleted_ms IS NULL
-                            AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
+        let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
+            UPDATE hubbub.channel
+            SET name = NULL
+            WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0 AND deleted_ms IS NULL
+                AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
         let id = self.channel(name)?.id;
         self.deferred
             .push((update, vec![Box::new(id), Box::new(self.server)]));
@@ -568,16 +565,15 @@ impl Transaction for PostgresTransaction<'_> {
         max_bytes: usize,
         visit: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
-        let dequeue =
-                        "WITH first AS (
-                            SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
-                                SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes
-                                FROM hubbub.incoming
-                                WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
-                        ), taken AS (
-                            DELETE FROM hubbub.incoming
-                            WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
-                        SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
+        let dequeue = "WITH first AS (
+                SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
+                    SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes
+                    FROM hubbub.incoming
+                    WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
+            ), taken AS (
+                DELETE FROM hubbub.incoming
+                WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
+            SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
         for row in self.connection.fetch_all(
             dequeue,
             &[&channels, &(max_messages as i64), &(max_bytes as i64)],
@@ -601,9 +597,9 @@ impl Transaction for PostgresTransaction<'_> {
     fn advance_sequences(&mut self) -> Result<(), Error> {
         self.flush()?;
         let select = "SELECT table_name::text
-                        FROM information_schema.columns
-                        WHERE table_schema = 'hubbub' AND column_name = 'id'
-                            AND column_default LIKE 'nextval%'";
+            FROM information_schema.columns
+            WHERE table_schema = 'hubbub' AND column_name = 'id'
+                AND column_default LIKE 'nextval%'";
         for row in self.connection.fetch_all(select, &[])? {
             let table: &str = row.get(0);
             self.connection.execute_batch(&format!(

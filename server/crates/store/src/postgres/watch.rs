@@ -55,8 +55,8 @@ impl Watch for PostgresWatch {
         }
         // Other servers pick up messages that are older than two seconds, in case the leader hangs.
         let select = "SELECT DISTINCT channel
-                        FROM (SELECT channel, at FROM hubbub.incoming ORDER BY id LIMIT $1) AS first
-                        WHERE $2 OR at < now() - interval '2 seconds'";
+            FROM (SELECT channel, at FROM hubbub.incoming ORDER BY id LIMIT $1) AS first
+            WHERE $2 OR at < now() - interval '2 seconds'";
         let is_leader = self.is_leader;
         let rows = self
             .connection()?
@@ -68,15 +68,14 @@ impl Watch for PostgresWatch {
         // Without the `pg_monitor` role, the state columns are null, and any connected replica is
         // assumed to be synchronous. That affects only the reported state, not which replica a
         // commit waits for.
-        let select =
-                        "SELECT current_setting('synchronous_standby_names') <> '',
-                            count(*) FILTER (WHERE coalesce(sync_state, 'sync') IN ('sync', 'quorum')) > 0,
-                            count(*) > 0
-                        FROM pg_stat_replication
-                        WHERE coalesce(state = 'streaming', application_name <> 'pg_basebackup')
-                            AND application_name <> 'pg_receivewal'
-                            AND NOT EXISTS (SELECT FROM pg_replication_slots
-                                WHERE active_pid = pid AND slot_type = 'logical')";
+        let select = "SELECT current_setting('synchronous_standby_names') <> '',
+                count(*) FILTER (WHERE coalesce(sync_state, 'sync') IN ('sync', 'quorum')) > 0,
+                count(*) > 0
+            FROM pg_stat_replication
+            WHERE coalesce(state = 'streaming', application_name <> 'pg_basebackup')
+                AND application_name <> 'pg_receivewal'
+                AND NOT EXISTS (SELECT FROM pg_replication_slots
+                    WHERE active_pid = pid AND slot_type = 'logical')";
         let row = self.connection()?.fetch_one(select, &[])?;
         let (requires_sync, has_sync_replica, has_replica) = (row.get(0), row.get(1), row.get(2));
         Ok(match (requires_sync, has_sync_replica, has_replica) {

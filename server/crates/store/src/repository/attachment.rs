@@ -145,10 +145,10 @@ pub fn complete(
     charged: usize,
 ) -> Result<Option<i64>, Error> {
     let update = "UPDATE attachment
-                SET state = 1, size = $2, charged = $3, created_ms = now_ms()
-                WHERE id = $1 AND state = 0
-                    AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
-                RETURNING owner, created_ms";
+        SET state = 1, size = $2, charged = $3, created_ms = now_ms()
+        WHERE id = $1 AND state = 0
+            AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
+        RETURNING owner, created_ms";
     let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK_BYTES)])?
     else {
         return Ok(None);
@@ -164,8 +164,8 @@ pub fn find(
     max_age_ms: i64,
 ) -> Result<Option<StoredAttachment>, Error> {
     let select = "SELECT id, size, filename
-            FROM attachment
-            WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
+        FROM attachment
+        WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
     sql.query_opt(select, &[&name, &max_age_ms])?
         .map(|row| {
             Ok(StoredAttachment {
@@ -208,9 +208,9 @@ pub fn oldest_by_other_owners(
     after: (i64, i64),
 ) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged
-                FROM attachment
-                WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3)
-                ORDER BY created_ms, id LIMIT 64";
+        FROM attachment
+        WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3)
+        ORDER BY created_ms, id LIMIT 64";
     sql.query(select, &[&owner, &after.0, &after.1])?
         .iter()
         .map(decode_candidate)
@@ -221,8 +221,8 @@ pub fn oldest_by_other_owners(
 /// have been idle for `max_upload_ms`.
 pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result<Vec<i64>, Error> {
     let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
-                UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1
-                LIMIT 500";
+        UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1
+        LIMIT 500";
     decode_ids(sql.query(select, &[&max_age_ms, &max_upload_ms])?)
 }
 
@@ -233,9 +233,9 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
     }
     lock_usage(sql)?;
     let update = "UPDATE attachment
-            SET state = 2, name = NULL
-            WHERE id = ANY($1) AND state <> 2
-            RETURNING owner, charged";
+        SET state = 2, name = NULL
+        WHERE id = ANY($1) AND state <> 2
+        RETURNING owner, charged";
     let rows = sql.query(update, &[&ids])?;
     let mut released = BTreeMap::<&str, i64>::new();
     for row in &rows {
@@ -286,9 +286,9 @@ pub fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
 /// more.
 pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     let select = "SELECT id
-            FROM attachment
-            WHERE state = 2
-            ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
+        FROM attachment
+        WHERE state = 2
+        ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
     let ids = decode_ids(sql.query(select, &[])?)?;
     if ids.is_empty() {
         return Ok(false);
@@ -297,10 +297,9 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     let delete_chunks = "DELETE FROM attachment_chunk WHERE (attachment, start) IN
         (SELECT attachment, start FROM attachment_chunk WHERE attachment = ANY($1) LIMIT 16)";
     sql.execute(delete_chunks, &[&ids])?;
-    let delete_empty =
-                "DELETE FROM attachment
-                WHERE id = ANY($1) AND NOT EXISTS
-                    (SELECT 1 FROM attachment_chunk WHERE attachment_chunk.attachment = attachment.id)";
+    let delete_empty = "DELETE FROM attachment
+        WHERE id = ANY($1) AND NOT EXISTS
+            (SELECT 1 FROM attachment_chunk WHERE attachment_chunk.attachment = attachment.id)";
     sql.execute(delete_empty, &[&ids])?;
     Ok(true)
 }

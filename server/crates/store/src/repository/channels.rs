@@ -80,9 +80,9 @@ macro_rules! select {
     ($condition:literal) => {
         concat!(
             "SELECT name, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes,
-                            owner, tenant, messages > 0, deleted_version, id
-                        FROM channel
-                        WHERE name IS NOT NULL AND ",
+                owner, tenant, messages > 0, deleted_version, id
+            FROM channel
+            WHERE name IS NOT NULL AND ",
             $condition
         )
     };
@@ -110,10 +110,10 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
     // For a channel that was deleted and then reused, the column `created_ms` holds the time of the
     // deletion, so the time of its oldest message is returned instead.
     let select = r#"SELECT name, coalesce(topic, ''), kept, keep_ms, keep_bytes, messages,
-                CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
-            FROM channel
-            WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
-            ORDER BY name COLLATE "C" LIMIT $4"#;
+            CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
+        FROM channel
+        WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
+        ORDER BY name COLLATE "C" LIMIT $4"#;
     // `char::MAX` is a noncharacter, which no name contains.
     let (start, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
     let decode = |row: &Row| {
@@ -212,11 +212,11 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
         topic.map(|topic| topic.at_ms),
     );
     let upsert = "INSERT INTO channel (name, version, stays, topic, topic_by, topic_at_ms,
-                    kept, keep_ms, keep_bytes, owner, tenant, created_ms)
-                VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, now_ms())
-                ON CONFLICT (name) DO UPDATE
-                SET version = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
-                    kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11";
+            kept, keep_ms, keep_bytes, owner, tenant, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, now_ms())
+        ON CONFLICT (name) DO UPDATE
+        SET version = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
+            kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11";
     let is_durable = retention.is_some();
     sql.execute(
         upsert,
@@ -274,8 +274,8 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
     // The timestamps are used to purge the tombstone and to merge databases from earlier releases.
     let update = "UPDATE channel
-            SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3
-            WHERE name = $1";
+        SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3
+        WHERE name = $1";
     sql.execute(update, &[&name, &version.number, &version.now_ms])?;
 
     retained::delete(sql, name)?;
@@ -291,14 +291,14 @@ pub(crate) fn copy(
     name: &str,
 ) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-                    keep_bytes, owner, tenant, deleted_ms, cleared_ms
-                FROM channel
-                WHERE name = $1";
+            keep_bytes, owner, tenant, deleted_ms, cleared_ms
+        FROM channel
+        WHERE name = $1";
     let update = "UPDATE channel
-                SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
-                    kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
-                    deleted_ms = $12, cleared_ms = $13
-                WHERE name = $1";
+        SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
+            kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
+            deleted_ms = $12, cleared_ms = $13
+        WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;
     target

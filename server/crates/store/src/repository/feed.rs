@@ -83,10 +83,10 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, 
     // writes and would acquire the locks in any order.
     lock_hub(sql)?;
     let upsert = "INSERT INTO mqtt_feed (name, version, horizon)
-                VALUES ($1, 1, 0)
-                ON CONFLICT (name) DO UPDATE
-                SET version = mqtt_feed.version + 1
-                RETURNING version, now_ms()";
+        VALUES ($1, 1, 0)
+        ON CONFLICT (name) DO UPDATE
+        SET version = mqtt_feed.version + 1
+        RETURNING version, now_ms()";
     let row = sql.query_one(upsert, &[&feed])?;
     Ok(Version {
         feed,
@@ -106,9 +106,9 @@ impl Version {
             return Ok(());
         }
         let upsert = "INSERT INTO mqtt_deletion (feed, key, version, deleted_ms)
-                        VALUES ($1, $2, $3, $4)
-                        ON CONFLICT (feed, key) DO UPDATE
-                        SET version = excluded.version, deleted_ms = excluded.deleted_ms";
+            VALUES ($1, $2, $3, $4)
+            ON CONFLICT (feed, key) DO UPDATE
+            SET version = excluded.version, deleted_ms = excluded.deleted_ms";
         let rows = keys.iter().map(|(key, at_ms)| {
             vec![
                 Param::Text(self.feed),
@@ -121,9 +121,9 @@ impl Version {
 
         // A single version can have many deletions, so bound the number of entries too.
         let select_nth = "SELECT version
-                    FROM mqtt_deletion
-                    WHERE feed = $1
-                    ORDER BY version DESC LIMIT 1 OFFSET $2";
+            FROM mqtt_deletion
+            WHERE feed = $1
+            ORDER BY version DESC LIMIT 1 OFFSET $2";
         let mut horizon = self.number - DELETION_LOG_VERSIONS;
         if keys.len() > 1 {
             let nth_newest =

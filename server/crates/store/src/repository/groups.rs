@@ -63,9 +63,9 @@ pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
 /// Returns the version, and whether there is background work.
 pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
     let select = "SELECT groups_version,
-                    EXISTS (SELECT 1 FROM group_backfill)
-                        OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
-                FROM hub";
+            EXISTS (SELECT 1 FROM group_backfill)
+                OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
+        FROM hub";
     let row = sql.query_one(select, &[])?;
     Ok(Status {
         version: row.get(0)?,
@@ -99,8 +99,8 @@ pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group
 /// Returns the total number of groups and the number owned by `owner`.
 pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), Error> {
     let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END)
-            FROM consumer_group
-            WHERE name IS NOT NULL";
+        FROM consumer_group
+        WHERE name IS NOT NULL";
     let row = sql.query_one(select, &[&owner])?;
     Ok((row.get(0)?, row.get(1)?))
 }
@@ -259,9 +259,9 @@ pub fn lock_waiting(
 /// Returns the subset of `groups` that have a due job.
 pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[GroupId]) -> Result<Vec<GroupId>, Error> {
     let select = "SELECT id
-                FROM queue
-                WHERE id = ANY($1)
-                    AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
+        FROM queue
+        WHERE id = ANY($1)
+            AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
     sql.query(select, &[&groups])?
         .iter()
         .map(|row| row.get(0))
@@ -275,13 +275,12 @@ pub(crate) fn enqueue(
     groups: &[GroupId],
     jobs: &[NewJob<'_>],
 ) -> Result<(), Error> {
-    let insert =
-                "INSERT INTO job
-                    (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
-                SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
-                FROM queue
-                WHERE id = $1
-                ON CONFLICT DO NOTHING";
+    let insert = "INSERT INTO job
+            (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
+        FROM queue
+        WHERE id = $1
+        ON CONFLICT DO NOTHING";
     for group in groups {
         sql.execute_many(
             insert,

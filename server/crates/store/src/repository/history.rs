@@ -66,8 +66,8 @@ pub fn import(
         let is_full =
             |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
         let select_is_oldest = "SELECT coalesce(min(place), 0) > $2
-                    FROM message
-                    WHERE channel = (SELECT id FROM channel WHERE name = $1)";
+            FROM message
+            WHERE channel = (SELECT id FROM channel WHERE name = $1)";
         if limits.is_some_and(is_full)
             && sql
                 .query_one(select_is_oldest, &[&channel, &record.hlc])?
@@ -78,9 +78,9 @@ pub fn import(
 
         let select_is_same =
             "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5
-                        FROM message
-                        WHERE channel = (SELECT id FROM channel WHERE name = $1)
-                            AND place = $2 AND server = $3";
+            FROM message
+            WHERE channel = (SELECT id FROM channel WHERE name = $1)
+                AND place = $2 AND server = $3";
         while let Some(row) = sql.query_opt(
             select_is_same,
             &[
@@ -155,10 +155,10 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
         return Ok(());
     }
     let upsert = "INSERT INTO eviction_watermark (id, place)
-                VALUES (1, $1)
-                ON CONFLICT (id) DO UPDATE
-                SET place = excluded.place
-                WHERE eviction_watermark.place < excluded.place";
+        VALUES (1, $1)
+        ON CONFLICT (id) DO UPDATE
+        SET place = excluded.place
+        WHERE eviction_watermark.place < excluded.place";
     sql.execute(upsert, &[&hlc]).map(drop)
 }
 
@@ -235,11 +235,10 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
         }
         None => {
             // The redundant `evicted_place > 0` lets the planner use the partial index.
-            let select =
-                                "SELECT name, evicted_place, kept FROM channel
-                                WHERE evicted_place > 0 AND evicted_place > $1
-                                    AND evicted_place > CASE WHEN kept THEN $2 ELSE CAST($3 AS BIGINT) END
-                                    AND name IS NOT NULL";
+            let select = "SELECT name, evicted_place, kept FROM channel
+                WHERE evicted_place > 0 AND evicted_place > $1
+                    AND evicted_place > CASE WHEN kept THEN $2 ELSE CAST($3 AS BIGINT) END
+                    AND name IS NOT NULL";
             sql.query(
                 select,
                 &[&after.min(query.position), &query.position, &after],
@@ -503,9 +502,9 @@ impl Search<'_> {
     /// Returns the ids of the matching channels that have write-behind messages later than `after`.
     fn accepted_channels(&mut self, after: u64) -> Result<Vec<i64>, Error> {
         let select = "SELECT id, name
-                        FROM channel
-                        WHERE id > $1 AND write_behind_place > $2 AND name IS NOT NULL
-                        ORDER BY id LIMIT $3";
+            FROM channel
+            WHERE id > $1 AND write_behind_place > $2 AND name IS NOT NULL
+            ORDER BY id LIMIT $3";
         let (mut ids, mut last) = (Vec::new(), 0_i64);
         loop {
             let rows = self.sql.query(select, &[&last, &after, &MAX_CHANNELS])?;
@@ -529,12 +528,11 @@ impl Search<'_> {
         // The k channels whose nth message comes earliest fill the page on their own, so it ends no
         // later than the last of these k messages. No other channel has more than n messages before
         // that point, so repeat the step for only these k channels, with a greater n.
-        let select_nth =
-                        "SELECT id,
-                            (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
-                            AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
-                        FROM channel
-                        WHERE id = ANY($1)";
+        let select_nth = "SELECT id,
+                (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
+                AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
+            FROM channel
+            WHERE id = ANY($1)";
         let limit = self.query.max_messages + 1;
         let (mut busiest, mut n) = (ids.to_vec(), limit.div_ceil(ids.len().max(1)));
         while !busiest.is_empty() && n < limit * SCAN_FACTOR {

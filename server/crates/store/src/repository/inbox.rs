@@ -39,8 +39,8 @@ pub struct Usage {
 /// account from deleted accounts with the same name.
 pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     let select = "SELECT queue
-            FROM inbox JOIN account ON key = inbox.account
-            WHERE key = $1 AND serial = $2";
+        FROM inbox JOIN account ON key = inbox.account
+        WHERE key = $1 AND serial = $2";
     sql.query_opt(select, &[&account, &(serial as i64)])?
         .map(|row| row.get(0))
         .transpose()

@@ -30,9 +30,9 @@ pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
     // The table `access` holds the rows of earlier versions. Once a row has been imported, its
     // entry is `''` or `'-'`.
     let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (
-                    SELECT 1 FROM access
-                    WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%')
-                        AND coalesce(entry, '?') NOT IN ('', '-'))";
+            SELECT 1 FROM access
+            WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%')
+                AND coalesce(entry, '?') NOT IN ('', '-'))";
     database.reader()?.query_one(select, &[])?.get(0)
 }
 

@@ -68,10 +68,10 @@ pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
 /// Returns the currently valid secrets, starting with the one to use for new connections.
 pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select = "SELECT secret
-                FROM cluster_secret
-                WHERE active_ms >= (SELECT coalesce(max(active_ms), 0) FROM cluster_secret
-                    WHERE active_ms <= now_ms() - $1)
-                ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
+        FROM cluster_secret
+        WHERE active_ms >= (SELECT coalesce(max(active_ms), 0) FROM cluster_secret
+            WHERE active_ms <= now_ms() - $1)
+        ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
     let overlap = ROTATION_OVERLAP.as_millis() as i64;
     sql.query(select, &[&overlap])?
         .iter()

@@ -136,16 +136,15 @@ pub fn delete(sql: &mut dyn Sql, queue: QueueId) -> Result<bool, Error> {
 
 /// Adds jobs to a queue. Does nothing if the queue was deleted.
 pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result<(), Error> {
-    let insert =
-                "INSERT INTO job
-                    (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
-                SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
-                FROM queue WHERE id = $1
-                ON CONFLICT (queue, key) WHERE key IS NOT NULL DO UPDATE
-                SET owner = excluded.owner, channel = excluded.channel,
-                    created_ms = excluded.created_ms, due_ms = excluded.due_ms, is_leased = false,
-                    fence = job.fence + 1, attempts = excluded.attempts, bytes = excluded.bytes,
-                    metadata = excluded.metadata, payload = excluded.payload";
+    let insert = "INSERT INTO job
+            (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+        SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9
+        FROM queue WHERE id = $1
+        ON CONFLICT (queue, key) WHERE key IS NOT NULL DO UPDATE
+        SET owner = excluded.owner, channel = excluded.channel,
+            created_ms = excluded.created_ms, due_ms = excluded.due_ms, is_leased = false,
+            fence = job.fence + 1, attempts = excluded.attempts, bytes = excluded.bytes,
+            metadata = excluded.metadata, payload = excluded.payload";
     let rows = jobs.iter().map(|job| job.params(queue));
     sql.execute_many(insert, &rows.collect::<Vec<_>>())
         .map(drop)
@@ -168,10 +167,10 @@ pub fn claim(sql: &mut dyn Sql, queue: QueueId, limits: ClaimLimits) -> Result<V
     }
 
     let update = concat!(
-                "UPDATE job
-                SET due_ms = now_ms() + $2, is_leased = true, fence = fence + 1, attempts = attempts + 1
-                WHERE id = ANY($1)
-                RETURNING ",
+        "UPDATE job
+        SET due_ms = now_ms() + $2, is_leased = true, fence = fence + 1, attempts = attempts + 1
+        WHERE id = ANY($1)
+        RETURNING ",
         columns!()
     );
     let rows = sql.query(update, &[&ids, &millis(limits.lease_duration)])?;
@@ -203,10 +202,9 @@ pub fn nack(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<Vec<
 
 /// Ends leases without counting an attempt. Returns for each lease whether it was still valid.
 pub fn release(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
-    let update =
-                "UPDATE job
-                SET is_leased = false, fence = fence + 1, attempts = attempts - 1, due_ms = created_ms
-                WHERE id = $1 AND fence = $2";
+    let update = "UPDATE job
+        SET is_leased = false, fence = fence + 1, attempts = attempts - 1, due_ms = created_ms
+        WHERE id = $1 AND fence = $2";
     execute_per_lease(sql, update, leases, None)
 }
 
@@ -303,8 +301,8 @@ pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, E
 /// Returns the size of an owner's jobs in a queue. The cost is linear in their number.
 pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Error> {
     let select = "SELECT count(*), CAST(coalesce(sum(bytes), 0) AS BIGINT)
-            FROM job
-            WHERE owner = $1 AND queue = $2";
+        FROM job
+        WHERE owner = $1 AND queue = $2";
     let row = sql.query_one(select, &[&owner, &queue])?;
     Ok(Usage {
         jobs: row.get(0)?,
@@ -315,8 +313,8 @@ pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Er
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
 pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64, Error> {
     let select = "SELECT count(*)
-                FROM (SELECT 1 FROM queue JOIN job ON job.queue = queue.id
-                    WHERE queue.name LIKE $1 LIMIT $2) AS counted";
+        FROM (SELECT 1 FROM queue JOIN job ON job.queue = queue.id
+            WHERE queue.name LIKE $1 LIMIT $2) AS counted";
     sql.query_one(select, &[&name_pattern, &limit])?.get(0)
 }
 

@@ -102,8 +102,8 @@ impl Budget {
 pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
     // Counting is slow, so check the greatest id first, which is an upper bound.
     let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1
-                THEN (SELECT count(*) FROM channel) > $1
-                ELSE false END";
+            THEN (SELECT count(*) FROM channel) > $1
+            ELSE false END";
     sql.query_one(select, &[&max])?.get(0)
 }
 
@@ -170,10 +170,9 @@ impl Cleaner {
         expiry: Expiry,
         limit: usize,
     ) -> Result<bool, Error> {
-        let delete =
-                        "DELETE FROM once
-                        WHERE at_ms <= (SELECT max(at_ms)
-                            FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
+        let delete = "DELETE FROM once
+            WHERE at_ms <= (SELECT max(at_ms)
+                FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
         let deleted_keys =
             sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
         Ok(self.clean_messages(sql, expiry, limit)? || deleted_keys >= limit as u64)
@@ -200,12 +199,12 @@ impl Cleaner {
         let default_cutoff = expiry.now_ms.saturating_sub(expiry.max_age_ms) / step_ms * step_ms;
         let select_due =
             "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
-                        UNION ALL SELECT id FROM (
-                            SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1
-                            ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
-                        UNION ALL SELECT id FROM (
-                            SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2
-                            ORDER BY oldest_ms LIMIT $3) AS others";
+            UNION ALL SELECT id FROM (
+                SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1
+                ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
+            UNION ALL SELECT id FROM (
+                SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2
+                ORDER BY oldest_ms LIMIT $3) AS others";
         let mut ids: Vec<i64> = self.oversized.iter().copied().take(MAX_CHANNELS).collect();
         for row in sql.query(
             select_due,
@@ -269,9 +268,9 @@ impl Cleaner {
         // Compute `target_size`. Select channels in descending order of size, until shrinking all
         // selected channels to one common size frees `excess_bytes`.
         let select_largest = "SELECT id, bytes + $1 * messages AS size
-                        FROM channel
-                        WHERE NOT kept AND name IS NOT NULL AND messages > 0
-                        ORDER BY size DESC, last_place LIMIT $2";
+            FROM channel
+            WHERE NOT kept AND name IS NOT NULL AND messages > 0
+            ORDER BY size DESC, last_place LIMIT $2";
         let mut sum = 0;
         self.target_size = 0;
         for (count, row) in (1..).zip(sql.query(select_largest, &[&DISK.1, &MAX_SWEEP_CHANNELS])?) {
@@ -345,11 +344,11 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
             .get::<usize>(0)?
             .saturating_sub(max);
         let delete = "DELETE FROM channel WHERE id IN (
-                            SELECT id FROM channel
-                            WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
-                                AND id NOT IN (SELECT channel FROM staged_message)
-                            ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)
-                        RETURNING evicted_place";
+                SELECT id FROM channel
+                WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
+                    AND id NOT IN (SELECT channel FROM staged_message)
+                ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)
+            RETURNING evicted_place";
         for row in sql.query(delete, &[&excess.min(MAX_SWEEP_CHANNELS)])? {
             evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
         }
@@ -392,11 +391,10 @@ impl LockedChannel {
     }
 
     fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
-        let update =
-                        "UPDATE channel
-                        SET messages = $2, bytes = $3, oldest_ms = $4,
-                            evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END
-                        WHERE id = $1";
+        let update = "UPDATE channel
+            SET messages = $2, bytes = $3, oldest_ms = $4,
+                evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END
+            WHERE id = $1";
         sql.execute(
             update,
             &[
@@ -435,9 +433,9 @@ impl Deleter<'_> {
     /// Deletes the messages with a timestamp before `cutoff_ms`.
     fn expire(&mut self, channel: &mut LockedChannel, cutoff_ms: i64) -> Result<bool, Error> {
         let select_skewed = "SELECT place, message.bytes
-                        FROM message
-                        WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000 AND at_ms < $2
-                        ORDER BY at_ms LIMIT $3";
+            FROM message
+            WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000 AND at_ms < $2
+            ORDER BY at_ms LIMIT $3";
         let before = MessageId::hlc_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
 
         let oldest = self.sql.query(
@@ -505,8 +503,8 @@ impl Deleter<'_> {
         // Check the timestamp again, because messages from different servers can have the same HLC
         // value.
         let delete = "DELETE FROM message
-                    WHERE channel = $1 AND place = ANY($2) AND at_ms < $3
-                    RETURNING message.bytes";
+            WHERE channel = $1 AND place = ANY($2) AND at_ms < $3
+            RETURNING message.bytes";
         for row in self.sql.query(delete, &[&channel.id, &hlcs, &cutoff_ms])? {
             channel.messages = (channel.messages - 1).max(0);
             channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
@@ -520,10 +518,10 @@ impl Deleter<'_> {
 /// empty. The messages before `cutoff_ms` must already have been deleted.
 fn oldest_ms(sql: &mut dyn Sql, channel: i64, cutoff_ms: i64) -> Result<Option<i64>, Error> {
     let select = "SELECT
-                    (SELECT place >> 13 FROM message
-                        WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),
-                    (SELECT min(at_ms) FROM message
-                        WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000)";
+            (SELECT place >> 13 FROM message
+                WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),
+            (SELECT min(at_ms) FROM message
+            WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000)";
     let row = sql.query_one(
         select,
         &[&channel, &MessageId::hlc_at(cutoff_ms - MAX_SKEW_MS)],

@@ -27,11 +27,11 @@ pub fn put(
 ) -> Result<(), Error> {
     queue::enqueue(sql, queue, &[job])?;
     let insert = "INSERT INTO schedule (job, id, sender, bytes)
-                SELECT id, $3, $4, bytes
-                FROM job
-                WHERE queue = $1 AND key = $2
-                ON CONFLICT (job) DO UPDATE
-                SET id = excluded.id, sender = excluded.sender, bytes = excluded.bytes";
+        SELECT id, $3, $4, bytes
+        FROM job
+        WHERE queue = $1 AND key = $2
+        ON CONFLICT (job) DO UPDATE
+        SET id = excluded.id, sender = excluded.sender, bytes = excluded.bytes";
     sql.execute(insert, &[&queue, &job.key, &id, &sender])
         .map(drop)
 }
@@ -81,10 +81,10 @@ pub fn total_bytes(sql: &mut dyn Sql) -> Result<usize, Error> {
 /// number of schedules.
 pub fn senders(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select = "WITH RECURSIVE found (name) AS (
-                    SELECT min(sender) FROM schedule
-                    UNION ALL SELECT (SELECT min(sender) FROM schedule WHERE sender > name)
-                    FROM found WHERE name IS NOT NULL
-                ) SELECT name FROM found WHERE name IS NOT NULL";
+            SELECT min(sender) FROM schedule
+            UNION ALL SELECT (SELECT min(sender) FROM schedule WHERE sender > name)
+            FROM found WHERE name IS NOT NULL
+        ) SELECT name FROM found WHERE name IS NOT NULL";
     sql.query(select, &[])?
         .iter()
         .map(|row| row.get(0))

@@ -164,10 +164,10 @@ impl ChannelCache {
     /// Writes all modified entries to the database.
     pub(crate) fn flush(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
-                        "UPDATE channel
-                        SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
-                            durable_seq = ?7, write_behind_place = ?8
-                        WHERE id = ?1",
+            "UPDATE channel
+            SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
+                durable_seq = ?7, write_behind_place = ?8
+            WHERE id = ?1",
         )?;
         for index in self.dirty.drain(..) {
             let channel = &mut self.entries[index];
@@ -189,9 +189,9 @@ impl ChannelCache {
 
 fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
     let select = "SELECT id, last_seq, published, messages, bytes, last_place, write_behind_place,
-                    durable_seq, kept, deleted_version, oldest_ms
-                FROM channel
-                WHERE name = ?1";
+            durable_seq, kept, deleted_version, oldest_ms
+        FROM channel
+        WHERE name = ?1";
     let decode = |row: &rusqlite::Row<'_>| {
         let number = |column| row.get::<_, i64>(column).map(|number| number as u64);
         let mut channel = CachedChannel {

@@ -34,13 +34,13 @@ pub struct CheckReport {
 /// the temporary table `found`, which summarizes the messages that actually exist.
 const CONSISTENCY_CHECKS: &[&str] = &[
     "SELECT format('%s has %d messages of %d bytes, but its counters say %d messages of %d bytes',
-            name, ifnull(found, 0), ifnull(size, 0), messages, bytes)
-        FROM channel LEFT JOIN temp.found ON channel.id = found.channel
-        WHERE name IS NOT NULL AND (messages <> ifnull(found, 0) OR bytes <> ifnull(size, 0))
-        ORDER BY name",
+        name, ifnull(found, 0), ifnull(size, 0), messages, bytes)
+    FROM channel LEFT JOIN temp.found ON channel.id = found.channel
+    WHERE name IS NOT NULL AND (messages <> ifnull(found, 0) OR bytes <> ifnull(size, 0))
+    ORDER BY name",
     "SELECT name || ' has a message that is newer than the one recorded as its latest'
-        FROM channel JOIN temp.found ON channel.id = found.channel
-        WHERE name IS NOT NULL AND last_place < newest",
+    FROM channel JOIN temp.found ON channel.id = found.channel
+    WHERE name IS NOT NULL AND last_place < newest",
     "SELECT format('%d messages belong to no channel', found) FROM temp.found
      WHERE channel NOT IN (SELECT id FROM channel)",
 ];
@@ -75,10 +75,10 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     };
     connection.execute_batch(&format!(
         "CREATE TEMP TABLE found AS
-                    SELECT channel, count(*) AS found, sum({size}) AS size,
-                        min(place) AS oldest, max(place) AS newest
-                    FROM message GROUP BY channel;
-                CREATE INDEX temp.found_channel ON found (channel);"
+            SELECT channel, count(*) AS found, sum({size}) AS size,
+                min(place) AS oldest, max(place) AS newest
+            FROM message GROUP BY channel;
+        CREATE INDEX temp.found_channel ON found (channel);"
     ))?;
 
     let select =

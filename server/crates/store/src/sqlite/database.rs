@@ -157,16 +157,16 @@ impl Sqlite {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
         // The schema calls a hybrid logical clock (HLC) value a `place`.
         let select = "SELECT number, origin, max(
-                            (SELECT max(last_place) FROM server),
-                            (SELECT ifnull(max(last_place), 0) FROM channel),
-                            (SELECT ifnull(max(place), 0) FROM staged_message))
-                        FROM server, hub
-                        WHERE slot = ?1";
+                (SELECT max(last_place) FROM server),
+                (SELECT ifnull(max(last_place), 0) FROM channel),
+                (SELECT ifnull(max(place), 0) FROM staged_message))
+            FROM server, hub
+            WHERE slot = ?1";
         let insert = "INSERT INTO server
-                        SELECT number, 0, ?1
-                        FROM (SELECT random() & 65535 AS number LIMIT 1)
-                        WHERE number <> 0 AND number NOT IN
-                            (SELECT number FROM server UNION SELECT server FROM merged_file)";
+            SELECT number, 0, ?1
+            FROM (SELECT random() & 65535 AS number LIMIT 1)
+            WHERE number <> 0 AND number NOT IN
+                (SELECT number FROM server UNION SELECT server FROM merged_file)";
         // Look up the server number for this process's slot. If the slot has none, try random
         // numbers until an unused one is found.
         loop {

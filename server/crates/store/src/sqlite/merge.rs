@@ -61,8 +61,8 @@ impl Sqlite {
         let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
         let path = &*source.to_string_lossy();
         let select_merged_path = "SELECT path
-                    FROM source.server JOIN main.merged_file ON merged_file.server = number
-                    WHERE slot = 0";
+            FROM source.server JOIN main.merged_file ON merged_file.server = number
+            WHERE slot = 0";
         if let Some(row) = transaction.query_opt(select_merged_path, &[])? {
             let Some(earlier_path) = row
                 .get::<Option<&str>>(0)?

@@ -138,11 +138,11 @@ impl Reader for SqliteReader {
         // channel lists add up the counts of all running servers. `stays` means permanent, and
         // `kept` means durable.
         let select = "SELECT name, created_ms, last_seq,
-                            CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
-                                THEN 0 ELSE published END,
-                            stays, kept, keep_ms, keep_bytes, messages > 0
-                        FROM channel
-                        WHERE name IS NOT NULL";
+                CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
+                    THEN 0 ELSE published END,
+                stays, kept, keep_ms, keep_bytes, messages > 0
+            FROM channel
+            WHERE name IS NOT NULL";
         self.read(|connection| {
             let mut select = connection.prepare(select)?;
             let mut rows = select.query([self.server])?;

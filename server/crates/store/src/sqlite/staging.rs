@@ -104,9 +104,9 @@ impl SqliteTransaction<'_> {
     ) -> Result<()> {
         let mut insert = self.connection.prepare_cached(
             "INSERT INTO staged_message (id, published, channel, place, server, seq, origin,
-                            at_ms, sender, headers, reply, is_json, payload, payload_bytes)
-                        VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)),
-                            ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
+                at_ms, sender, headers, reply, is_json, payload, payload_bytes)
+            VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)),
+                ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
         )?;
         let published = if self.writer.stores_publish_counts {
             published as i64
@@ -158,21 +158,21 @@ impl SqliteTransaction<'_> {
             "staged_message WHERE ?1 IS NULL OR channel = (SELECT id FROM channel WHERE name = ?1)";
         let update = format!(
             "UPDATE channel
-                        SET messages = messages + new.count,
-                            bytes = bytes + new.size,
-                            last_seq = max(last_seq, new.seq),
-                            published = max(published, new.total),
-                            last_place = max(last_place, new.place),
-                            write_behind_place = max(write_behind_place, new.place),
-                            oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
-                        FROM (
-                            SELECT channel, count(*) AS count, sum({MESSAGE_BYTES_SQL}) AS size,
-                                max(seq) AS seq, max(published) AS total,
-                                max(place) AS place, min(at_ms) AS at_ms
-                            FROM {staged} GROUP BY channel
-                        ) AS new
-                        WHERE id = new.channel
-                        RETURNING name"
+            SET messages = messages + new.count,
+                bytes = bytes + new.size,
+                last_seq = max(last_seq, new.seq),
+                published = max(published, new.total),
+                last_place = max(last_place, new.place),
+                write_behind_place = max(write_behind_place, new.place),
+                oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
+            FROM (
+                SELECT channel, count(*) AS count, sum({MESSAGE_BYTES_SQL}) AS size,
+                    max(seq) AS seq, max(published) AS total,
+                    max(place) AS place, min(at_ms) AS at_ms
+                FROM {staged} GROUP BY channel
+            ) AS new
+            WHERE id = new.channel
+            RETURNING name"
         );
         let mut update = self.connection.prepare_cached(&update)?;
         let names: Vec<String> = update
@@ -184,7 +184,7 @@ impl SqliteTransaction<'_> {
 
         // Insert in sorted order, so that the rows of each channel end up on the same pages.
         let columns = "channel, place, server, seq, origin, at_ms, sender, headers,
-                        reply, is_json, payload, payload_bytes";
+                reply, is_json, payload, payload_bytes";
         let insert = format!(
             "INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY \
              channel, place"

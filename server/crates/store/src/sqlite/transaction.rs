@@ -127,8 +127,8 @@ impl<'a> SqliteTransaction<'a> {
         writer.channels.clear_if_full();
         let insert = connection.prepare_cached(
             "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers,
-                            reply, is_json, payload, server, payload_bytes)
-                        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+                reply, is_json, payload, server, payload_bytes)
+            VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_hlc = writer.last_hlc;
@@ -272,8 +272,8 @@ impl<'a> SqliteTransaction<'a> {
             return Ok(versions);
         }
         let select = "SELECT position, groups_version,
-                            coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
-                        FROM durable_position, hub";
+                coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
+            FROM durable_position, hub";
         let row = self.query_one(select, &[])?;
         let versions = Versions {
             position: row.get(0)?,
@@ -427,7 +427,7 @@ impl Transaction for SqliteTransaction<'_> {
         self.run(|this| this.merge_staged(Some(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq)
-                    VALUES ($1, now_ms(), $2, $3)";
+            VALUES ($1, now_ms(), $2, $3)";
         self.execute(insert, &[&name, &last_seq, &durable_seq])
             .map(drop)
     }
@@ -505,8 +505,8 @@ impl Transaction for SqliteTransaction<'_> {
             let [number, count, seq, hlc] = [number, count, seq, hlc].map(|n| n as i64);
             let mut insert = this.connection.prepare_cached(
                 "INSERT OR REPLACE INTO once
-                                (channel, stem, number, count, seq, place, at_ms, server)
-                            VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
+                    (channel, stem, number, count, seq, place, at_ms, server)
+                VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
             )?;
             insert.execute(params![id, prefix, number, count, seq, hlc, now_ms, server])?;
             Ok(())
@@ -563,4 +563,4 @@ fn find_seq(
 /// An SQL expression for [`Record::bytes`]. `octet_length` avoids loading the values.
 pub(crate) const MESSAGE_BYTES_SQL: &str =
     "octet_length(payload) + ifnull(octet_length(payload_bytes), 0) + octet_length(sender)
-            + ifnull(octet_length(headers), 0) + ifnull(octet_length(reply), 0)";
+        + ifnull(octet_length(headers), 0) + ifnull(octet_length(reply), 0)";

@@ -358,8 +358,8 @@ proptest! {
         let (a, b) = pair();
         let (initiator, hello) = a.initiate(&b);
         let (responder, response) = b.respond(hello).expect("hello is accepted");
-                let response = unframe(response).expect("message is complete");
-                let (session, mut wire) = initiator.finish(&response).expect("handshake succeeds");
+        let response = unframe(response).expect("message is complete");
+        let (session, mut wire) = initiator.finish(&response).expect("handshake succeeds");
         let mut encryptor = session.encryptor;
         for message in &messages { encryptor.encrypt(&[message], &mut wire); }
 
@@ -371,29 +371,29 @@ proptest! {
             received.extend_from_slice(chunk);
             rest = remainder;
             if pending_responder.is_some() {
-                                let Some(proof) = take_message(&mut received).expect("data is intact") else {
-                                    continue;
-                                };
-                                decryptor = pending_responder
-                                    .take()
-                                    .map(|end| end.finish(&proof).expect("handshake succeeds").decryptor);
-                            }
-                            decryptor
-                                .as_mut()
-                                .expect("handshake is complete")
-                                .decrypt(&mut received, &mut plaintext)
-                                .expect("data is intact");
+                let Some(proof) = take_message(&mut received).expect("data is intact") else {
+                    continue;
+                };
+                decryptor = pending_responder
+                    .take()
+                    .map(|end| end.finish(&proof).expect("handshake succeeds").decryptor);
+            }
+            decryptor
+                .as_mut()
+                .expect("handshake is complete")
+                .decrypt(&mut received, &mut plaintext)
+                .expect("data is intact");
             if rest.is_empty() { break }
         }
         prop_assert_eq!((plaintext, received.len()), (messages.concat(), 0));
     }
 
     #[test]
-        fn bit_flip_fails_handshake(
-            target in 1u8..=3,
-            at in any::<prop::sample::Index>(),
-            bit in 0u8..8,
-        ) {
+    fn bit_flip_fails_handshake(
+        target in 1u8..=3,
+        at in any::<prop::sample::Index>(),
+        bit in 0u8..8,
+    ) {
         let (mut a, mut b) = pair();
         // The handshake is authenticated even if the link itself would be unencrypted.
         (a.is_local, b.is_local) = (true, true);
@@ -404,23 +404,23 @@ proptest! {
             }
         });
         // A corrupted length prefix can make the receiver wait for bytes that never arrive.
-                let is_expected_error = matches!(
-                    result,
-                    Err(HandshakeError::Unauthenticated
-                        | HandshakeError::TooLong(_)
-                        | HandshakeError::Io(_))
-                );
-                prop_assert!(is_expected_error, "{result:?}");
+        let is_expected_error = matches!(
+            result,
+            Err(HandshakeError::Unauthenticated
+                | HandshakeError::TooLong(_)
+                | HandshakeError::Io(_))
+        );
+        prop_assert!(is_expected_error, "{result:?}");
     }
 
     #[test]
     fn arbitrary_bytes_are_rejected(bytes in vec(any::<u8>(), 0..600), framed: bool) {
         let (a, b) = pair();
-                let framed = if framed {
-                    [&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()
-                } else {
-                    bytes
-                };
+        let framed = if framed {
+            [&(bytes.len() as u16).to_be_bytes()[..], &bytes].concat()
+        } else {
+            bytes
+        };
         prop_assert!(b.respond(framed.clone()).is_err());
         let (initiator, _) = a.initiate(&b);
         prop_assert!(unframe(framed).and_then(|response| initiator.finish(&response)).is_err());
@@ -438,8 +438,8 @@ proptest! {
         wire[at] ^= 1 << bit;
         // Either decryption fails, or a corrupted length prefix leaves the record incomplete.
         prop_assert!(decryptor.decrypt(&mut wire, &mut plaintext).is_err() || !wire.is_empty());
-                let original = messages.concat();
-                prop_assert!(original.starts_with(&plaintext) && plaintext.len() < original.len());
+        let original = messages.concat();
+        prop_assert!(original.starts_with(&plaintext) && plaintext.len() < original.len());
     }
 
     #[test]
@@ -449,16 +449,16 @@ proptest! {
         attack in 0..3,
     ) {
         let (mut records, mut decryptor) = encrypt_each(&messages);
-                // Never pick the last record: dropping it is indistinguishable from a delay.
-                let at = at.index(records.len() - 1);
+        // Never pick the last record: dropping it is indistinguishable from a delay.
+        let at = at.index(records.len() - 1);
         match attack {
             0 => drop(records.remove(at)),
             1 => records.insert(at, records[at].clone()),
             _ => records.swap(at, at + 1),
         }
         let mut plaintext = Vec::new();
-                let result = decryptor.decrypt(&mut records.concat(), &mut plaintext);
-                prop_assert!(matches!(result, Err(HandshakeError::BadRecord(_))));
+        let result = decryptor.decrypt(&mut records.concat(), &mut plaintext);
+        prop_assert!(matches!(result, Err(HandshakeError::BadRecord(_))));
         prop_assert!(messages.concat().starts_with(&plaintext));
     }
 }

@@ -57,12 +57,12 @@ fn generate() -> Value {
                 "token": {"type": "http", "scheme": "bearer"},
                 "password": {"type": "http", "scheme": "basic"},
             },
-                        "responses": {
-                            "Error": {
-                                "description": "The request failed.",
-                                "content": {JSON: {"schema": error}},
-                            },
-                        },
+            "responses": {
+                "Error": {
+                    "description": "The request failed.",
+                    "content": {JSON: {"schema": error}},
+                },
+            },
             "schemas": api.schemas.take_definitions(true),
         },
     })

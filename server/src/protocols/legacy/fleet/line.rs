@@ -206,8 +206,8 @@ mod tests {
 
         #[test]
         fn parsed_numbers_are_finite(cpu in "[0-9eE.+-]{1,12}", memory in "[0-9]{1,5}") {
-                        let line = format!("send_stats:{cpu}:{memory}");
-                        if let Ok(Line::Stats { cpu, memory }) = Line::parse(line.as_bytes()) {
+            let line = format!("send_stats:{cpu}:{memory}");
+            if let Ok(Line::Stats { cpu, memory }) = Line::parse(line.as_bytes()) {
                 prop_assert!(cpu.is_finite() && cpu >= 0.0 && memory.is_finite());
             }
         }

@@ -154,10 +154,10 @@ impl Fleet {
         let line =
             String::from_utf8_lossy(&line[..line.len().min(MAX_REPORTED_LINE_BYTES)]).into_owned();
         log::warn!(
-                        client = member.identity.client.as_str(),
-                        addr = member.identity.addr.as_str(),
-                        line = quote(&line).as_str(),
-                        suppressed;
+            client = member.identity.client.as_str(),
+            addr = member.identity.addr.as_str(),
+            line = quote(&line).as_str(),
+            suppressed;
             "invalid line from fleet client: {reason}"
         );
         {

@@ -592,9 +592,9 @@ mod tests {
     proptest! {
         #[test]
         fn partial_input_is_incomplete_or_decodes_identically(
-                        kind in prop::sample::select(vec![
-                            CONNECT, PUBLISH, PUBLISH | 3, PUBREC, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT,
-                        ]),
+            kind in prop::sample::select(vec![
+                CONNECT, PUBLISH, PUBLISH | 3, PUBREC, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT,
+            ]),
             body in prop::collection::vec(prop_oneof![5 => 0..4_u8, 1 => any::<u8>()], 0..16),
             version in prop::sample::select(vec![Version::V31, Version::V311, Version::V5]),
         ) {

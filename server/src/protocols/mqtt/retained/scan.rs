@@ -182,12 +182,12 @@ mod tests {
             channels in prop::collection::btree_set(r"((a|b|a-|ab)\.){0,3}(a|b|a-|ab)", 0..60),
         ) {
             let parsed = Pattern::parse(&pattern).expect("valid pattern");
-                        let parent = pattern
-                            .strip_suffix(".>")
-                            .map(|parent| Pattern::parse(parent).expect("valid pattern"));
-                        let matches = |channel: &&String| {
-                            parent.iter().chain([&parsed]).any(|candidate| candidate.matches(channel))
-                        };
+            let parent = pattern
+                .strip_suffix(".>")
+                .map(|parent| Pattern::parse(parent).expect("valid pattern"));
+            let matches = |channel: &&String| {
+                parent.iter().chain([&parsed]).any(|candidate| candidate.matches(channel))
+            };
             let found: Vec<_> = visited(&pattern, &channels).into_iter().filter(matches).collect();
             prop_assert_eq!(found, channels.iter().filter(matches).collect::<Vec<_>>());
         }

@@ -437,9 +437,9 @@ mod tests {
 
     proptest! {
         #[test]
-                fn rendering_never_panics(
-                    source in r#"(\{\{|\}\}|if |end|else |range |/\*|\*/|[-.$a1xué"'`\\()|:=, ]){0,20}"#,
-                ) {
+        fn rendering_never_panics(
+            source in r#"(\{\{|\}\}|if |end|else |range |/\*|\*/|[-.$a1xué"'`\\()|:=, ]){0,20}"#,
+        ) {
             let _ = Sandbox::new(json!({"a": [1]})).render(&format!("{{{{{source}"));
         }
     }

@@ -93,8 +93,8 @@ fn receive_with_seq(
         .unwrap()
         .to_rfc3339();
     let message = json!({
-                "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp,
-                "data": data,
+        "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp,
+        "data": data,
     });
     app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }
@@ -102,8 +102,8 @@ fn receive_with_seq(
 /// Delivers a message with these headers to `dev`.
 pub(crate) fn receive_notification(app: &mut App, headers: serde_json::Value) {
     let message = json!({
-                "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "",
-                "data": "disk full", "headers": headers,
+        "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "",
+        "data": "disk full", "headers": headers,
     });
     app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
 }

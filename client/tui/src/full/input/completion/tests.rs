@@ -243,31 +243,31 @@ fn menu_cycles_and_reverts() {
 proptest! {
     #[test]
     fn arbitrary_line_and_cursor_do_not_panic(
-                line in prop_oneof![
-                    any::<String>(),
-                    "(/|//)?(join|msg|[a-z]{0,3}|日)( [@#]?(e|ev|o|日|é|group=x)?){0,4}[ \u{3000}]?",
-                ],
+        line in prop_oneof![
+            any::<String>(),
+            "(/|//)?(join|msg|[a-z]{0,3}|日)( [@#]?(e|ev|o|日|é|group=x)?){0,4}[ \u{3000}]?",
+        ],
         cursor in prop_oneof![any::<usize>(), 0..20usize],
         names in proptest::collection::vec(any::<String>(), 0..4),
     ) {
         let commands = CommandInfo::all();
-                let users: Vec<String> =
-                    names.iter().cloned().chain(strings(&["eve", "日本", "éva"])).collect();
-                let sources = CompletionSources {
-                    commands: &commands,
-                    channels: &users,
-                    users: &users,
-                    services: &names,
-                };
+        let users: Vec<String> =
+            names.iter().cloned().chain(strings(&["eve", "日本", "éva"])).collect();
+        let sources = CompletionSources {
+            commands: &commands,
+            channels: &users,
+            users: &users,
+            services: &names,
+        };
         arg_type_at_cursor(&line, cursor, &commands);
         if let Some(completion) = complete(&line, cursor, &sources) {
-                        let Completion { start, end, .. } = completion;
-                        prop_assert!(start <= end && line.get(start..end).is_some());
-                        prop_assert!((1..=MAX_CANDIDATES).contains(&completion.candidates.len()));
-                        prop_assert!(!line[start..end].trim_end().contains(char::is_whitespace));
-                        let mut menu = CompletionMenu::new(&line, cursor, completion);
-                        let last_index = menu.candidates().len() - 1;
-                        while menu.next().is_some() && menu.selected_index() != Some(last_index) {
+            let Completion { start, end, .. } = completion;
+            prop_assert!(start <= end && line.get(start..end).is_some());
+            prop_assert!((1..=MAX_CANDIDATES).contains(&completion.candidates.len()));
+            prop_assert!(!line[start..end].trim_end().contains(char::is_whitespace));
+            let mut menu = CompletionMenu::new(&line, cursor, completion);
+            let last_index = menu.candidates().len() - 1;
+            while menu.next().is_some() && menu.selected_index() != Some(last_index) {
                 let (line, cursor) = menu.apply();
                 prop_assert!(line.is_char_boundary(cursor));
             }

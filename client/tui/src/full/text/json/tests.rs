@@ -206,8 +206,8 @@ proptest! {
         let expanded = expanded(&value.to_string());
         check_spans(&expanded)?;
         if expanded.text.lines().count() <= MAX_EXPANDED_LINES {
-                        let parsed = serde_json::from_str::<Value>(&expanded.text).expect("valid JSON");
-                        prop_assert_eq!(parsed, value);
+            let parsed = serde_json::from_str::<Value>(&expanded.text).expect("valid JSON");
+            prop_assert_eq!(parsed, value);
         }
     }
 
@@ -216,16 +216,16 @@ proptest! {
         let raw = if pretty { format!("{value:#}") } else { value.to_string() };
         let folded = folded(&raw);
         check_spans(&folded)?;
-                prop_assert!(
-                    width(&folded.text) <= MAX_FOLDED_COLUMNS && !folded.text.contains('\n'),
-                    "{}", folded.text
-                );
+        prop_assert!(
+            width(&folded.text) <= MAX_FOLDED_COLUMNS && !folded.text.contains('\n'),
+            "{}", folded.text
+        );
     }
 
     #[test]
-        fn arbitrary_input_yields_valid_output(
-            raw in prop_oneof![any::<String>(), "[\\[\\]{}\",:a1\\\\ u日\n]{0,40}"],
-        ) {
+    fn arbitrary_input_yields_valid_output(
+        raw in prop_oneof![any::<String>(), "[\\[\\]{}\",:a1\\\\ u日\n]{0,40}"],
+    ) {
         check_spans(&folded(&raw))?;
         check_spans(&expanded(&raw))?;
         prop_assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);

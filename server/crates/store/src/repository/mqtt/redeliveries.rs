@@ -115,9 +115,9 @@ pub(crate) fn move_from_session(
 /// Releases the quota of the jobs that are about to be deleted with a channel.
 pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     let select = "SELECT job.owner, CAST(sum(job.bytes) AS BIGINT)
-                FROM job JOIN queue ON queue.id = job.queue
-                WHERE job.channel = $1 AND queue.name = $2 AND job.owner IS NOT NULL
-                GROUP BY job.owner";
+        FROM job JOIN queue ON queue.id = job.queue
+        WHERE job.channel = $1 AND queue.name = $2 AND job.owner IS NOT NULL
+        GROUP BY job.owner";
     for row in sql.query(select, &[&channel, &QUEUE])? {
         charge(sql, row.get(0)?, -row.get::<i64>(1)?)?;
     }

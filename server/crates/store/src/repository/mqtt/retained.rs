@@ -161,8 +161,8 @@ pub fn changes(
 ) -> Result<Changes<(String, Retained)>, Error> {
     feed::changes(sql, FEED, since, |sql, after| {
         let select = "SELECT owner, expires_ms, headers, reply, payload, channel
-                    FROM mqtt_retained
-                    WHERE version > $1";
+            FROM mqtt_retained
+            WHERE version > $1";
         sql.query(select, &[&after])?
             .into_iter()
             .map(|row| Ok((row.get(5)?, decode(&row)?)))
@@ -173,9 +173,9 @@ pub fn changes(
 /// Lists up to `limit` unexpired messages in channel order, starting after the channel `after`.
 pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>, Error> {
     let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms
-                FROM mqtt_retained
-                WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms())
-                ORDER BY channel LIMIT $2";
+        FROM mqtt_retained
+        WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms())
+        ORDER BY channel LIMIT $2";
     let summary = |row: &Row| {
         Ok(Summary {
             channel: row.get(0)?,
@@ -233,14 +233,13 @@ fn write(
         }
     }
 
-    let upsert =
-                "INSERT INTO mqtt_retained
-                    (channel, version, updated_ms, owner, expires_ms, headers, reply, payload)
-                VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
-                ON CONFLICT (channel) DO UPDATE
-                SET version = excluded.version, updated_ms = excluded.updated_ms,
-                    owner = excluded.owner, expires_ms = excluded.expires_ms, headers = excluded.headers,
-                    reply = excluded.reply, payload = excluded.payload";
+    let upsert = "INSERT INTO mqtt_retained
+            (channel, version, updated_ms, owner, expires_ms, headers, reply, payload)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+        ON CONFLICT (channel) DO UPDATE
+        SET version = excluded.version, updated_ms = excluded.updated_ms,
+            owner = excluded.owner, expires_ms = excluded.expires_ms, headers = excluded.headers,
+            reply = excluded.reply, payload = excluded.payload";
     sql.execute_many(upsert, &rows)?;
     let keys: Vec<_> = deleted
         .iter()

@@ -74,11 +74,11 @@ pub fn write(
     lock_hub(sql)?;
     // The column `holder` names the server that the session's client is connected to.
     let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued,
-                    queued_bytes, last_position, coalesce(bytes, 0),
-                    (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
-                FROM mqtt_session
-                LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner
-                WHERE id = ANY($1)";
+            queued_bytes, last_position, coalesce(bytes, 0),
+            (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
+        FROM mqtt_session
+        LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner
+        WHERE id = ANY($1)";
     let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
 
     let mut growth = HashMap::<&str, i64>::new();
@@ -208,8 +208,8 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
         GROUP BY mqtt_session.id, mqtt_session.owner";
     for row in sql.query(select, &[&channel])? {
         let update = "UPDATE mqtt_session
-                    SET queued = queued - $2, queued_bytes = queued_bytes - $3
-                    WHERE id = $1";
+            SET queued = queued - $2, queued_bytes = queued_bytes - $3
+            WHERE id = $1";
         sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
         charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
     }
@@ -225,11 +225,11 @@ pub(crate) fn recount(sql: &mut dyn Sql, session: SessionId, owner: &str) -> Res
     )?;
     charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
     let update = "UPDATE mqtt_session
-                SET queued = (SELECT count(*) FROM job WHERE queue = $1),
-                    queued_bytes = (
-                        SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
-                WHERE id = $1
-                RETURNING queued_bytes";
+        SET queued = (SELECT count(*) FROM job WHERE queue = $1),
+            queued_bytes = (
+                SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
+        WHERE id = $1
+        RETURNING queued_bytes";
     let bytes = sql.query_one(update, &[&session])?.get(0)?;
     charge(sql, owner, bytes)
 }

@@ -232,11 +232,11 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     };
 
     let upsert = "INSERT INTO mqtt_session (id, key, version, token, client_id, name,
-                    principal, owner, extra_bytes, holder, expiry_s)
-                VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10)
-                ON CONFLICT (id) DO UPDATE
-                SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
-                    extra_bytes = $8, holder = $9, expiry_s = $10, left_ms = NULL";
+            principal, owner, extra_bytes, holder, expiry_s)
+        VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10)
+        ON CONFLICT (id) DO UPDATE
+        SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
+            extra_bytes = $8, holder = $9, expiry_s = $10, left_ms = NULL";
     let Identity {
         key,
         client_id,
@@ -315,13 +315,12 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                 identifier,
                 lacks_retained,
             }) => {
-                let upsert =
-                                        "INSERT INTO mqtt_subscription
-                                            (session, number, filter, options, identifier, lacks_retained, version)
-                                        VALUES ($1, $2, $3, $4, $5, $6, $7)
-                                        ON CONFLICT (session, number) DO UPDATE
-                                        SET filter = $3, options = $4, identifier = $5,
-                                            lacks_retained = $6, version = $7";
+                let upsert = "INSERT INTO mqtt_subscription
+                        (session, number, filter, options, identifier, lacks_retained, version)
+                    VALUES ($1, $2, $3, $4, $5, $6, $7)
+                    ON CONFLICT (session, number) DO UPDATE
+                    SET filter = $3, options = $4, identifier = $5,
+                        lacks_retained = $6, version = $7";
                 let version = version.map_or(0, |version| version.number);
                 sql.execute(
                     upsert,
@@ -344,14 +343,14 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
             }
             Change::RetainedSent => {
                 let update = "UPDATE mqtt_subscription
-                                    SET lacks_retained = false
-                                    WHERE session = $1 AND lacks_retained";
+                    SET lacks_retained = false
+                    WHERE session = $1 AND lacks_retained";
                 sql.execute(update, &[&id])?;
             }
             Change::Receive(packet) => {
                 let insert = "INSERT INTO mqtt_received (session, packet)
-                                    VALUES ($1, $2)
-                                    ON CONFLICT DO NOTHING";
+                    VALUES ($1, $2)
+                    ON CONFLICT DO NOTHING";
                 sql.execute(insert, &[&id, packet])?;
             }
             Change::Release(packet) => {
@@ -429,8 +428,8 @@ macro_rules! select_sessions {
     ($rest:literal) => {
         concat!(
             "SELECT id, token, version, key, client_id, name, principal, owner,
-                            extra_bytes, holder, expiry_s, left_ms, queued
-                        FROM mqtt_session ",
+                extra_bytes, holder, expiry_s, left_ms, queued
+            FROM mqtt_session ",
             $rest
         )
     };

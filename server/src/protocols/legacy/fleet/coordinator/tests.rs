@@ -345,8 +345,8 @@ proptest! {
                 match effect {
                     Effect::Send(_, line) if line.starts_with("set_cid:") => ids.push(line),
                     Effect::Report(_, report) => {
-                                                let reported: BTreeSet<u64> =
-                                                    report.clients.iter().map(|client| client.id).collect();
+                        let reported: BTreeSet<u64> =
+                            report.clients.iter().map(|client| client.id).collect();
                         prop_assert_eq!(reported.len(), report.clients.len());
                         prop_assert_eq!(report.clients.len(), ids.len());
                         prop_assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());
@@ -361,9 +361,9 @@ proptest! {
             prop_assert!(active == MAX_ACTIVE || fleet.coordinator.queue.is_empty());
             prop_assert_eq!(active == 0, fleet.coordinator.run.is_none());
         }
-                prop_assert!(fleet.coordinator.run.is_none());
-                prop_assert!(fleet.coordinator.queue.is_empty());
-                prop_assert!(ids.is_empty());
+        prop_assert!(fleet.coordinator.run.is_none());
+        prop_assert!(fleet.coordinator.queue.is_empty());
+        prop_assert!(ids.is_empty());
         prop_assert_eq!(reports.iter().collect::<BTreeSet<_>>().len(), reports.len());
     }
 }
