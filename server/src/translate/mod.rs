@@ -59,9 +59,10 @@ impl<'a> HeadersBuilder<'a> {
             .count();
         self.names.push(name);
         if occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
-            self.append_protocol_header(&format!("{name}#{}", occurrences + 1), value);
+            self.headers
+                .append(&format!("{name}#{}", occurrences + 1), value);
         } else {
-            self.append_protocol_header(name, value);
+            self.headers.append(name, value);
         }
         Ok(())
     }
