@@ -197,10 +197,9 @@ impl Dispatcher {
 
     fn job_updates(&self, completions: &[Completion]) -> Vec<(Lease, JobUpdate)> {
         let mut quotas = HashMap::new();
-        let to_update = |Completion {
-                             job, disposition, ..
-                         }: &Completion| {
-            let update = match disposition {
+        let to_update = |completion: &Completion| {
+            let job = &completion.job;
+            let update = match &completion.disposition {
                 Disposition::Ack => JobUpdate::Ack,
                 Disposition::Retry(delay) => JobUpdate::Retry(*delay),
                 Disposition::Release => JobUpdate::Release,

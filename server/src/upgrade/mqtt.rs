@@ -201,23 +201,15 @@ fn import_session(
         return Ok(());
     };
 
-    let subscriptions = filters.into_iter().map(
-        |Filter {
-             text,
-             options,
-             id,
-             number,
-             lacks_retained,
-         }| {
-            Change::Subscribe(Subscription {
-                number,
-                filter: text,
-                options,
-                identifier: id,
-                lacks_retained,
-            })
-        },
-    );
+    let subscriptions = filters.into_iter().map(|filter| {
+        Change::Subscribe(Subscription {
+            number: filter.number,
+            filter: filter.text,
+            options: filter.options,
+            identifier: filter.id,
+            lacks_retained: filter.lacks_retained,
+        })
+    });
     let changes = subscriptions.chain(received.into_iter().map(Change::Receive));
     sessions::apply(
         sql,

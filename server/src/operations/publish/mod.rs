@@ -227,10 +227,8 @@ impl Server {
             turn.now.instant,
         );
 
-        let publish = |BatchSegment {
-                           messages: range,
-                           receipt: duplicate,
-                       }| {
+        let publish = |segment: BatchSegment| {
+            let range = segment.messages;
             let keys: Vec<_> = batch_keys
                 .iter()
                 .filter_map(|keys| keys.slice(&range))
@@ -239,7 +237,7 @@ impl Server {
                 items: &messages.items[range.clone()],
                 ..messages
             };
-            if let Some(receipt) = duplicate {
+            if let Some(receipt) = segment.receipt {
                 let channel = &grant.channel;
                 let group_count = if channel.is_durable() {
                     0

@@ -606,9 +606,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if *is_exhausted {
                     continue;
                 }
-                let skip = |Member {
-                                client, handler, ..
-                            }: &Member| {
+                let skip = |member: &Member| {
+                    let (client, handler) = (&member.client, &member.handler);
                     let is_unavailable = || {
                         handler.as_ref().map_or_else(
                             || already_receives(client),

@@ -455,31 +455,26 @@ impl SyncTask {
         let _ = backend.writer.submit(turn);
 
         // Read the messages that were queued for connected sessions since their last load.
-        let queue_reads = backlogs.into_iter().filter_map(
-            |Backlog {
-                 key,
-                 last_position: last_queued,
-                 ..
-             }| {
-                let session = mqtt.connected_session(SessionKey::parse(&key)?)?;
-                let cursor = session
-                    .state
-                    .lock()
-                    .outbound
-                    .as_ref()?
-                    .cursor
-                    .filter(|cursor| *cursor < last_queued)?;
-                let (fence, tenant) = (session.fence?, session.client.tenant().id);
-                Some((
-                    backend
-                        .engine
-                        .store
-                        .query(tenant, move |sql| read_queue(sql, fence, cursor)),
-                    session,
-                    last_queued,
-                ))
-            },
-        );
+        let queue_reads = backlogs.into_iter().filter_map(|backlog| {
+            let last_queued = backlog.last_position;
+            let session = mqtt.connected_session(SessionKey::parse(&backlog.key)?)?;
+            let cursor = session
+                .state
+                .lock()
+                .outbound
+                .as_ref()?
+                .cursor
+                .filter(|cursor| *cursor < last_queued)?;
+            let (fence, tenant) = (session.fence?, session.client.tenant().id);
+            Some((
+                backend
+                    .engine
+                    .store
+                    .query(tenant, move |sql| read_queue(sql, fence, cursor)),
+                session,
+                last_queued,
+            ))
+        });
         for (read, session, last_queued) in queue_reads.collect::<Vec<_>>() {
             let (entries, position) = read.await?;
             let mut turn = TurnContext::new(Now::read());
