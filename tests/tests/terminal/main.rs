@@ -2,12 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod attacks;
+mod attack_corpus;
 mod chat;
 mod config;
+mod escape_injection;
 mod failover;
 mod harness;
-mod hostile;
 mod keys;
 mod layout;
 mod lifecycle;
