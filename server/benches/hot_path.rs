@@ -43,21 +43,21 @@ fn limits() -> Limits {
 /// Returns one read's worth of publish commands in the given encoding.
 fn input(encoding: Encoding) -> Vec<u8> {
     let json = format!(r#"{{"op":"publish","channel":"ops.builds","data":"{PAYLOAD}"}}"#);
-    let unit = match encoding {
+    let raw_command = match encoding {
         Encoding::Text => format!("publish ops.builds {PAYLOAD}\n").into_bytes(),
         Encoding::Json => format!("{json}\n").into_bytes(),
         Encoding::Frame => [&(json.len() as u32).to_be_bytes()[..], json.as_bytes()].concat(),
     };
-    unit.repeat(MESSAGES)
+    raw_command.repeat(MESSAGES)
 }
 
-/// Calls `on_unit` with each complete line or frame in `bytes`.
-fn decode<'a>(bytes: &'a [u8], mut on_unit: impl FnMut(Encoding, &'a [u8])) {
+/// Calls `on_command` with each complete line or frame in `bytes`.
+fn decode<'a>(bytes: &'a [u8], mut on_command: impl FnMut(Encoding, &'a [u8])) {
     let (mut decoder, limits, mut used) = (Decoder::default(), Limits::default(), 0);
-    while let Decoded::Unit(body, length) = decoder.decode(&bytes[used..], &limits) {
+    while let Decoded::Complete(body, length) = decoder.decode(&bytes[used..], &limits) {
         used += length;
         if let Some(encoding) = decoder.encoding() {
-            on_unit(encoding, body);
+            on_command(encoding, body);
         }
     }
 }
@@ -70,8 +70,8 @@ fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
         .counter(ItemsCount::new(MESSAGES))
         .counter(BytesCount::of_slice(&bytes));
     bencher.bench(|| {
-        decode(black_box(&bytes), |encoding, unit| {
-            let _ = black_box(encoding.parse(unit));
+        decode(black_box(&bytes), |encoding, raw_command| {
+            let _ = black_box(encoding.parse(raw_command));
         })
     });
 }
@@ -82,9 +82,9 @@ fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
 fn decode_with_cached_prefix(bencher: Bencher, encoding: Encoding) {
     let bytes = input(encoding);
     let mut prefix = PublishPrefix::default();
-    decode(&bytes, |encoding, unit| {
-        if let Some(Ok(command)) = encoding.parse(unit) {
-            prefix.update(unit, &command);
+    decode(&bytes, |encoding, raw_command| {
+        if let Some(Ok(command)) = encoding.parse(raw_command) {
+            prefix.update(raw_command, &command);
         }
     });
     let bencher = bencher
@@ -92,10 +92,10 @@ fn decode_with_cached_prefix(bencher: Bencher, encoding: Encoding) {
         .counter(BytesCount::of_slice(&bytes));
     bencher.bench(|| {
         let mut utf8 = Utf8Window::new(&bytes);
-        decode(black_box(&bytes), |encoding, unit| {
+        decode(black_box(&bytes), |encoding, raw_command| {
             let _ = black_box(
-                utf8.text(unit)
-                    .and_then(|unit| prefix.match_exact(encoding, unit)),
+                utf8.text(raw_command)
+                    .and_then(|raw_command| prefix.match_exact(encoding, raw_command)),
             );
         })
     });

@@ -152,8 +152,7 @@ fn measure(options: &Options) -> Result<()> {
             "cargo bench -p hubbub-tests --bench cluster -- {}",
             arguments.join(" ")
         );
-        // `shape` is the version of the JSON format.
-        let report = json!({ "shape": 1, "command": command, "rows": table.0 });
+        let report = json!({ "format_version": 2, "command": command, "rows": table.0 });
         std::fs::write(path, serde_json::to_string_pretty(&report)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }

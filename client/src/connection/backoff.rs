@@ -60,7 +60,7 @@ pub(crate) struct Round {
 impl Round {
     /// Returns the round for the initial connection, which has no delay and uses the full connect
     /// timeout.
-    pub(crate) fn first(connect_timeout: Duration) -> Self {
+    pub(crate) fn initial_connection(connect_timeout: Duration) -> Self {
         Round {
             delay: Duration::ZERO,
             timeout: connect_timeout,

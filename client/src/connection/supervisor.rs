@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// Opens the initial connection, trying each configured address once, in order.
 pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
-    let round = Round::first(options.connect_timeout);
+    let round = Round::initial_connection(options.connect_timeout);
     let identity = Identity {
         name: options.name.as_deref(),
         login: options.login.as_ref(),

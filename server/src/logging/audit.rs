@@ -11,7 +11,7 @@ use std::time::Instant;
 
 /// The burst size of the rate limiters below. They allow this many seconds' worth of log lines at
 /// once.
-const BURST_S: u32 = 60;
+const BURST_SECS: u32 = 60;
 
 /// The rate limiters for logging failed logins, keyed by login method and by whether the attempt
 /// was throttled. They are separate so that a flood of one kind of failure cannot keep password
@@ -46,7 +46,7 @@ pub(crate) fn login_failed(
     let Some(suppressed) = LIMITS
         .lock()
         .entry((method, is_throttled))
-        .or_insert_with(|| LogLimit::with_burst(BURST_S))
+        .or_insert_with(|| LogLimit::with_burst(BURST_SECS))
         .try_acquire(Instant::now())
     else {
         return;

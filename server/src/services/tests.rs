@@ -357,12 +357,12 @@ fn full_pool_rejects_only_greedy_caller() {
 }
 
 #[test]
-fn idempotent_request_outlives_caller_for_retry_window() {
+fn idempotent_request_stays_pending_after_caller_disconnects() {
     let fixture = Fixture::new();
-    let worker = fixture.client();
+    let provider = fixture.client();
     fixture
         .services
-        .offer(&worker, "slow", "", None)
+        .offer(&provider, "slow", "", None)
         .expect("name is available");
     let send = |text: &str, key: &str| {
         let client = fixture.client();
@@ -377,7 +377,7 @@ fn idempotent_request_outlives_caller_for_retry_window() {
     // Retrying the first request restores its full timeout.
     let retrying_client = send("a", "k1");
     assert_eq!(
-        (fixture.pending_requests(), received_lines(&worker).len()),
+        (fixture.pending_requests(), received_lines(&provider).len()),
         (2, 2)
     );
     fixture.expire(RETRY_WINDOW);
@@ -393,7 +393,7 @@ fn idempotent_request_outlives_caller_for_retry_window() {
     let long = "x".repeat(1 << 20);
     for n in 0..40 {
         fixture.close(&send(&long, &format!("long{n}")));
-        received_lines(&worker);
+        received_lines(&provider);
     }
     // The retried request remains, along with the 15 large requests that fit within the limit.
     assert_eq!(fixture.pending_requests(), 1 + 15);
@@ -405,7 +405,7 @@ fn idempotent_request_outlives_caller_for_retry_window() {
 #[test]
 fn client_provider_replaces_builtin_while_connected() {
     let fixture = Fixture::new();
-    let (client, worker) = (fixture.client(), fixture.client());
+    let (client, provider) = (fixture.client(), fixture.client());
     let send = |text: &str| {
         fixture
             .request(&client, "test.replaceable", text)
@@ -434,7 +434,7 @@ fn client_provider_replaces_builtin_while_connected() {
 
     fixture
         .services
-        .offer(&worker, "test.replaceable", "better", None)
+        .offer(&provider, "test.replaceable", "better", None)
         .expect("service is replaceable");
     assert_eq!(
         (
@@ -444,24 +444,24 @@ fn client_provider_replaces_builtin_while_connected() {
         (1, "better")
     );
     send("b");
-    let event = received_lines(&worker);
+    let event = received_lines(&provider);
     assert!(event.len() == 1 && event[0].ends_with(": b"), "{event:?}");
     assert_eq!(received_lines(&client), [""; 0]);
     let id = event[0].split(' ').nth(1).expect("an id");
     let mut turn = TurnContext::new(fixture.now);
-    let response = Ok(Payload::Text("from the worker"));
+    let response = Ok(Payload::Text("from the provider"));
     fixture
         .services
-        .respond(&worker, id, response, &fixture.hub, &mut turn)
-        .expect("request is assigned to the worker");
+        .respond(&provider, id, response, &fixture.hub, &mut turn)
+        .expect("request is assigned to the provider");
     assert_eq!(
         received_lines(&client),
-        ["ok test.replaceable: from the worker"]
+        ["ok test.replaceable: from the provider"]
     );
 
-    // No request is lost when the worker disconnects.
+    // No request is lost when the provider disconnects.
     send("c");
-    fixture.close(&worker);
+    fixture.close(&provider);
     fixture.complete_pool_job();
     assert_eq!(received_lines(&client), ["ok test.replaceable: built-in c"]);
     send("d");

@@ -1,7 +1,7 @@
 //! The three native encodings: text lines, JSON lines and length-prefixed frames.
 //!
-//! [`Decoder`] detects a connection's encoding and splits its input into *units*, each a line or a
-//! frame. [`Encoding`] parses a unit into a command, and encodes replies and events. This module
+//! [`Decoder`] detects a connection's encoding and splits its input into lines or frames, one per
+//! command. [`Encoding`] parses these raw commands, and encodes replies and events. This module
 //! performs no I/O.
 
 pub mod escape;
@@ -246,8 +246,8 @@ impl Encoding {
 
     /// Parses a line or frame into a command. Returns `None` for a blank line.
     #[inline]
-    pub fn parse(self, unit: &[u8]) -> Option<Result<Command<'_>, ParseError<'_>>> {
-        let Ok(text) = simdutf8::basic::from_utf8(unit) else {
+    pub fn parse(self, raw_command: &[u8]) -> Option<Result<Command<'_>, ParseError<'_>>> {
+        let Ok(text) = simdutf8::basic::from_utf8(raw_command) else {
             let error = ProtocolError::new(Code::NotUtf8, "command is not valid UTF-8");
             return Some(Err(ParseError { error, id: None }));
         };
@@ -343,7 +343,7 @@ fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
 /// Splits a connection's input into lines or frames.
 ///
 /// The decoder does not buffer. The caller passes all unconsumed input on each call, and discards
-/// the bytes of each decoded unit.
+/// the bytes of each decoded command.
 #[derive(Debug, Default)]
 pub struct Decoder {
     encoding: Option<Encoding>,
@@ -356,7 +356,7 @@ pub struct Decoder {
 pub enum Decoded<'a> {
     /// A complete line or frame, and the number of bytes consumed, including the terminator or
     /// length prefix.
-    Unit(&'a [u8], usize),
+    Complete(&'a [u8], usize),
     /// More input is needed.
     Incomplete,
     /// An unrecoverable framing error. The caller must send it and close the connection.
@@ -370,7 +370,7 @@ impl Decoder {
         self.encoding
     }
 
-    /// Decodes the next unit from `input`. After [`Decoded::Unit`], call again with the remaining
+    /// Decodes the next command from `input`. After [`Decoded::Complete`], call again with the remaining
     /// input.
     #[inline]
     pub fn decode<'a>(&mut self, input: &'a [u8], limits: &Limits) -> Decoded<'a> {
@@ -400,18 +400,18 @@ impl Decoder {
             None => input.len() - usize::from(input.last() == Some(&b'\r')),
         };
         if length > max {
-            let unit_name = if encoding == Encoding::Text {
+            let kind = if encoding == Encoding::Text {
                 "text line"
             } else {
                 "JSON line"
             };
-            return Decoded::Fatal(too_large(unit_name, max, None));
+            return Decoded::Fatal(too_large(kind, max, None));
         }
 
         match newline {
             Some(at) => {
                 self.scanned = 0;
-                Decoded::Unit(&input[..length], at + 1)
+                Decoded::Complete(&input[..length], at + 1)
             }
             None => {
                 self.scanned = input.len();
@@ -430,18 +430,18 @@ fn decode_frame(input: &[u8], max: usize) -> Decoded<'_> {
         return Decoded::Fatal(too_large("frame", max, Some(length)));
     }
     match input.get(4..4 + length) {
-        Some(body) => Decoded::Unit(body, 4 + length),
+        Some(body) => Decoded::Complete(body, 4 + length),
         None => Decoded::Incomplete,
     }
 }
 
-fn too_large(unit_name: &str, max: usize, declared: Option<usize>) -> ProtocolError {
+fn too_large(kind: &str, max: usize, declared: Option<usize>) -> ProtocolError {
     let detail = declared
         .map(|n| format!(", but its length prefix is {n}"))
         .unwrap_or_default();
     ProtocolError::new(
         Code::TooLarge,
-        format!("a {unit_name} may have at most {max} bytes{detail}"),
+        format!("a {kind} may have at most {max} bytes{detail}"),
     )
 }
 
@@ -460,24 +460,25 @@ mod tests {
 
     /// Decodes input that arrives in chunks.
     fn decode(chunks: &[&[u8]]) -> Vec<Result<Vec<u8>, Code>> {
-        let (mut decoder, mut input, mut units) = (Decoder::default(), Vec::new(), Vec::new());
+        let (mut decoder, mut input, mut raw_commands) =
+            (Decoder::default(), Vec::new(), Vec::new());
         for chunk in chunks {
             input.extend_from_slice(chunk);
             loop {
                 match decoder.decode(&input, &small_limits()) {
-                    Decoded::Unit(unit, used) => {
-                        units.push(Ok(unit.to_vec()));
+                    Decoded::Complete(raw_command, used) => {
+                        raw_commands.push(Ok(raw_command.to_vec()));
                         input.drain(..used);
                     }
                     Decoded::Incomplete => break,
                     Decoded::Fatal(error) => {
-                        units.push(Err(error.code));
-                        return units;
+                        raw_commands.push(Err(error.code));
+                        return raw_commands;
                     }
                 }
             }
         }
-        units
+        raw_commands
     }
 
     #[test]

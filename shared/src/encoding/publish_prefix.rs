@@ -1,7 +1,7 @@
 //! A parsing fast path for repeated publishes.
 //!
 //! Consecutive publishes on a connection usually differ only in their payload and channel name.
-//! [`PublishPrefix`] caches the bytes before the payload. A later *unit* (a line or frame) with the
+//! [`PublishPrefix`] caches the bytes before the payload. A later command with the
 //! same prefix then needs no full parse.
 
 use super::scan::Scanner;
@@ -26,7 +26,7 @@ pub struct PublishPrefix {
 impl PublishPrefix {
     /// Caches the prefix of `command` if it is a publish that has no options and ends with its
     /// payload. Otherwise clears the cache.
-    pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
+    pub fn update(&mut self, raw_command: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         // The arguments are, in order: `channel`, `data`, `headers`, `reply`, `once` (the
         // idempotency key), `repeat` (marks a retry) and `resume`.
@@ -42,13 +42,13 @@ impl PublishPrefix {
             Value::Json(raw) => (1, raw),
         };
         let (Value::Text(payload) | Value::Json(payload)) = data;
-        self.store(unit, quote_len, name, payload);
+        self.store(raw_command, quote_len, name, payload);
     }
 
     /// Like [`Self::update`], but for a publish with an idempotency key. The key is the variable
     /// part instead of the channel name, so [`Self::match_any_name`] returns the key of a later
     /// publish.
-    pub fn update_with_key(&mut self, unit: &[u8], command: &Command<'_>) {
+    pub fn update_with_key(&mut self, raw_command: &[u8], command: &Command<'_>) {
         self.bytes.clear();
         let [
             Some(_),
@@ -64,24 +64,24 @@ impl PublishPrefix {
             return;
         };
         if command.spec.op == Op::Publish && command.id.is_none() {
-            self.store(unit, 1, key, data);
+            self.store(raw_command, 1, key, data);
         }
     }
 
-    /// Caches the bytes of `unit` before `payload`. `quote_len` is 1 for JSON and 0 for text. It is
+    /// Caches the bytes of `raw_command` before `payload`. `quote_len` is 1 for JSON and 0 for text. It is
     /// the length of each quote around `name`, and also of the closing brace after `payload`.
-    fn store(&mut self, unit: &[u8], quote_len: usize, name: &str, payload: &str) {
-        let (name, payload) = (range_in(unit, name), range_in(unit, payload));
+    fn store(&mut self, raw_command: &[u8], quote_len: usize, name: &str, payload: &str) {
+        let (name, payload) = (range_in(raw_command, name), range_in(raw_command, payload));
         // `match_any_name` assumes that every name is followed by the same delimiter as the cached
         // one. If that were a tab, it would read past the end of a name that is followed by a
         // space.
-        let has_usable_delimiter = unit.get(name.end) != Some(&b'\t');
+        let has_usable_delimiter = raw_command.get(name.end) != Some(&b'\t');
         if has_usable_delimiter
             && payload.start <= MAX_PREFIX_LEN
             && name.end <= payload.start
-            && payload.end + quote_len == unit.len()
+            && payload.end + quote_len == raw_command.len()
         {
-            self.bytes.extend_from_slice(&unit[..payload.start]);
+            self.bytes.extend_from_slice(&raw_command[..payload.start]);
             // Both offsets are at most `MAX_PREFIX_LEN`.
             self.name = (
                 (name.start + quote_len) as u16,
@@ -107,17 +107,17 @@ impl PublishPrefix {
         }
     }
 
-    /// Returns the payload if `unit` starts with the cached prefix. On `None`, the caller must
-    /// parse the whole unit.
+    /// Returns the payload if `raw_command` starts with the cached prefix. On `None`, the caller must
+    /// parse the whole command.
     #[inline]
-    pub fn match_exact<'a>(&self, encoding: Encoding, unit: &'a str) -> Option<Payload<'a>> {
+    pub fn match_exact<'a>(&self, encoding: Encoding, raw_command: &'a str) -> Option<Payload<'a>> {
         if self.bytes.is_empty() {
             return None;
         }
-        parse_payload(encoding, strip_prefix(unit, &self.bytes)?)
+        parse_payload(encoding, strip_prefix(raw_command, &self.bytes)?)
     }
 
-    /// Matches a unit whose prefix differs only in the name. Returns the payload and the result of
+    /// Matches a command whose prefix differs only in the name. Returns the payload and the result of
     /// `lookup` for that name.
     ///
     /// The name is neither unescaped nor validated, so `lookup` must accept only exact, valid
@@ -126,7 +126,7 @@ impl PublishPrefix {
     pub fn match_any_name<'a, T>(
         &self,
         encoding: Encoding,
-        unit: &'a str,
+        raw_command: &'a str,
         lookup: impl FnOnce(&'a str) -> Option<T>,
     ) -> Option<(Payload<'a>, T)> {
         if self.bytes.is_empty() {
@@ -134,10 +134,10 @@ impl PublishPrefix {
         }
         let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
         let (before, after) = (&self.bytes[..start], &self.bytes[end..]);
-        let rest = strip_prefix(unit, before)?;
+        let rest = strip_prefix(raw_command, before)?;
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
         let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
-        if !unit.as_bytes()[before.len() + end..].starts_with(after) {
+        if !raw_command.as_bytes()[before.len() + end..].starts_with(after) {
             return None;
         }
         let found = lookup(name)?;
@@ -145,16 +145,17 @@ impl PublishPrefix {
     }
 }
 
-/// Returns the range of `text`, which must be a slice of `unit`.
-fn range_in(unit: &[u8], text: &str) -> Range<usize> {
-    let start = offset(unit, text.as_bytes());
+/// Returns the range of `text`, which must be a slice of `raw_command`.
+fn range_in(raw_command: &[u8], text: &str) -> Range<usize> {
+    let start = offset(raw_command, text.as_bytes());
     start..start.saturating_add(text.len())
 }
 
 #[inline]
-fn strip_prefix<'a>(unit: &'a str, prefix: &[u8]) -> Option<&'a str> {
-    unit.get(prefix.len()..)
-        .filter(|_| unit.as_bytes().starts_with(prefix))
+fn strip_prefix<'a>(raw_command: &'a str, prefix: &[u8]) -> Option<&'a str> {
+    raw_command
+        .get(prefix.len()..)
+        .filter(|_| raw_command.as_bytes().starts_with(prefix))
 }
 
 #[inline]
@@ -201,9 +202,14 @@ mod tests {
         (exact_match.is_some(), any_name_match.is_some())
     }
 
-    fn assert_parser_agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
-        let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else {
-            panic!("{unit:?} is not a command")
+    fn assert_parser_agrees(
+        encoding: Encoding,
+        raw_command: &str,
+        name: &str,
+        payload: Payload<'_>,
+    ) {
+        let Some(Ok(full)) = encoding.parse(raw_command.as_bytes()) else {
+            panic!("{raw_command:?} is not a command")
         };
         let data = match payload {
             Payload::Text(text) => Value::Text(text),

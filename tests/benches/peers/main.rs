@@ -24,7 +24,7 @@ mod svg;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use peers::{BASELINES, PEERS, Peer};
-use report::{Machine, Outcome, Report};
+use report::{Outcome, Report, RunInfo};
 use scenarios::{SCENARIOS, Scenario};
 use server::Deployment;
 use std::path::{Path, PathBuf};
@@ -184,9 +184,9 @@ fn compare(mut options: Options) -> Result<bool> {
         .iter()
         .map(|(p, program)| (p.key, server::version(p, program)))
         .collect();
-    let machine = Machine::collect(options.rounds, options.seconds, versions, missing);
+    let run_info = RunInfo::collect(options.rounds, options.seconds, versions, missing);
     let mut report = Report::new(
-        machine,
+        run_info,
         &scenarios,
         &available.iter().map(|(p, _)| *p).collect::<Vec<_>>(),
     );
@@ -215,7 +215,7 @@ fn compare(mut options: Options) -> Result<bool> {
     }
 
     eprint!("\r\x1b[K");
-    report.machine.others_busy = background_load.utilization()?;
+    report.run_info.background_load = background_load.utilization()?;
     print!("{}", report.table());
     if let Some(path) = &options.json {
         std::fs::write(path, report.json()?)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// The version of the JSON format.
-const FORMAT_VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 2;
 
 /// The utilization at which a core counts as saturated.
 const SATURATED: f64 = 0.95;
@@ -25,14 +25,13 @@ pub(crate) enum Outcome {
 
 /// The environment and parameters of an invocation.
 #[derive(Serialize)]
-pub(crate) struct Machine {
-    /// The [`FORMAT_VERSION`]. `shape` is its key in the JSON output.
-    shape: u32,
+pub(crate) struct RunInfo {
+    format_version: u32,
     command: String,
     kernel: String,
     cpu: String,
     /// The fraction of the two cores that unrelated processes used.
-    pub others_busy: f64,
+    pub background_load: f64,
     rounds: u32,
     seconds: f64,
     versions: BTreeMap<&'static str, String>,
@@ -42,7 +41,7 @@ pub(crate) struct Machine {
 
 /// All results of one invocation.
 pub(crate) struct Report {
-    pub machine: Machine,
+    pub run_info: RunInfo,
     pub rows: Vec<&'static Row>,
     pub peers: Vec<&'static Peer>,
     /// Keyed by the row's key and the server's key.
@@ -63,11 +62,11 @@ pub(crate) struct Median {
     pub cpu_us: Option<f64>,
     /// In a cluster, the CPU microseconds per operation on the publishers' server and on the
     /// subscribers' server.
-    pub sides_us: Option<[f64; 2]>,
+    pub cpu_us_per_server: Option<[f64; 2]>,
     /// The utilization of the load generator's core.
-    pub load_busy: f64,
+    pub generator_utilization: f64,
     /// The utilization of the server's core.
-    pub server_busy: f64,
+    pub server_utilization: f64,
 }
 
 /// Ratios to the best competitor and to the minimal relay, which approximates the kernel's limit.
@@ -75,18 +74,18 @@ pub(crate) struct Median {
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Ratios {
     pub value_to_best_peer: Option<f64>,
-    pub value_to_kernel: Option<f64>,
+    pub value_to_relay: Option<f64>,
     pub cpu_to_best_peer: Option<f64>,
-    pub cpu_to_kernel: Option<f64>,
+    pub cpu_to_relay: Option<f64>,
 }
 
-impl Machine {
+impl RunInfo {
     pub(crate) fn collect(
         rounds: u32,
         seconds: f64,
         versions: BTreeMap<&'static str, String>,
         missing: Vec<String>,
-    ) -> Machine {
+    ) -> RunInfo {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let info = read("/proc/cpuinfo");
         let cpu = info
@@ -97,15 +96,15 @@ impl Machine {
             .skip(1)
             .filter(|a| a != "--bench")
             .collect();
-        Machine {
-            shape: FORMAT_VERSION,
+        RunInfo {
+            format_version: FORMAT_VERSION,
             command: format!(
                 "cargo bench -p hubbub-tests --bench peers -- {}",
                 arguments.join(" ")
             ),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             cpu: cpu.trim_start_matches([' ', '\t', ':']).to_owned(),
-            others_busy: 0.0,
+            background_load: 0.0,
             rounds,
             seconds,
             versions,
@@ -120,7 +119,7 @@ impl Entry {
         median(
             self.samples
                 .iter()
-                .filter_map(|s| Some(s.sides_us?[index]))
+                .filter_map(|s| Some(s.cpu_us_per_server?[index]))
                 .collect(),
         )
     }
@@ -130,19 +129,19 @@ impl Entry {
         Some(Median {
             value: median_of(&|s| s.value)?,
             cpu_us: median(self.samples.iter().filter_map(|s| s.cpu_us).collect()),
-            sides_us: self
+            cpu_us_per_server: self
                 .server_cpu(0)
                 .zip(self.server_cpu(1))
                 .map(|(a, b)| [a, b]),
-            load_busy: median_of(&|s| s.load_busy)?,
-            server_busy: median_of(&|s| s.server_busy)?,
+            generator_utilization: median_of(&|s| s.generator_utilization)?,
+            server_utilization: median_of(&|s| s.server_utilization)?,
         })
     }
 }
 
 impl Report {
     pub(crate) fn new(
-        machine: Machine,
+        run_info: RunInfo,
         scenarios: &[&'static Scenario],
         peers: &[&'static Peer],
     ) -> Report {
@@ -151,7 +150,7 @@ impl Report {
             .flat_map(|scenario| scenario.rows)
             .collect();
         Report {
-            machine,
+            run_info,
             rows,
             peers: peers.to_vec(),
             entries: BTreeMap::new(),
@@ -187,7 +186,7 @@ impl Report {
 
     /// Renders the report as a text table.
     pub(crate) fn table(&self) -> String {
-        let m = &self.machine;
+        let m = &self.run_info;
         let mut out = String::new();
         let rounds = if m.rounds == 1 {
             "1 round".into()
@@ -200,12 +199,12 @@ impl Report {
              unless noted\n",
             m.seconds, m.cpu, m.kernel
         );
-        if m.others_busy > MAX_BACKGROUND_LOAD {
+        if m.background_load > MAX_BACKGROUND_LOAD {
             let _ = writeln!(
                 out,
                 "Warning: other processes used {:.0} % of the two cores. \
                  Rates and latencies are unreliable; CPU times are less affected.\n",
-                m.others_busy * 100.0
+                m.background_load * 100.0
             );
         }
 
@@ -218,7 +217,7 @@ impl Report {
             let _ = writeln!(
                 out,
                 "{:<46}{:>14}{:>18}{:>12}{:>9}{:>12}{:>9}",
-                row.title, "", cpu, "× best peer", "× kernel", "CPU: × best", "× kernel"
+                row.title, "", cpu, "× best peer", "× relay", "CPU: × best", "× relay"
             );
             for peer in &self.peers {
                 self.write_line(row, peer, &mut out);
@@ -270,8 +269,8 @@ impl Report {
         let format_ratio =
             |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();
         let is_load_limited = row.unit == Unit::Rate
-            && median.load_busy >= SATURATED
-            && median.server_busy < SATURATED;
+            && median.generator_utilization >= SATURATED
+            && median.server_utilization < SATURATED;
         let line = format!(
             "{:>14}{}{:>17}{:>12}{:>9}{:>12}{:>9}",
             format_value(median.value, row.unit),
@@ -281,12 +280,12 @@ impl Report {
                 .map(|us| format!("{us:.3}"))
                 .unwrap_or_default(),
             format_ratio(ratios.value_to_best_peer),
-            format_ratio(ratios.value_to_kernel),
+            format_ratio(ratios.value_to_relay),
             format_ratio(ratios.cpu_to_best_peer),
-            format_ratio(ratios.cpu_to_kernel),
+            format_ratio(ratios.cpu_to_relay),
         );
         let sides = median
-            .sides_us
+            .cpu_us_per_server
             .map(|[a, b]| format!("  {a:.3} + {b:.3}"))
             .unwrap_or_default();
         let _ = writeln!(out, "{}{sides}", line.trim_end());
@@ -333,16 +332,16 @@ impl Report {
         let (competitors, kernel) = (medians_of(Role::Competitor), medians_of(Role::Kernel));
         Ratios {
             value_to_best_peer: value(&competitors),
-            value_to_kernel: value(&kernel),
+            value_to_relay: value(&kernel),
             cpu_to_best_peer: cpu(&competitors),
-            cpu_to_kernel: cpu(&kernel),
+            cpu_to_relay: cpu(&kernel),
         }
     }
 
     /// Renders the report as JSON.
     pub(crate) fn json(&self) -> serde_json::Result<String> {
         let rows: Vec<_> = self.rows.iter().map(|row| self.json_row(row)).collect();
-        let report = serde_json::json!({ "run": self.machine, "rows": rows });
+        let report = serde_json::json!({ "run": self.run_info, "rows": rows });
         serde_json::to_string_pretty(&report)
     }
 
@@ -360,7 +359,7 @@ impl Report {
                     "ratios": median.map(|m| self.ratios(row, &m)),
                     "values": samples.iter().map(|s| s.value).collect::<Vec<_>>(),
                     "cpu_us": samples.iter().map(|s| s.cpu_us).collect::<Vec<_>>(),
-                    "sides_us": samples.iter().map(|s| s.sides_us).collect::<Vec<_>>(),
+                    "cpu_us_per_server": samples.iter().map(|s| s.cpu_us_per_server).collect::<Vec<_>>(),
                     "failures": entry.map(|e| e.failures.clone()).unwrap_or_default(),
                 })
             })

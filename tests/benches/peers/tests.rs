@@ -14,7 +14,7 @@ mod svg;
 
 use count::{Counter, Framing, STAMP_LEN, write_stamp};
 use peers::{DURABLE_PREFIX, Feature, PEERS, Peer, Protocol, RequestReply};
-use report::{Machine, Outcome, Report, median};
+use report::{Outcome, Report, RunInfo, median};
 use scenarios::{SCENARIOS, Sample, Scenario, Throughput};
 use std::collections::BTreeMap;
 
@@ -406,15 +406,15 @@ fn publish_order_covers_each_channel_once_grouped_by_subscriber() {
 /// Builds a report from one sample per server, each given as its key, value and CPU time.
 fn report(values: &[(&str, f64, f64)], scenario: &'static Scenario) -> Report {
     let peers: Vec<_> = values.iter().map(|v| peer(v.0)).collect();
-    let machine = Machine::collect(1, 1.0, BTreeMap::new(), Vec::new());
-    let mut report = Report::new(machine, &[scenario], &peers);
+    let run_info = RunInfo::collect(1, 1.0, BTreeMap::new(), Vec::new());
+    let mut report = Report::new(run_info, &[scenario], &peers);
     for ((_, value, cpu), peer) in values.iter().zip(peers) {
         let sample = Sample {
             value: *value,
             cpu_us: Some(*cpu),
-            sides_us: None,
-            load_busy: 1.0,
-            server_busy: 0.5,
+            cpu_us_per_server: None,
+            generator_utilization: 1.0,
+            server_utilization: 0.5,
         };
         report.add(
             scenario,
@@ -439,11 +439,11 @@ fn ratios_compare_with_best_competitor_and_kernel() {
         &rate.median("one", peer("hubbub-text")).unwrap(),
     );
     assert_eq!(
-        (ratios.value_to_best_peer, ratios.value_to_kernel),
+        (ratios.value_to_best_peer, ratios.value_to_relay),
         (Some(2.0), Some(0.5))
     );
     assert_eq!(
-        (ratios.cpu_to_best_peer, ratios.cpu_to_kernel),
+        (ratios.cpu_to_best_peer, ratios.cpu_to_relay),
         (Some(4.0), Some(0.5))
     );
     assert!(
@@ -457,7 +457,7 @@ fn ratios_compare_with_best_competitor_and_kernel() {
         &time.median("latency-p50", peer("hubbub-text")).unwrap(),
     );
     assert_eq!(
-        (ratios.value_to_best_peer, ratios.value_to_kernel),
+        (ratios.value_to_best_peer, ratios.value_to_relay),
         (Some(1.0 / 3.0), Some(2.0))
     );
 }

@@ -40,37 +40,37 @@ pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
         "decoding depends on chunk boundaries"
     );
 
-    for unit in whole.iter().flatten() {
-        if let Some(Ok(command)) = encoding.parse(unit) {
+    for raw_command in whole.iter().flatten() {
+        if let Some(Ok(command)) = encoding.parse(raw_command) {
             read_arguments(&command);
         }
     }
 }
 
-/// Returns the decoded units (lines or frames), followed by `None` if a fatal error ended the
+/// Returns the decoded lines or frames, followed by `None` if a fatal error ended the
 /// stream.
 fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     let mut decoder = Decoder::default();
     let mut buffer = Vec::new();
-    let mut units = Vec::new();
+    let mut raw_commands = Vec::new();
     for chunk in chunks {
         buffer.extend_from_slice(chunk);
         loop {
             match decoder.decode(&buffer, &limits()) {
                 Decoded::Incomplete => break,
-                Decoded::Unit(unit, used) => {
-                    units.push(Some(unit.to_vec()));
+                Decoded::Complete(raw_command, used) => {
+                    raw_commands.push(Some(raw_command.to_vec()));
                     buffer.drain(..used);
                 }
                 Decoded::Fatal(_) => {
-                    units.push(None);
-                    return units;
+                    raw_commands.push(None);
+                    return raw_commands;
                 }
             }
         }
-        assert!(buffer.len() <= 600, "more than one unit is buffered");
+        assert!(buffer.len() <= 600, "more than one command is buffered");
     }
-    units
+    raw_commands
 }
 
 /// Reads every argument through every typed accessor.

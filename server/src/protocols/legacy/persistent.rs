@@ -72,7 +72,7 @@ pub(crate) fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -
     let dialect = match decoded {
         Decoded::Incomplete => return Detection::Incomplete,
         Decoded::Fatal(_) => return Detection::No,
-        Decoded::Unit(frame, _) => Dialect::detect(frame),
+        Decoded::Complete(frame, _) => Dialect::detect(frame),
     };
     let Some(dialect) = dialect else {
         return Detection::No;
@@ -286,7 +286,7 @@ impl Protocol for PersistentConnection {
             }
             match self.decoder.decode(&unread[used..], &server.hub.limits) {
                 Decoded::Incomplete => break,
-                Decoded::Unit(frame, length) => {
+                Decoded::Complete(frame, length) => {
                     used += length;
                     self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
                     self.handle_frame(frame, turn);

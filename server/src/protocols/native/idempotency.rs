@@ -111,10 +111,10 @@ impl Session {
     /// Handles a publish without parsing it, if it matches the previous one apart from its key and
     /// payload.
     ///
-    /// Returns `false` if `unit` (one line or frame) must be parsed in full.
+    /// Returns `false` if `raw_command` must be parsed in full.
     pub(super) fn try_fast_publish_with_key<'b>(
         &mut self,
-        unit: &'b str,
+        raw_command: &'b str,
         batch: &mut PendingBatch<'b>,
         server: &Server,
         turn: &mut TurnContext,
@@ -131,7 +131,7 @@ impl Session {
         let Some((payload, mut keys)) =
             state
                 .prefix
-                .match_any_name(self.encoding(), unit, parse_key)
+                .match_any_name(self.encoding(), raw_command, parse_key)
         else {
             return false;
         };

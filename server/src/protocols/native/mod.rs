@@ -3,7 +3,7 @@
 //! A [`Session`] parses one client's commands and batches its publishes. It also handles the
 //! greeting, the idle timeout and heartbeats.
 //!
-//! A *unit* is one complete line or frame of input. A *turn* is one scheduling slice of the
+//! A *turn* is one scheduling slice of the
 //! connection.
 
 mod idempotency;
@@ -60,7 +60,7 @@ pub struct Session {
     /// Allocated on the first publish that has an idempotency key.
     idempotency: Option<Box<IdempotencyState>>,
     command_slot: CommandSlot,
-    /// Whether the last unit was large enough to be forwarded without copying.
+    /// Whether the last command was large enough to be forwarded without copying.
     last_frame_was_large: bool,
     /// The idle time after which the server pings the client, if requested in `hello`.
     heartbeat: Option<Duration>,
@@ -455,17 +455,18 @@ impl Session {
     /// Handles a publish without parsing it, if it differs from the previous one only in its
     /// payload and channel.
     ///
-    /// Returns `false` if `unit` must be parsed in full.
+    /// Returns `false` if `raw_command` must be parsed in full.
     #[inline]
     fn try_fast_publish<'b>(
         &mut self,
-        unit: &'b str,
+        raw_command: &'b str,
         batch: &mut PendingBatch<'b>,
         server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
         let encoding = self.encoding();
-        let (payload, grant) = if let Some(payload) = self.prefix.match_exact(encoding, unit) {
+        let (payload, grant) = if let Some(payload) = self.prefix.match_exact(encoding, raw_command)
+        {
             let Some(last) = &self.last_grant else {
                 return false;
             };
@@ -484,9 +485,11 @@ impl Session {
                     .authorize_publish_existing(&self.caller, name)
                     .map(Some),
             };
-            let Some((payload, grant)) = self.prefix.match_any_name(encoding, unit, find_grant)
+            let Some((payload, grant)) =
+                self.prefix
+                    .match_any_name(encoding, raw_command, find_grant)
             else {
-                return self.try_fast_publish_with_key(unit, batch, server, turn);
+                return self.try_fast_publish_with_key(raw_command, batch, server, turn);
             };
             // Cache the channel on the second consecutive publish to it.
             if let (None, Some(grant)) = (&grant, &batch.grant) {
@@ -658,22 +661,22 @@ impl Session {
 
     /// Handles one complete line or frame. Returns `false` if it must be retried after the pending
     /// replies are sent.
-    fn handle_unit<'b>(
+    fn handle_raw_command<'b>(
         &mut self,
-        unit: &'b [u8],
+        raw_command: &'b [u8],
         batch: &mut PendingBatch<'b>,
         server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
-        match self.encoding().parse(unit) {
+        match self.encoding().parse(raw_command) {
             None => {}
             Some(Ok(command)) if command.spec.op == Op::Publish => {
                 match self.publish(&command, batch, server, turn) {
                     Ok(false) => return false,
                     Ok(true) => {
-                        self.prefix.update(unit, &command);
+                        self.prefix.update(raw_command, &command);
                         if let Some(idempotency) = &mut self.idempotency {
-                            idempotency.prefix.update_with_key(unit, &command);
+                            idempotency.prefix.update_with_key(raw_command, &command);
                         }
                     }
                     Err(error) => {
@@ -738,13 +741,12 @@ impl Protocol for Session {
             }
             match decoded {
                 Decoded::Incomplete => break,
-                Decoded::Unit(unit, length) => {
+                Decoded::Complete(raw_command, length) => {
                     consumed += length;
                     self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
-                    if utf8
-                        .text(unit)
-                        .is_some_and(|unit| self.try_fast_publish(unit, &mut batch, &server, turn))
-                    {
+                    if utf8.text(raw_command).is_some_and(|raw_command| {
+                        self.try_fast_publish(raw_command, &mut batch, &server, turn)
+                    }) {
                         continue;
                     }
                     // The outbox closes if the client does not read its replies.
@@ -752,7 +754,8 @@ impl Protocol for Session {
                         break;
                     }
                     self.clear_awaiting_peers();
-                    let is_handled = self.handle_unit(unit, &mut batch, &server, turn);
+                    let is_handled =
+                        self.handle_raw_command(raw_command, &mut batch, &server, turn);
                     limits = server.limits_for(&self.caller);
                     if !is_handled || self.is_awaiting_peers() {
                         consumed -= length;

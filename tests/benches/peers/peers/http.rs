@@ -99,7 +99,7 @@ fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()>
 /// with nats-server.
 struct WebSocket;
 
-const STREAMS: Http = Http {
+const WS_SUBSCRIBER: Http = Http {
     stream: "ws",
     payload_prefix: br#""message":""#,
 };
@@ -115,7 +115,7 @@ impl Protocol for WebSocket {
     fn hello(&self, _name: &str, _out: &mut Vec<u8>) {}
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
-        STREAMS.subscribe(channels, out);
+        WS_SUBSCRIBER.subscribe(channels, out);
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
@@ -133,7 +133,7 @@ impl Protocol for WebSocket {
     }
 
     fn packet_len(&self, unread: &[u8]) -> Option<usize> {
-        STREAMS.packet_len(unread)
+        WS_SUBSCRIBER.packet_len(unread)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -141,12 +141,12 @@ impl Protocol for WebSocket {
         push_frame(&[head.as_bytes(), payload, br#""}"#], out);
     }
 
-    fn framing(&self, _channel: &str, _payload: usize) -> Framing {
+    fn framing(&self, _channel: &str, _payload_len: usize) -> Framing {
         Framing::Packets
     }
 
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
-        STREAMS.payload(packet)
+        WS_SUBSCRIBER.payload(packet)
     }
 }
 
@@ -217,7 +217,7 @@ impl Protocol for Http {
         out.extend_from_slice(payload);
     }
 
-    fn framing(&self, _channel: &str, _payload: usize) -> Framing {
+    fn framing(&self, _channel: &str, _payload_len: usize) -> Framing {
         Framing::Packets
     }
 

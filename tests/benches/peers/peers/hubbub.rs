@@ -130,8 +130,8 @@ impl Protocol for Text {
         out.push(b'\n');
     }
 
-    fn framing(&self, channel: &str, payload: usize) -> Framing {
-        Framing::Fixed(format!("[{channel}] p000: \n").len() + payload)
+    fn framing(&self, channel: &str, payload_len: usize) -> Framing {
+        Framing::Fixed(format!("[{channel}] p000: \n").len() + payload_len)
     }
 
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
@@ -254,7 +254,7 @@ impl Protocol for Json {
         self.push(&[head.as_bytes(), payload, br#""}"#], out);
     }
 
-    fn framing(&self, _channel: &str, _payload: usize) -> Framing {
+    fn framing(&self, _channel: &str, _payload_len: usize) -> Framing {
         // The length varies with the digits of `seq`, so fixed framing does not apply.
         if self.frames {
             Framing::Frames

@@ -69,8 +69,8 @@ impl Protocol for Kernel {
         out.push(b'\n');
     }
 
-    fn framing(&self, _channel: &str, payload: usize) -> Framing {
-        Framing::Fixed(HEADER_LEN + payload + 1)
+    fn framing(&self, _channel: &str, payload_len: usize) -> Framing {
+        Framing::Fixed(HEADER_LEN + payload_len + 1)
     }
 
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {

@@ -208,7 +208,7 @@ pub(crate) trait Protocol {
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
     /// Returns how messages with `payload` bytes are delimited on a subscriber's connection.
-    fn framing(&self, channel: &str, payload: usize) -> Framing;
+    fn framing(&self, channel: &str, payload_len: usize) -> Framing;
 
     /// Returns the payload if `packet` is a message.
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]>;

@@ -99,10 +99,10 @@ impl Protocol for Mqtt {
         push_packet(PUBLISH, &[&topic, payload], out);
     }
 
-    fn framing(&self, channel: &str, payload: usize) -> Framing {
+    fn framing(&self, channel: &str, payload_len: usize) -> Framing {
         // A QoS 0 message is delivered exactly as it was published.
         let mut message = Vec::new();
-        self.publish(channel, &vec![b'x'; payload], &mut message);
+        self.publish(channel, &vec![b'x'; payload_len], &mut message);
         Framing::Fixed(message.len())
     }
 

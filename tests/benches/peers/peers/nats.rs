@@ -152,7 +152,7 @@ impl Protocol for Nats {
         publish(channel, payload, out);
     }
 
-    fn framing(&self, _channel: &str, _payload: usize) -> Framing {
+    fn framing(&self, _channel: &str, _payload_len: usize) -> Framing {
         // The server interleaves a PING two seconds after the client connects.
         Framing::Packets
     }
@@ -211,8 +211,8 @@ impl Protocol for WebSocket {
         in_frame(out, |out| Nats.publish(channel, payload, out));
     }
 
-    fn framing(&self, channel: &str, payload: usize) -> Framing {
-        Nats.framing(channel, payload)
+    fn framing(&self, channel: &str, payload_len: usize) -> Framing {
+        Nats.framing(channel, payload_len)
     }
 
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {

@@ -116,9 +116,9 @@ impl Protocol for Redis {
         push_bulk(payload, out);
     }
 
-    fn framing(&self, channel: &str, payload: usize) -> Framing {
+    fn framing(&self, channel: &str, payload_len: usize) -> Framing {
         let mut message = Vec::new();
-        push_message(channel, &vec![b'x'; payload], &mut message);
+        push_message(channel, &vec![b'x'; payload_len], &mut message);
         Framing::Fixed(message.len())
     }
 

@@ -112,11 +112,11 @@ pub(crate) struct Sample {
     pub cpu_us: Option<f64>,
     /// The CPU time per operation on the publishers' server and on the subscribers' server of a
     /// cluster, in microseconds.
-    pub sides_us: Option<[f64; 2]>,
+    pub cpu_us_per_server: Option<[f64; 2]>,
     /// The generator's CPU utilization, from 0 to 1.
-    pub load_busy: f64,
+    pub generator_utilization: f64,
     /// The servers' CPU utilization, from 0 to 1.
-    pub server_busy: f64,
+    pub server_utilization: f64,
 }
 
 /// The default payload size in bytes.
@@ -881,7 +881,7 @@ impl Measurement {
         let cpu_per_server = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
         let server = cpu_per_server[0] + cpu_per_server[1];
         let cpu_us = Some(server * 1e6 / operations as f64);
-        let sides_us = deployment
+        let cpu_us_per_server = deployment
             .is_cluster()
             .then(|| cpu_per_server.map(|seconds| seconds * 1e6 / operations as f64));
         Ok((
@@ -889,9 +889,9 @@ impl Measurement {
             Sample {
                 value: 0.0,
                 cpu_us,
-                sides_us,
-                load_busy: load / wall,
-                server_busy: server / wall,
+                cpu_us_per_server,
+                generator_utilization: load / wall,
+                server_utilization: server / wall,
             },
         ))
     }
