@@ -147,8 +147,8 @@ const BENCHMARKS: &[Benchmark] = &[
     },
 ];
 
-/// The number of clients that request the largest Fibonacci number. Each request takes tens of
-/// milliseconds.
+/// The number of clients that saturate the worker pool. Each requests the largest Fibonacci number
+/// that the service allows, which takes tens of milliseconds.
 const ATTACKERS: usize = 4;
 const REQUESTS_PER_ATTACKER: usize = 300;
 

@@ -56,8 +56,8 @@ pub struct Requests {
 impl Requests {
     /// Returns the error that ended the service, if any.
     ///
-    /// This is set when a permission or the login is revoked, or when the service cannot be
-    /// restored after a reconnect.
+    /// This is set when the client loses a required permission, when its credentials are revoked,
+    /// or when the service cannot be restored after a reconnect.
     pub fn error(&self) -> Option<ProtocolError> {
         self.receiver.error()
     }

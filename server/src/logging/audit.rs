@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// The burst size of the rate limiters below. They allow this many seconds' worth of log lines at
-/// once.
+/// Each rate limiter below accumulates unused capacity for up to this many seconds.
 const BURST_SECS: u32 = 60;
 
 /// The rate limiters for logging failed logins, keyed by login method and by whether the attempt

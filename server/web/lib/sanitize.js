@@ -16,8 +16,8 @@ import { singleLine, truncate } from "./text.js";
  * @property {Action[]} actions
  * @property {boolean} isMarkdown
  * @property {string} sequence The ntfy sequence ID. A later message with this ID replaces this one.
- * @property {boolean} isRemoval Whether the message removes its predecessor in the sequence and is
- *   not displayed itself.
+ * @property {boolean} isRemoval Whether the message deletes the earlier message with the same
+ *   sequence ID. A removal is not displayed.
  */
 /** @typedef {{ url: URL, name: string, isImage: boolean, size: number | null }} Attachment */
 /** @typedef {{ type: "copy", label: string, value: string }} CopyAction */

@@ -370,8 +370,8 @@ impl Decoder {
         self.encoding
     }
 
-    /// Decodes the next command from `input`. After [`Decoded::Complete`], call again with the remaining
-    /// input.
+    /// Decodes the next command from `input`. After [`Decoded::Complete`], call again with the
+    /// remaining input.
     #[inline]
     pub fn decode<'a>(&mut self, input: &'a [u8], limits: &Limits) -> Decoded<'a> {
         let Some(&first) = input.first() else {

@@ -1,8 +1,8 @@
 //! A parsing fast path for repeated publishes.
 //!
 //! Consecutive publishes on a connection usually differ only in their payload and channel name.
-//! [`PublishPrefix`] caches the bytes before the payload. A later command with the
-//! same prefix then needs no full parse.
+//! [`PublishPrefix`] caches the bytes before the payload. A later command with the same prefix then
+//! needs no full parse.
 
 use super::scan::Scanner;
 use super::utf8::offset;
@@ -68,8 +68,9 @@ impl PublishPrefix {
         }
     }
 
-    /// Caches the bytes of `raw_command` before `payload`. `quote_len` is 1 for JSON and 0 for text. It is
-    /// the length of each quote around `name`, and also of the closing brace after `payload`.
+    /// Caches the bytes of `raw_command` before `payload`. `quote_len` is 1 for JSON and 0 for
+    /// text. It is the length of each quote around `name`, and also of the closing brace after
+    /// `payload`.
     fn store(&mut self, raw_command: &[u8], quote_len: usize, name: &str, payload: &str) {
         let (name, payload) = (range_in(raw_command, name), range_in(raw_command, payload));
         // `match_any_name` assumes that every name is followed by the same delimiter as the cached
@@ -107,8 +108,8 @@ impl PublishPrefix {
         }
     }
 
-    /// Returns the payload if `raw_command` starts with the cached prefix. On `None`, the caller must
-    /// parse the whole command.
+    /// Returns the payload if `raw_command` starts with the cached prefix. On `None`, the caller
+    /// must parse the whole command.
     #[inline]
     pub fn match_exact<'a>(&self, encoding: Encoding, raw_command: &'a str) -> Option<Payload<'a>> {
         if self.bytes.is_empty() {
@@ -117,8 +118,8 @@ impl PublishPrefix {
         parse_payload(encoding, strip_prefix(raw_command, &self.bytes)?)
     }
 
-    /// Matches a command whose prefix differs only in the name. Returns the payload and the result of
-    /// `lookup` for that name.
+    /// Matches a command whose prefix differs only in the name. Returns the payload and the result
+    /// of `lookup` for that name.
     ///
     /// The name is neither unescaped nor validated, so `lookup` must accept only exact, valid
     /// names.

@@ -359,7 +359,8 @@ impl Report {
                     "ratios": median.map(|m| self.ratios(row, &m)),
                     "values": samples.iter().map(|s| s.value).collect::<Vec<_>>(),
                     "cpu_us": samples.iter().map(|s| s.cpu_us).collect::<Vec<_>>(),
-                    "cpu_us_per_server": samples.iter().map(|s| s.cpu_us_per_server).collect::<Vec<_>>(),
+                    "cpu_us_per_server":
+                        samples.iter().map(|s| s.cpu_us_per_server).collect::<Vec<_>>(),
                     "failures": entry.map(|e| e.failures.clone()).unwrap_or_default(),
                 })
             })

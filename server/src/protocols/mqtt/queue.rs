@@ -50,8 +50,8 @@ pub(super) struct QueueEntry {
     /// When the entry will be stored, unless it is acknowledged first.
     #[serde(skip)]
     pub store_at: Option<Instant>,
-    /// Withholds the publisher's acknowledgment until this entry is committed, or acknowledged by
-    /// the subscriber.
+    /// Withholds the publisher's acknowledgment until this entry is committed to the database or
+    /// the subscriber acknowledges it.
     #[serde(skip)]
     pub hold: Option<AckHold>,
 }
@@ -77,7 +77,7 @@ impl QueueEntry {
     /// Returns the group to which the message is redelivered if the session ends now.
     ///
     /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
-    /// Messages on live-only channels (server events and inboxes) are never redelivered.
+    /// Server events and inbox messages are never stored, so they are never redelivered.
     pub(super) fn redelivery_group(&self) -> Option<&SharedGroup> {
         let group = self
             .group

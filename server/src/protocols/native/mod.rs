@@ -3,8 +3,7 @@
 //! A [`Session`] parses one client's commands and batches its publishes. It also handles the
 //! greeting, the idle timeout and heartbeats.
 //!
-//! A *turn* is one scheduling slice of the
-//! connection.
+//! A *turn* is one scheduling slice of the connection.
 
 mod idempotency;
 

@@ -31,7 +31,7 @@ pub(crate) struct Peer {
     pub version: &'static [&'static str],
     /// Adds the server's arguments to the command, and writes any configuration files.
     pub configure: fn(&mut Command, &Launch<'_>) -> std::io::Result<()>,
-    /// The features that determine which scenarios it runs.
+    /// The server's capabilities, which determine the scenarios that run against it.
     pub features: &'static [Feature],
     /// The oldest supported major and minor version.
     pub min_version: [u32; 2],
@@ -186,7 +186,8 @@ pub(crate) trait Protocol {
     /// Encodes subscriptions to literal channels.
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>);
 
-    /// Encodes one wildcard subscription per number. None of them matches a published message.
+    /// Encodes a subscription to `w.N.*` for each `N` in `numbers`. None of them matches a
+    /// published message.
     fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
         self.subscribe(
             &numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(),
@@ -207,7 +208,8 @@ pub(crate) trait Protocol {
     /// [`Feature::Binary`].
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
-    /// Returns how messages with `payload` bytes are delimited on a subscriber's connection.
+    /// Returns how messages are delimited on a subscriber's connection, if their payloads are
+    /// `payload_len` bytes long.
     fn framing(&self, channel: &str, payload_len: usize) -> Framing;
 
     /// Returns the payload if `packet` is a message.

@@ -82,7 +82,7 @@ pub(crate) struct AddArgs {
     /// Create the account without a password, for token logins only
     #[arg(long)]
     no_password: bool,
-    /// Grant a permission, such as read=ops.> or read-write=> (repeatable)
+    /// Grant a permission, such as 'read=ops.>', or 'read-write=>' for all channels (repeatable)
     #[arg(long, value_name = "ACCESS=SUBJECT")]
     can: Vec<String>,
 }
@@ -257,8 +257,8 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         out.json(&reply)?;
     } else {
         out.text(
-            "password changed; your other logins were revoked, along with their tokens and \
-             schedules\n",
+            "password changed; your other sessions were logged out, and the tokens and \
+             scheduled messages created from them were deleted\n",
         )?;
     }
     out.flush()
@@ -374,7 +374,7 @@ Examples:
 pub(crate) struct AllowArgs {
     /// Account name, or everyone
     who: String,
-    /// Channel, pattern, service:NAME or person:NAME; > matches all of them
+    /// Channel, pattern, service:NAME or person:NAME; '>' matches every channel, service and user
     subject: String,
     /// read, write, read-write, none, or default to remove the rule
     access: String,
@@ -419,7 +419,7 @@ Subscriptions that are no longer allowed are canceled immediately.")]
 pub(crate) struct DenyArgs {
     /// Account name, or everyone
     who: String,
-    /// Channel, pattern, service:NAME or person:NAME; > matches all of them
+    /// Channel, pattern, service:NAME or person:NAME; '>' matches every channel, service and user
     subject: String,
 }
 

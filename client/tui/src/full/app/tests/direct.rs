@@ -44,7 +44,7 @@ fn direct_conversation_follows_user_across_servers() {
     assert_eq!(
         submitted_lines(&mut app)[0].0,
         "/msg eve@gamma hi",
-        "the conversation's server is added"
+        "@SERVER is appended to the recipient's name"
     );
     app.close_direct("eve");
     assert_eq!(conversation_names(&app), ["(hub)", "ops", "dev"]);
