@@ -81,7 +81,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Token => auth::token,
         Op::Allow => auth::allow,
         Op::Deny => auth::deny,
-        Op::Kick => auth::kick,
+        Op::Kick => clients::kick,
         Op::Ban => auth::ban,
         Op::Unban => auth::unban,
         Op::Drain | Op::Shutdown => server::drain,

@@ -96,3 +96,24 @@ fn resumed_or_restarted_server_applies_missed_acl_changes() {
     let (mut ann, _) = login_with_new_token(&cluster, 2, "ann");
     assert_eq!(ann.call("publish team.x hi").code(), "not-allowed");
 }
+
+#[test]
+fn kick_closes_connections_on_every_server() {
+    let cluster = Cluster::joined(3);
+    let mut admin = cluster.hub(0).operator();
+    for name in ["guest", "guest@beta"] {
+        let mut guest = cluster.named(1, Encoding::Json, "guest");
+        crate::wait_resolvable(&cluster, "guest@beta");
+        admin.call(&format!("kick {name} too loud")).ok();
+        assert!(guest.expect_close("not-allowed").contains("too loud"));
+    }
+
+    deny_anonymous_access(&cluster);
+    let mut connections = [0, 1, 2].map(|index| login_with_new_token(&cluster, index, "ann").0);
+    connections[2].call("name laptop").ok();
+    admin.call("kick ann").ok();
+    for mut ann in connections {
+        ann.expect_close("not-allowed");
+    }
+    assert_eq!(admin.call("kick root").code(), "no-such-client");
+}

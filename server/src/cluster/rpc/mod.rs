@@ -12,7 +12,7 @@ use crate::auth::{AccessControl, Visibility};
 use crate::services::{DATABASE_TIMEOUT, Services};
 use hubbub_hub::dedup::PublishReceipt;
 use hubbub_hub::groups::GroupDefinition;
-use hubbub_hub::{Client, Hub, Principal, Since, Timestamp, TurnContext};
+use hubbub_hub::{Client, CloseReason, Hub, Principal, Since, Timestamp, TurnContext};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
 use hubbub_shared::message::id::MessageId;
@@ -63,6 +63,8 @@ pub(crate) enum PeerRequest {
     },
     /// Delivers a direct message to a client of the server. The response is a [`DirectReceipt`].
     Direct(ForwardedDirect),
+    /// Disconnects clients of the server. The response is the number of closed connections.
+    Kick(Kick),
     /// Lists the services provided on the server.
     Services,
     /// Returns the ID and member count of each consumer group that has members on the server.
@@ -134,6 +136,47 @@ pub(crate) struct DirectReceipt {
     pub welcome: Option<String>,
 }
 
+/// An admin's request to disconnect an account or a client.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Kick {
+    pub name: String,
+    /// Whether `name` is an account name rather than a display name.
+    pub is_account: bool,
+    /// The error message that the clients receive.
+    pub reason: String,
+}
+
+impl Kick {
+    /// Returns the matching connections on this server.
+    pub(crate) fn find(&self, hub: &Hub) -> Vec<Arc<Client>> {
+        if !self.is_account {
+            return hub.clients.find(&self.name);
+        }
+        // An account's connections may use other display names.
+        let mut clients = hub.clients.all();
+        clients.retain(|client| {
+            client
+                .account()
+                .is_some_and(|account| account.eq_ignore_ascii_case(&self.name))
+        });
+        clients
+    }
+
+    /// Closes `clients` with the error `not-allowed`, and returns their number.
+    pub(crate) fn close(
+        &self,
+        clients: &[Arc<Client>],
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> usize {
+        for client in clients {
+            let error = ProtocolError::new(Code::NotAllowed, self.reason.clone());
+            hub.close(client, CloseReason::Error(error), turn);
+        }
+        clients.len()
+    }
+}
+
 impl PeerRequest {
     /// Wraps the request in the caller's ACL filter, so that the peer filters the list before
     /// truncating it.
@@ -150,6 +193,7 @@ impl PeerRequest {
         !matches!(
             self,
             PeerRequest::Direct(_)
+                | PeerRequest::Kick(_)
                 | PeerRequest::Receipts { .. }
                 | PeerRequest::AddGroups(_)
                 | PeerRequest::Sync
@@ -269,6 +313,9 @@ pub(crate) fn dispatch(
                         .and_then(|receipt| to_json(&receipt)),
                 )
             })
+        }
+        PeerRequest::Kick(kick) => {
+            Box::new(move |hub, _, turn| Some(to_json(&kick.close(&kick.find(hub), hub, turn))))
         }
         PeerRequest::Receipts {
             channel,

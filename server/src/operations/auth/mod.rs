@@ -13,18 +13,16 @@ pub(crate) mod passwords;
 use self::commit::{AclContext, commit, commit_then};
 use super::context::task::BlockingTask;
 use super::context::{
-    Call, Caller, Outcome, Result, parse_time, reply_done, run_incrementally, spawn_then,
-    validate_short_text,
+    Call, Caller, Outcome, Result, parse_time, run_incrementally, spawn_then, validate_short_text,
 };
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
 use crate::auth::rules::sort;
 use crate::auth::{
     AclCache, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
 };
-use crate::logging::audit;
 use crate::rt;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, Credential, Principal, Timestamp};
+use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal, Timestamp};
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
@@ -697,55 +695,6 @@ fn build_list(
         .map(to_info)
         .collect();
     Reply::Access(Box::new(reply))
-}
-
-pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        command,
-        turn,
-        ..
-    } = call;
-    let name = command.required("name")?;
-    validate_client_name(&name)?;
-    let reason = validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?;
-
-    let mut clients = server.hub.clients.find(&name);
-    if server.access.is_account(&name) {
-        // An account's connections may use other display names.
-        let belongs_to_account = |client: &Arc<Client>| {
-            client
-                .account()
-                .is_some_and(|account| account.eq_ignore_ascii_case(&name))
-        };
-        clients = server
-            .hub
-            .clients
-            .all()
-            .into_iter()
-            .filter(belongs_to_account)
-            .collect();
-    }
-    if clients.is_empty() {
-        let message =
-            format!("no client named {name} is connected to this server; use clients to list them");
-        return Err(ProtocolError::new(Code::NoSuchClient, message));
-    }
-
-    let reason = if reason.is_empty() {
-        "an admin closed your connection".to_owned()
-    } else {
-        reason
-    };
-    audit::access_changed(call.caller.client()?, &format!("client/{name}"), "kicked");
-    for client in &clients {
-        server.hub.close(
-            client,
-            CloseReason::Error(ProtocolError::new(Code::NotAllowed, reason.clone())),
-            turn,
-        );
-    }
-    reply_done(format!("kicked {name}"))
 }
 
 /// Parses the target of a ban, which is an IP address or an account name.

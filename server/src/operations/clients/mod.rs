@@ -9,8 +9,9 @@ use super::context::{
 };
 
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
-use crate::cluster::rpc::{self, DirectReceipt, ForwardedDirect, PeerRequest};
+use crate::cluster::rpc::{self, DirectReceipt, ForwardedDirect, Kick, PeerRequest};
 use crate::cluster::view::into_remote_servers;
+use crate::logging::audit;
 use crate::services::{GatherTargets, GatheredResponses};
 use hubbub_hub::{Client, Timestamp, TurnContext, check_size, seconds};
 use hubbub_shared::encoding::{DirectRef, Outgoing};
@@ -139,6 +140,11 @@ struct Connections {
     remote: GatherTargets,
 }
 
+fn not_connected(name: &str) -> ProtocolError {
+    let message = format!("no client named {name} is connected; use clients to list them");
+    ProtocolError::new(Code::NoSuchClient, message)
+}
+
 /// Resolves a client name to all connections of its user.
 ///
 /// `bob@alpha` is the user named `bob` on the server `alpha`. A bare `bob` is the user on this
@@ -150,17 +156,13 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         None => (name, None),
     };
     ClientName::parse(bare_name)?;
-    let not_connected = || {
-        let message = format!("no client named {bare_name} is connected; use clients to list them");
-        ProtocolError::new(Code::NoSuchClient, message)
-    };
     let mut local = hub.clients.find(bare_name);
     let mut remote = cluster.locate_client(bare_name);
     let local_owner = local.first().map(|client| cluster.owner(client));
     let is_local = server.is_none_or(|server| server.eq_ignore_ascii_case(&hub.name));
     let owner = match (server, &local_owner) {
         (_, Some(owner)) if is_local => owner.clone(),
-        (Some(_), _) if is_local => return Err(not_connected()),
+        (Some(_), _) if is_local => return Err(not_connected(bare_name)),
         (Some(server), _) => {
             let Some(targets) = cluster.target_by_name(server) else {
                 let message = format!(
@@ -185,7 +187,11 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
             }
         }
         (None, _) => {
-            let first = remote.first().ok_or_else(not_connected)?.owner.clone();
+            let first = remote
+                .first()
+                .ok_or_else(|| not_connected(bare_name))?
+                .owner
+                .clone();
             if remote.iter().any(|location| location.owner != first) {
                 let names: Vec<String> = remote
                     .iter()
@@ -295,6 +301,58 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
             latest.connections = Some(connections).filter(|connections| *connections > 1);
             Ok(Reply::Whoami(Box::new(latest)))
         },
+    )
+}
+
+/// Closes the connections of an account or a client on all servers.
+pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
+    let server = call.server;
+    let qualified_name = call.command.required("name")?;
+    let reason = call.command.text("reason")?.unwrap_or_default();
+    let mut reason = validate_short_text(&reason, "a reason")?;
+    if reason.is_empty() {
+        reason = "an admin closed your connection".to_owned();
+    }
+
+    let name = qualified_name.split('@').next().unwrap_or_default();
+    let kick = Kick {
+        name: name.to_owned(),
+        is_account: server.access.is_account(name),
+        reason,
+    };
+    let (local, remote) = if kick.is_account {
+        (kick.find(&server.hub), server.cluster.all_targets())
+    } else {
+        let connections = resolve_name(&call, &qualified_name)?;
+        (connections.local, connections.remote)
+    };
+    let closed_locally = kick.close(&local, &server.hub, call.turn);
+
+    let (admin, name) = (call.caller.client()?.clone(), kick.name.clone());
+    let finish = move |mut gathered: GatheredResponses<'_>| {
+        let counts = collect_successes(Some(Ok(closed_locally)), &mut gathered)?;
+        let was_connected = counts.iter().any(|closed| *closed > 0);
+        if was_connected {
+            audit::access_changed(&admin, &format!("client/{name}"), "kicked");
+        }
+        if !gathered.missing.is_empty() {
+            let missing = gathered.missing.join(", ");
+            let message =
+                format!("{name} may still be connected to {missing}, which did not respond");
+            return Err(ProtocolError::new(Code::Timeout, message));
+        }
+        if !was_connected {
+            return Err(not_connected(&name));
+        }
+        Ok(Reply::Done(Done {
+            summary: format!("kicked {name}"),
+        }))
+    };
+    scatter_gather(
+        call.into_context(),
+        &PeerRequest::Kick(kick),
+        remote,
+        finish,
     )
 }
 

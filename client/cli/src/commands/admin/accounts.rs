@@ -444,7 +444,7 @@ Examples:
 
 The client can reconnect. Use hubbub ban to prevent that.")]
 pub(crate) struct KickArgs {
-    /// Client name
+    /// Account name, client name, or NAME@SERVER
     #[arg(value_name = "NAME")]
     client: String,
     /// Reason to send to the client
