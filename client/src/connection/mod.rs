@@ -501,7 +501,11 @@ fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Option
     else {
         return false;
     };
-    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
+    let Incoming::Event(Event::Notice(notice)) = incoming else {
+        return false;
+    };
+    notice.code == "access"
+        && notice.group.is_none()
         && options.reconnect
         && !session.hello().restricted
         && session.hello().account.is_none()

@@ -498,6 +498,7 @@ impl Session {
                 code: "rename".into(),
                 message,
                 channel: None,
+                group: None,
                 service: None,
             }));
         }

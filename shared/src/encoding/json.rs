@@ -372,15 +372,17 @@ pub fn push_notice(code: &str, message: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Appends an `access` notice, which reports a revoked permission. `key` is `channel` or `service`,
-/// and `name` is the name of that channel or service.
-pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) {
+/// Appends an `access` notice. `fields` are the keys and values that identify the subscription or
+/// service that has ended.
+pub fn push_revocation(fields: &[(&str, &str)], message: &str, out: &mut Vec<u8>) {
     push_notice("access", message, out);
     out.pop();
-    out.push(b',');
-    push_json_string(key, out);
-    out.push(b':');
-    push_json_string(name, out);
+    for (key, value) in fields {
+        out.push(b',');
+        push_json_string(key, out);
+        out.push(b':');
+        push_json_string(value, out);
+    }
     out.push(b'}');
 }
 

@@ -101,6 +101,13 @@ pub enum Outgoing<'a> {
     Notice(&'a str, &'a str),
     /// A notice that the subscription to this channel or pattern was revoked.
     SubscriptionRevoked(&'a str),
+    /// A notice that a subscription ended because its consumer group was deleted.
+    GroupDeleted {
+        /// The name of the group.
+        group: &'a str,
+        /// The channel or pattern of the subscription.
+        channel: &'a str,
+    },
     /// A notice that the client may no longer provide this service.
     ServiceRevoked(&'a str),
     /// The last event before closing: reason, reconnect delay in milliseconds, and addresses of
@@ -288,6 +295,9 @@ fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
         Outgoing::SubscriptionRevoked(channel) => {
             text::push_notice(&subscription_revoked(channel), out)
         }
+        Outgoing::GroupDeleted { group, channel } => {
+            text::push_notice(&group_deleted(group, channel), out)
+        }
         Outgoing::ServiceRevoked(service) => text::push_notice(&service_revoked(service), out),
         Outgoing::Closing(error, _, _) => text::push_closing(error, out),
         Outgoing::Ping => text::push_notice("ping", out),
@@ -302,6 +312,10 @@ fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
 
 fn subscription_revoked(channel: &str) -> String {
     format!("the subscription to {channel} was revoked")
+}
+
+fn group_deleted(group: &str, channel: &str) -> String {
+    format!("the consumer group {group} on {channel} was deleted")
 }
 
 fn service_revoked(service: &str) -> String {
@@ -320,10 +334,14 @@ fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
         }
         Outgoing::Notice(code, message) => json::push_notice(code, message, out),
         Outgoing::SubscriptionRevoked(channel) => {
-            json::push_revocation("channel", channel, &subscription_revoked(channel), out)
+            json::push_revocation(&[("channel", channel)], &subscription_revoked(channel), out)
+        }
+        Outgoing::GroupDeleted { group, channel } => {
+            let fields = [("channel", *channel), ("group", *group)];
+            json::push_revocation(&fields, &group_deleted(group, channel), out)
         }
         Outgoing::ServiceRevoked(service) => {
-            json::push_revocation("service", service, &service_revoked(service), out)
+            json::push_revocation(&[("service", service)], &service_revoked(service), out)
         }
         Outgoing::Closing(error, retry_ms, alternate_servers) => {
             json::push_closing(error, *retry_ms, alternate_servers, out)

@@ -296,6 +296,10 @@ pub struct Notice {
     /// In an `access` notice, the channel or pattern whose subscription was revoked.
     #[serde(default)]
     pub channel: Option<String>,
+    /// In an `access` notice, the consumer group whose deletion ended the subscription to
+    /// `channel`. `None` if the client lost a permission.
+    #[serde(default)]
+    pub group: Option<String>,
     /// In an `access` notice, the service that the client may no longer provide.
     #[serde(default)]
     pub service: Option<String>,

@@ -119,11 +119,25 @@ fn deleting_group_removes_jobs_and_subscriptions(storage: &Storage) {
     operator.call("publish jobs first").ok();
     operator.call("publish jobs second").ok();
     assert_eq!(worker.event().get("data"), "first");
+    let command = Program::hubbub(
+        &hub,
+        ["sub", "jobs", "--group", "workers", "--exec", "true"],
+    );
+    wait::until("the second worker to join", || {
+        (list_groups(&mut operator)[0]["members"] == 2).then_some(())
+    });
 
     Program::hubbub(&hub, ["groups", "--delete", "workers", "jobs"])
         .finish()
         .ok();
     assert!(worker.event().line.contains("jobs"));
+    let finished = command.finish();
+    assert!(
+        finished
+            .failed(1)
+            .contains("group workers on jobs was deleted"),
+        "{finished:?}"
+    );
     assert_eq!(
         (list_groups(&mut operator), hub.stat("subscriptions")),
         (json!([]), 0)

@@ -221,11 +221,13 @@ impl Groups {
         drop(cache);
 
         let pattern = group.pattern();
+        let notice = Outgoing::GroupDeleted {
+            group: group.name(),
+            channel: pattern.as_str(),
+        };
         for client in group.members() {
             channels.unsubscribe(&client, pattern);
-            turn.write(&client, 0, |out| {
-                client.encode(&Outgoing::SubscriptionRevoked(pattern.as_str()), out)
-            });
+            turn.write(&client, 0, |out| client.encode(&notice, out));
         }
         channels.detach_group(group);
     }
