@@ -4,6 +4,7 @@
 
 pub mod connection_handler;
 pub mod listener;
+pub(crate) mod request_line;
 pub(crate) mod tcp;
 pub(crate) mod tls;
 pub mod websocket;
