@@ -171,6 +171,14 @@ fn required_tls_applies_only_to_remote_clients() {
         "{response:?}"
     );
 
+    let mut http = Socket::connect(addr);
+    http.send("POST /ops HTTP/1.1\r\nHost: hub\r\nContent-Length: 1\r\n\r\nx");
+    let response = http.read_lines_to_end().join("\n");
+    assert!(
+        response.starts_with("HTTP/1.1 400 ") && response.contains("use https://"),
+        "{response}"
+    );
+
     let encrypted = exchange(
         addr,
         session(&self_signed_certificate(&hub), None),

@@ -5,6 +5,7 @@
 
 pub(crate) mod certificates;
 
+use super::request_line::{FirstLine, classify_first_line, rejection_response};
 use super::tcp::Tcp;
 use crate::net::tls::certificates::{FileVersions, LoadedTls, TlsFiles};
 use crate::rt;
@@ -27,6 +28,8 @@ use std::time::Duration;
 /// The content type of a handshake record (RFC 8446 §5.1), which is the first byte of every TLS
 /// connection. No plaintext protocol on the client port starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
+/// The number of bytes that are read from a rejected plaintext client to recognize its protocol.
+const MAX_REJECTED_BYTES: usize = 8 << 10;
 /// Bytes per read, the same as for plaintext connections.
 const READ_SIZE: usize = 64 << 10;
 /// Maximum ciphertext buffered per connection, in bytes. It does not count toward the limit of the
@@ -163,24 +166,36 @@ impl MaybeTlsStream {
 
         let _ = self.session.set(None);
         if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
-            let local_addr = self
-                .tcp
-                .local_addr()
-                .map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
-            let message = format!(
-                "this server requires TLS for remote clients; connect with hubbub --server \
-                 tls://{local_addr}"
-            );
-            let mut line = Vec::new();
-            (format::BEFORE_HANDSHAKE.encode_output)(
-                &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
-                &mut line,
-            );
-            let _ = self.tcp.try_write(&[IoSlice::new(&line)]);
+            self.reject_plaintext();
             // `classify_read_error` reports this error kind as "not encrypted".
             return Err(ErrorKind::PermissionDenied.into());
         }
         Ok(())
+    }
+
+    /// Sends a plaintext client an error that explains how to connect with TLS. An HTTP client
+    /// receives an HTTP response, and any other client a line of the text protocol.
+    fn reject_plaintext(&self) {
+        let mut request = Vec::with_capacity(MAX_REJECTED_BYTES);
+        let _ = self.tcp.try_read(&mut request);
+
+        let explanation = "this server requires TLS for remote clients";
+        let mut response = Vec::new();
+        if classify_first_line(&request) == FirstLine::Http {
+            let text = format!("{explanation}; use https:// instead of http://\n");
+            response = rejection_response(&request, &text).into();
+        } else {
+            let local_addr = self
+                .tcp
+                .local_addr()
+                .map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
+            let message = format!("{explanation}; connect with hubbub --server tls://{local_addr}");
+            (format::BEFORE_HANDSHAKE.encode_output)(
+                &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
+                &mut response,
+            );
+        }
+        let _ = self.tcp.try_write(&[IoSlice::new(&response)]);
     }
 }
 
