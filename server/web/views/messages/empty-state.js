@@ -53,8 +53,9 @@ function renderExample(program, command, ...hint) {
  * from the user's machine.
  * @param {string} channel
  * @param {string} port The port of the hub's text protocol.
+ * @param {string} [account] The account that the commands must authenticate as, if any.
  */
-function renderExamples(channel, port) {
+function renderExamples(channel, port, account) {
   const { hostname, host, origin, protocol } = location;
   const isPlainHttp = protocol === "http:";
   const isLoopback = /^(localhost|127\.0\.0\.1|\[::1\])$/.test(hostname);
@@ -63,9 +64,20 @@ function renderExamples(channel, port) {
   const publishCommand = `hubbub ${serverOption}pub ${shellQuote(channel)}`;
   const url = `${isPlainHttp ? host : origin}/${channel.replace(/[ %/]/g, encodeURIComponent)}`;
 
+  const authorization = account ? '-H "Authorization: Bearer $TOKEN" ' : "";
+  const tokenHint = [
+    "Set ",
+    code("TOKEN"),
+    " to a token from ",
+    code(`/token create ${account}`),
+    ". ",
+  ];
+  const loginHint = ["Run ", code(`hubbub login ${shellQuote(origin)}`), " first. "];
+
   const curl = renderExample(
     "curl",
-    `curl -d "Hello from curl" ${shellQuote(url)}`,
+    `curl ${authorization}-d "Hello from curl" ${shellQuote(url)}`,
+    ...(account ? tokenHint : []),
     "Add ",
     code('-H "Priority: high"'),
     " to highlight the message, or ",
@@ -84,10 +96,11 @@ function renderExamples(channel, port) {
   const cli = renderExample(
     "hubbub",
     `${publishCommand} "Hello from a script"`,
+    ...(account ? loginHint : []),
     "To publish a program's output, use a pipe: ",
     code(`make | ${publishCommand}`),
   );
-  return isPlainHttp ? [curl, netcat, cli] : [curl, cli];
+  return isPlainHttp && !account ? [curl, netcat, cli] : [curl, cli];
 }
 
 /** @param {readonly Readonly<ChannelInfo>[]} channels */
@@ -108,7 +121,7 @@ function renderChannelList(channels) {
 }
 
 /** @param {ReadonlyState} state */
-export function renderEmptyState({ current, serverAddresses, availableChannels }) {
+export function renderEmptyState({ current, serverAddresses, availableChannels, user }) {
   if (current.error || !serverAddresses) return [];
   if (!current.key) {
     const hint = "You can join more later with the + button in the sidebar.";
@@ -116,6 +129,7 @@ export function renderEmptyState({ current, serverAddresses, availableChannels }
   }
 
   const name = nameOf(current.key);
+  const port = serverAddresses[0]?.split(":").at(-1) ?? DEFAULT_PORT;
   switch (kindOf(current.key)) {
     case "direct":
       return [renderIntro("No messages yet", `Messages that you send here go only to ${name}.`)];
@@ -129,7 +143,7 @@ export function renderEmptyState({ current, serverAddresses, availableChannels }
           "Send your first message",
           `You are subscribed to ${name}. Publish from a terminal, and the message appears here.`,
         ),
-        ...renderExamples(name, serverAddresses[0]?.split(":").at(-1) ?? DEFAULT_PORT),
+        ...renderExamples(name, port, user.account),
         el("li", { class: "divider new" }, el("span", {}, "Waiting for messages")),
       ];
   }
