@@ -4,7 +4,7 @@
 /** @import { Composer } from "../composer/composer.js" */
 
 import { el, icon, linkButton } from "../../lib/dom.js";
-import { formatTime } from "../../lib/format.js";
+import { formatDate, formatTime } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 
@@ -74,12 +74,14 @@ export class ScheduledRows {
       linkButton("Cancel", cancel),
     );
     const preview = singleLine(sanitize(message).data, MAX_PREVIEW_LENGTH);
+    const date = formatDate(message.at);
+    const day = date !== formatDate(Date.now()) && ` (${date})`;
     return el(
       "li",
       { class: "message scheduled", tabindex: -1 },
       el("span", { class: "sender" }, message.from),
       icon("clock", "Scheduled", "status-icon"),
-      el("div", { class: "content" }, preview, this.#canEdit(message) && buttons),
+      el("div", { class: "content" }, preview, day, this.#canEdit(message) && buttons),
       el("time", { datetime: message.at }, formatTime(message.at)),
     );
   }
