@@ -146,7 +146,11 @@ fn single_results_are_printed_as_lines() {
     );
     assert_eq!(
         hubbub(&hub, ["create", "alerts", "keep=1d", "what", "broke"]).ok(),
-        "created alerts\n"
+        "alerts is durable, with the retention 1d\n"
+    );
+    assert_eq!(
+        hubbub(&hub, ["create", "alerts", "--keep", "2d"]).ok(),
+        "alerts is durable, with the retention 2d\n"
     );
     assert!(
         hubbub(&hub, ["topic", "alerts"])

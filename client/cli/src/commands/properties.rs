@@ -111,18 +111,20 @@ pub(crate) async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure
 Examples:
   hubbub create ops
   hubbub create ops 'Builds and deployments'
-  hubbub create alerts keep=30d     (durable, with 30 days of retention)")]
+  hubbub create alerts --keep 30d   (durable, with 30 days of retention)")]
 pub(crate) struct CreateArgs {
     /// Channel name
     channel: String,
-    /// Channel topic, optionally preceded by keep=TIME to set the retention
+    /// Make the channel durable with this retention, such as 30d; none removes the setting
+    #[arg(long, value_name = "RETENTION")]
+    keep: Option<String>,
+    /// Channel topic, optionally preceded by keep=RETENTION, which is the same as --keep
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     topic: Vec<String>,
 }
 
 /// Runs `hubbub create`.
 pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
-    let confirmation = format!("created {}\n", escape_text(&args.channel));
     // A leading `keep=TIME` sets the retention, as in the `create` command of the hub's text
     // protocol.
     let keep = args
@@ -134,9 +136,21 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         "topic",
         &args.topic[usize::from(keep.is_some())..],
     );
+    let keep = keep.or(args.keep.as_deref());
     if let Some(keep) = keep {
         params["keep"] = json!(keep);
     }
+
+    // The channel may have existed already, so a change of its retention is confirmed instead.
+    let channel = escape_text(&args.channel);
+    let confirmation = match keep {
+        None => format!("created {channel}\n"),
+        Some("none") => format!("{channel} has no retention setting of its own\n"),
+        Some(keep) => format!(
+            "{channel} is durable, with the retention {}\n",
+            escape_text(keep)
+        ),
+    };
     globals
         .run_command("create", params, |_: &Value, out| out.text(&confirmation))
         .await
