@@ -397,7 +397,7 @@ fn status_and_shutdown_find_server_with_custom_data_directory() {
         "{text}"
     );
     assert!(
-        text.contains(&format!("peers     {}\n", server.addr("peer_addr"))),
+        text.contains(&format!("peer port {}\n", server.addr("peer_addr"))),
         "{text}"
     );
 

@@ -78,7 +78,7 @@ pub(crate) enum Command {
     Channels(lists::ChannelsArgs),
     /// List services
     Services(lists::ServicesArgs),
-    /// List and manage consumer groups
+    /// List and manage work queues (consumer groups with acknowledgment)
     Groups(lists::GroupsArgs),
     /// List the servers in the cluster
     Servers(lists::ServersArgs),

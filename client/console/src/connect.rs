@@ -230,7 +230,7 @@ impl Globals {
         };
 
         let hint = match reason {
-            DenialReason::InvalidToken if self.token.is_some() => {
+            DenialReason::InvalidToken | DenialReason::AdminRequired if self.token.is_some() => {
                 "the token was set by --token or HUBBUB_TOKEN".to_owned()
             }
             DenialReason::InvalidToken => {
@@ -240,12 +240,11 @@ impl Globals {
                 )
             }
             DenialReason::AdminRequired
-                if self.token.is_none()
-                    && self.login_token().is_ok_and(|saved| saved.is_some()) =>
+                if self.login_token().is_ok_and(|saved| saved.is_some()) =>
             {
                 format!(
-                    "you are not logged in as an admin; if you run the server, pass its \
-                     --data-dir or run hubbub logout{server}"
+                    "you are not logged in as an admin; log in as one with hubbub login{server}, \
+                     or, on the server's machine, pass its --data-dir or run hubbub logout{server}"
                 )
             }
             DenialReason::LoginRequired | DenialReason::AdminRequired => {

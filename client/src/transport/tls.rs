@@ -92,7 +92,10 @@ impl TlsSettings {
 }
 
 fn bad_argument(error: rustls::Error) -> Error {
-    Error::BadArgument(format!("invalid client certificate: {error}"))
+    Error::BadArgument(format!(
+        "invalid client certificate: expected an X.509 version 3 certificate that matches the key \
+         ({error})"
+    ))
 }
 
 /// Process-wide TLS state.

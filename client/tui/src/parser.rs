@@ -222,7 +222,8 @@ fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, Proto
     match context.target {
         Some(target) => send_action(target, text),
         None => {
-            let message = "no recipient: use /join CHANNEL or /query NAME first";
+            let message = "no recipient: switch to a channel with /join CHANNEL, or to a user with \
+                           /query NAME";
             Err(ProtocolError::new(Code::NotSubscribed, message))
         }
     }

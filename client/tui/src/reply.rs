@@ -56,7 +56,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Reverse | Op::Welcome => {
             match serde_json::from_str::<hubbub_client::reply::TextReply>(raw)? {
                 reply if command.op == Op::Welcome && reply.text.is_empty() => {
-                    return done("no welcome is set".into());
+                    return done("no welcome message is set".into());
                 }
                 reply => Reply::Text(reply),
             }

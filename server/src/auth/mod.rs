@@ -576,7 +576,7 @@ impl AccessControl {
         let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
-            return (false, "no rule allows it".to_owned());
+            return (false, "no rule matches".to_owned());
         };
 
         let is_own = cache

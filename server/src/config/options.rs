@@ -118,7 +118,7 @@ options! {
     "files" "BYTES" ["1GiB"]
         "Total size of attachments in the database. A user's oldest attachments are evicted \
          first; 0 disables attachments";
-    "tls" "WORDS" ["none"] (many)
+    "tls" "SETTINGS" ["none"] (many)
         "Comma-separated TLS settings: 'self-signed' generates a certificate in the data \
          directory; 'required' rejects unencrypted clients from other machines; 'nats-first' \
          expects NATS clients to begin with the TLS handshake";

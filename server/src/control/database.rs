@@ -3,7 +3,7 @@
 
 use super::find::{IN_MEMORY_ERROR, database_dir};
 use crate::config::{ServerSelector, StoreConfig};
-use crate::files::data_dir::{Location, Marker, has_own_database};
+use crate::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
 use anyhow::{Context, bail};
 use hubbub_hub::Timestamp;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
@@ -92,8 +92,8 @@ pub fn backup(
         .len();
     writeln!(
         out,
-        "copied the database of {} to {} ({bytes} bytes)",
-        db_dir.display(),
+        "copied {} to {} ({bytes} bytes)",
+        db_dir.join(SQLITE_FILE).display(),
         destination.display()
     )?;
     Ok(EXIT_SUCCESS)

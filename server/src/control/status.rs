@@ -153,7 +153,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
             info.client_addr
         );
         if let Some(peer_addr) = info.peer_addr {
-            text += &format!("peers     {peer_addr}\n");
+            text += &format!("peer port {peer_addr}\n");
         }
         if let Some(database) = &info.database {
             text += &format!("database  {}\n", escape_text(database));

@@ -112,10 +112,7 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     let text = call.command.required("session_id")?;
-    let not_found = ProtocolError::bad_argument(format!(
-        "session {} does not exist; use sessions to list them",
-        quote(&text)
-    ));
+    let not_found = ProtocolError::bad_argument(format!("session {} does not exist", quote(&text)));
     let Ok(id) = text.parse() else {
         return Err(not_found);
     };

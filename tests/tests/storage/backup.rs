@@ -31,10 +31,7 @@ fn backup_of_running_hub_can_be_restored() {
     bob.call("schedule ops 1h later").ok();
     let copy = dir.path().join("copy.db");
     let first = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);
-    assert!(
-        first.ok().starts_with("copied the database of "),
-        "{first:?}"
-    );
+    assert!(first.ok().contains("hubbub.db to "), "{first:?}");
     assert_eq!(
         fs::metadata(&copy).unwrap().permissions().mode() & 0o777,
         0o600

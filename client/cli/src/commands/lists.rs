@@ -253,7 +253,7 @@ pub(crate) async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), F
         .await
 }
 
-/// List and manage consumer groups
+/// List and manage work queues (consumer groups with acknowledgment)
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -292,7 +292,7 @@ pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), 
             "welcome",
             params,
             |reply: &TextReply, out| match reply.text.as_str() {
-                "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),
+                "" => out.text(&format!("{}\n", out.style.dim("no welcome message is set"))),
                 text => out.text(&format!("{}\n", escape_text(text))),
             },
         )

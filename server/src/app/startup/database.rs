@@ -295,7 +295,7 @@ pub(crate) fn with_recovery_hint(
         (None, ErrorKind::Corrupt | ErrorKind::Other) => anyhow!(
             "cannot open the database: {error}. To restore a backup, move {file}* to another \
              directory and copy the backup to {file}. To start an empty hub without accounts \
-             instead, move those files, including the .lock file, and delete {marker}. To recover \
+             instead, move any files that match {file}* and delete {marker}. To recover \
              without a backup, see docs/guides/retention.md"
         ),
         (None, _) => anyhow!("cannot open the database: {error}"),

@@ -441,6 +441,6 @@ fn no_such_client(hub: &Hub, name: &str) -> ProtocolError {
     let server = &hub.name;
     ProtocolError::new(
         Code::NoSuchClient,
-        format!("no client named {name} is connected to {server}; use clients to list them"),
+        format!("no client named {name} is connected to {server}"),
     )
 }

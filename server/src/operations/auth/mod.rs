@@ -151,7 +151,7 @@ fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
         ProtocolError::new(
             Code::NoSuchClient,
             format!(
-                "account {} does not exist; use access to list accounts",
+                "account {} does not exist; the access command lists accounts",
                 quote(name)
             ),
         )
@@ -479,7 +479,7 @@ fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
         move |context| {
             let not_found = || {
                 ProtocolError::bad_argument(format!(
-                    "token {} does not exist; use access to list tokens",
+                    "token {} does not exist; the access command lists tokens",
                     quote(&id)
                 ))
             };

@@ -141,7 +141,7 @@ struct Connections {
 }
 
 fn not_connected(name: &str) -> ProtocolError {
-    let message = format!("no client named {name} is connected; use clients to list them");
+    let message = format!("no client named {name} is connected; the clients command lists them");
     ProtocolError::new(Code::NoSuchClient, message)
 }
 
@@ -166,7 +166,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         (Some(server), _) => {
             let Some(targets) = cluster.target_by_name(server) else {
                 let message = format!(
-                    "server {} is not connected; use servers to list the connected ones",
+                    "server {} is not connected; the servers command lists them",
                     quote(server)
                 );
                 return Err(ProtocolError::new(Code::NoSuchClient, message));
@@ -534,7 +534,7 @@ pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
     let reply = |text: String| {
         if text.is_empty() && uses_text_protocol {
             return Reply::Done(Done {
-                summary: "no welcome is set".to_owned(),
+                summary: "no welcome message is set".to_owned(),
             });
         }
         Reply::Text(TextReply { text })

@@ -647,7 +647,7 @@ pub(super) fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<
 /// Returns the error for a channel that exists on no server.
 pub(super) fn no_such_channel(name: &str) -> ProtocolError {
     let message = format!(
-        "channel {} does not exist; create it with subscribe or create",
+        "channel {} does not exist; the channels command lists them",
         quote(name)
     );
     ProtocolError::new(Code::NoSuchChannel, message)

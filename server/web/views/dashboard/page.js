@@ -20,20 +20,20 @@ import {
 const CURRENT_SECTION_OFFSET_PX = 80;
 
 /**
- * Renders a summary such as "1,284 clients on 3 servers. 2,310 messages per second."
+ * Renders a summary such as "1,284 connections on 3 servers. 2,310 messages per second."
  * @param {Data} data
  */
 function renderSummary({ servers, channels, outboundRate }) {
   /** @param {number} value */
   const figure = (value) => el("b", {}, formatNumber(Math.round(value)));
-  const clientCount = servers.reduce((sum, { clients }) => sum + clients, 0);
+  const connectionCount = servers.reduce((sum, { clients }) => sum + clients, 0);
   const inboundRate = channels.reduce((sum, { rate }) => sum + rate, 0);
   const isSingleServer = servers.length === 1;
   return el(
     "span",
     {},
-    figure(clientCount),
-    clientCount === 1 ? " client on " : " clients on ",
+    figure(connectionCount),
+    connectionCount === 1 ? " connection on " : " connections on ",
     figure(servers.length),
     isSingleServer ? " server. " : " servers. ",
     figure(inboundRate),

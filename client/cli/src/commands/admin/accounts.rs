@@ -214,7 +214,11 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         ("password", password),
     ]);
     globals
-        .run_admin_command("account", params, &format!("changed {}", args.account))
+        .run_admin_command(
+            "account",
+            params,
+            &format!("updated the account {}", args.account),
+        )
         .await
 }
 
@@ -415,7 +419,8 @@ Examples:
   hubbub deny everyone 'team.private.>'
   hubbub deny bob service:deploy
 
-Subscriptions that are no longer allowed are canceled immediately.")]
+An account's own rules take precedence over the rules for everyone. Subscriptions that are no \
+longer allowed are canceled immediately.")]
 pub(crate) struct DenyArgs {
     /// Account name, or everyone
     who: String,
@@ -481,7 +486,11 @@ pub(crate) struct BanArgs {
 
 /// Runs `hubbub ban`.
 pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
-    let message = format!("banned {}", args.target);
+    let end = args.until.as_ref().map_or_else(
+        || "permanently".to_owned(),
+        |time| format!("(expiry: {time})"),
+    );
+    let message = format!("banned {} {end}", args.target);
     let params = command_params([
         ("whom", Some(args.target)),
         ("for", args.until),

@@ -45,7 +45,7 @@ Examples:
   hubbub pub ops standup --at 9:30
   hubbub pub ops 'no backup' --in 25h --schedule-key backup     (reschedules)
   hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
-  tail -f app.log | hubbub -t 1d pub logs.app -     (waits a day for a hub)
+  tail -f app.log | hubbub -t 1d pub logs.app -     (retries for up to a day)
   git log -1 | hubbub pub commits     (all of standard input as one message)";
 
 /// Publish a message, or each line of standard input

@@ -50,7 +50,7 @@ Examples:
   hubbub sub ops --since 2h
   hubbub sub 'alerts.>' --resume mailer --exec './mail.sh'
 
-In a pattern, * matches one token and > matches all remaining tokens. Messages go to standard output and \
+In a pattern, * matches one dot-separated part of a name and > matches the rest. Messages go to standard output and \
 everything else to standard error. With --json, notices of possible message loss (gap, disconnected, reconnected) \
 also go to standard output; filter them out with jq 'select(.event == \"message\")'. After --timeout, the command \
 exits with 4 unless it has received --count messages.
@@ -473,11 +473,16 @@ async fn execute(
 
 /// Runs the command for a message. If the message is a job, then sends an ack or a nack.
 async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
-    let label = format!("{} {}", message.channel, message.seq);
     if message.delivery.is_none() {
+        let label = format!("message {} on {}", message.seq, message.channel);
         run_command(command, message, format, &label).await;
         return;
     }
+
+    let label = format!(
+        "job {} on {}, attempt {}",
+        message.seq, message.channel, message.attempt
+    );
     let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
     let succeeded = loop {
         futures::select_biased! {
