@@ -61,6 +61,7 @@ pub struct Done {
 /// The description of a command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "HelpRow"))]
 pub struct CommandHelp {
     /// The command's name.
     pub name: String,

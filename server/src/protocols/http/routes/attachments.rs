@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 
 /// The response to an upload.
 #[derive(serde::Serialize, schemars::JsonSchema)]
+#[schemars(rename = "Uploaded")]
 pub(crate) struct UploadResponse {
     /// The stored file. To attach it to a message, set the `attachment` header to this object as
     /// JSON.
