@@ -111,6 +111,7 @@ fn invalid_datagrams_are_ignored() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(cluster.hub(0).peer_addr()).unwrap();
 
+    let start = Instant::now();
     for n in 0..PACKETS {
         let length = match n % 10 {
             0 => 0,
@@ -139,7 +140,11 @@ fn invalid_datagrams_are_ignored() {
         .log()
         .matches("cannot decrypt a packet")
         .count();
-    assert_eq!(warnings, 1, "the warning should be rate-limited");
+    let minutes = start.elapsed().as_secs() as usize / 60;
+    assert!(
+        (1..=1 + minutes).contains(&warnings),
+        "expected one warning per minute, got {warnings}"
+    );
     cluster.wait_joined();
     watcher.assert_no_events();
 }
