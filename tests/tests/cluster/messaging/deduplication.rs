@@ -11,6 +11,9 @@ use std::time::Duration;
 
 #[test]
 fn lines_arrive_once_and_in_order_while_each_server_restarts() {
+    /// The most lines that may be unread, so that the reader is never closed as a slow consumer.
+    const WINDOW: u64 = 10_000;
+
     let mut cluster = Cluster::joined(3);
     let mut reader = cluster.client(2, Encoding::Json);
     reader.call("subscribe logs").ok();
@@ -28,6 +31,9 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
                     break;
                 }
                 written.store(number, Ordering::Release);
+                wait::until("the reader to catch up", || {
+                    (number < read.load(Ordering::Acquire) + WINDOW).then_some(())
+                });
                 // Write slowly enough for the servers to keep up, but fast enough that some lines
                 // are always in flight.
                 if number % 10 == 0 {
