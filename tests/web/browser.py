@@ -61,7 +61,7 @@ class User:
         self.page.add_init_script(NETWORK_CONTROL)
         self.page.goto(f"{HUB}/{CHANNEL}")
         self.composer = self.page.locator("textarea")
-        self.messages = self.page.locator(".message-list .message")
+        self.messages = self.page.locator(".log .message")
 
     def on_console(self, message):
         if message.type == "error" and "closed before the connection is established" not in message.text:
@@ -278,10 +278,10 @@ def long_conversation_is_virtualized(ann, bob):
     }"""
     ann.page.evaluate(script, CHANNEL)
     bob.expect_message("number 3000")
-    assert bob.page.locator(".message-list li").count() < 500, "the list is not virtualized"
+    assert bob.page.locator(".log li").count() < 500, "the list is not virtualized"
     for _ in range(20):
         # Scrolls by script, because Chromium can take seconds per mouse wheel event.
-        bob.page.locator(".message-list").evaluate("(list) => list.scrollBy(0, -1500)")
+        bob.page.locator(".log").evaluate("(list) => list.scrollBy(0, -1500)")
         bob.page.wait_for_timeout(30)
     expect(bob.page.locator(".jump-to-latest")).to_be_visible()
     bob.page.locator(".jump-to-latest").click()
@@ -318,7 +318,7 @@ def new_user_picks_channel(ann, bob):
     page = context.new_page()
     page.goto(HUB)
     page.get_by_role("link", name=CHANNEL).click()
-    expect(page.locator(".message-list .message").last).to_be_visible()
+    expect(page.locator(".log .message").last).to_be_visible()
     expect(page.locator(".navigation a")).to_have_text([CHANNEL])
     context.close()
 

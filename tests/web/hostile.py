@@ -59,7 +59,7 @@ def wait_until_rendered(page):
     expect(page.locator(".session .online")).to_be_attached()
     marker = uuid.uuid4().hex
     publish(page, marker)
-    expect(page.locator(".message-list").get_by_text(marker)).to_be_in_viewport()
+    expect(page.locator(".log").get_by_text(marker)).to_be_in_viewport()
 
 
 def deploy_history():
@@ -88,8 +88,8 @@ def malformed_messages_are_rendered(page):
     wait_until_rendered(page)
     page.locator("textarea").fill("/history")
     page.locator("textarea").press("Enter")
-    expect(page.locator(".message-list table")).to_contain_text("9999-99-99T9Z")
-    expect(page.locator(".message-list .error")).to_have_count(0)
+    expect(page.locator(".log table")).to_contain_text("9999-99-99T9Z")
+    expect(page.locator(".log .error")).to_have_count(0)
 
 
 def rendering_failure_affects_one_message(page):
@@ -97,7 +97,7 @@ def rendering_failure_affects_one_message(page):
     page.evaluate("() => { HTMLQuoteElement.prototype.append = null; }")
     publish(page, "> quote", content_type="text/markdown")
     wait_until_rendered(page)
-    expect(page.locator(".message-list .error")).to_have_count(1)
+    expect(page.locator(".log .error")).to_have_count(1)
 
 
 def rendered_size_is_bounded(page):
@@ -111,12 +111,12 @@ def rendered_size_is_bounded(page):
     publish(page, f"[{HUB}](http://evil.example)", content_type="text/markdown", actions=[{"action": "copy", "label": "W" * 900}])
     wait_until_rendered(page)
     screenshot(page, "bounded")
-    assert page.locator(".message-list").evaluate("(list) => list.scrollHeight < 3000 && list.scrollWidth <= list.clientWidth")
+    assert page.locator(".log").evaluate("(list) => list.scrollHeight < 3000 && list.scrollWidth <= list.clientWidth")
     assert "\u202e" not in page.inner_text("body")
     for expanded in (1, 2):
         page.get_by_role("button", name="Show more").first.click()
         expect(page.get_by_role("button", name="Show less")).to_have_count(expanded)
-    assert page.locator(".message-list *").count() < 1500
+    assert page.locator(".log *").count() < 1500
 
 
 def only_uploaded_images_load_automatically(page):
@@ -174,7 +174,7 @@ def action_buttons_require_confirmation(page):
     page.get_by_role("button", name="Dismiss").click()
     dialog.get_by_role("button", name="Send").click()
     expect(page.locator(".actions output")).to_have_text("Done")
-    expect(page.locator(".message-list")).to_contain_text("ship it")
+    expect(page.locator(".log")).to_contain_text("ship it")
     assert len(posts) == 1
 
 

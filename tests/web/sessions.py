@@ -30,7 +30,7 @@ def submit(field, text):
 def expect_delivery(page):
     marker = uuid.uuid4().hex
     command("publish", channel="ops", data=marker)
-    expect(page.locator(".message-list").get_by_text(marker)).to_be_visible()
+    expect(page.locator(".log").get_by_text(marker)).to_be_visible()
     # Messages are rendered before the page is online, but the composer rejects commands until then.
     expect(page.locator(".session .online")).to_be_attached()
 

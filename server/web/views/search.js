@@ -31,7 +31,7 @@ export class SearchBar {
         composer.focus();
       } else if (event.key === "Enter" || event.key === "ArrowUp") {
         event.preventDefault();
-        $$(".message-list .message").at(-1)?.focus();
+        $$(".log .message").at(-1)?.focus();
       }
     };
   }

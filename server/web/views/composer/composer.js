@@ -178,7 +178,7 @@ export class Composer {
     }
     // The form's own listener closes the options.
     if (this.#options.isOpen) return false;
-    $$(".message-list .message").at(-1)?.focus();
+    $$(".log .message").at(-1)?.focus();
     return true;
   }
 

@@ -34,8 +34,8 @@ export class MessageList {
   #composer;
   #onSelectResult;
   #scheduledRows;
-  #container = $(".message-list");
-  #list = $(".message-list > ol");
+  #container = $(".log");
+  #list = $(".log > ol");
   #jumpButton = $(".jump-to-latest");
 
   /** @type {object | undefined} The conversation or search that the window belongs to. */
@@ -313,7 +313,7 @@ export class MessageList {
    * @param {KeyboardEvent} event
    */
   #onKeyDown(event) {
-    const rows = $$(".message-list .message");
+    const rows = $$(".log .message");
     const index = rows.findIndex((row) => row.contains(document.activeElement));
     const row = rows[index];
     const isRowFocused = row === document.activeElement;
