@@ -146,7 +146,6 @@ impl App {
         }
     }
 
-    #[rustfmt::skip]
     fn perform(&mut self, action: KeyAction, key: &KeyEvent) {
         match action {
             KeyAction::Help => self.mode = Mode::Help(0),
@@ -163,8 +162,8 @@ impl App {
             KeyAction::ScrollToNewest => self.active_mut().scroll_to_newest(),
             KeyAction::ToggleMemberList => self.show_members = !self.show_members,
             KeyAction::ToggleConversationList => {
- self.show_conversation_list = !self.show_conversation_list;
-}
+                self.show_conversation_list = !self.show_conversation_list;
+            }
             KeyAction::Search => self.start_search(),
             KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.exit_copy_mode(),
             KeyAction::CopyMode => self.enter_copy_mode(),
@@ -192,20 +191,30 @@ impl App {
             KeyAction::WordRight => self.move_cursor(CursorMove::WordForward),
             KeyAction::LineStart => self.move_cursor(CursorMove::Head),
             KeyAction::LineEnd => self.handle_line_end_key(key),
-            KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
+            KeyAction::DeleteBack => {
+                self.active_mut().draft.editor_mut().delete_char();
+            }
             // As in a shell, Ctrl-D on an empty line means end of input.
             KeyAction::DeleteForward
                 if self.active().draft.is_empty() && key.code != KeyCode::Delete =>
             {
                 self.interrupt()
             }
-            KeyAction::DeleteForward => { self.active_mut().draft.editor_mut().delete_next_char(); }
-            KeyAction::DeleteWord => { self.active_mut().draft.editor_mut().delete_word(); }
+            KeyAction::DeleteForward => {
+                self.active_mut().draft.editor_mut().delete_next_char();
+            }
+            KeyAction::DeleteWord => {
+                self.active_mut().draft.editor_mut().delete_word();
+            }
             KeyAction::DeleteToStart => {
                 self.active_mut().draft.editor_mut().delete_line_by_head();
             }
-            KeyAction::DeleteToEnd => { self.active_mut().draft.editor_mut().delete_line_by_end(); }
-            KeyAction::Undo => { self.active_mut().draft.editor_mut().undo(); }
+            KeyAction::DeleteToEnd => {
+                self.active_mut().draft.editor_mut().delete_line_by_end();
+            }
+            KeyAction::Undo => {
+                self.active_mut().draft.editor_mut().undo();
+            }
             KeyAction::Cancel => self.flash = None,
 
             KeyAction::ListUp => self.move_list_selection(false),
@@ -217,7 +226,9 @@ impl App {
 
             KeyAction::SearchOlder => self.find_next(true),
             KeyAction::SearchNewer => self.find_next(false),
-            KeyAction::SearchErase => self.edit_search(|text| { text.pop(); }),
+            KeyAction::SearchErase => self.edit_search(|text| {
+                text.pop();
+            }),
             KeyAction::SearchEraseAll => self.edit_search(String::clear),
             KeyAction::SearchClose => self.mode = Mode::Typing,
 
