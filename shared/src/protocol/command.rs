@@ -289,7 +289,7 @@ commands! {
         [req("who", Word), req("subject", Word), req("access", Word)] Admin;
     Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none"
         [req("who", Word), req("subject", Word)] Admin;
-    Kick "kick" [] "NAME [REASON…]" "disconnect a client"
+    Kick "kick" [] "NAME [REASON…]" "disconnect a client on all servers, or with NAME@SERVER on one"
         [req("name", Word), opt("reason", RestOfLine)] Admin;
     Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
         [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;

@@ -111,9 +111,16 @@ fn kick_closes_connections_on_every_server() {
     deny_anonymous_access(&cluster);
     let mut connections = [0, 1, 2].map(|index| login_with_new_token(&cluster, index, "ann").0);
     connections[2].call("name laptop").ok();
+    assert_eq!(admin.call("kick ann@nowhere").code(), "no-such-client");
+    admin.call("kick ann@beta").ok();
+    connections[1].expect_close("not-allowed");
+    for index in [0, 2] {
+        connections[index].call("ping").ok();
+    }
+
     admin.call("kick ann").ok();
-    for mut ann in connections {
-        ann.expect_close("not-allowed");
+    for index in [0, 2] {
+        connections[index].expect_close("not-allowed");
     }
     assert_eq!(admin.call("kick root").code(), "no-such-client");
 }

@@ -140,6 +140,17 @@ struct Connections {
     remote: GatherTargets,
 }
 
+/// Returns the peer called `name` as the target of a request. Fails if it is not connected.
+fn peer_by_name(server: &Server, name: &str) -> Result<GatherTargets> {
+    server.cluster.target_by_name(name).ok_or_else(|| {
+        let message = format!(
+            "server {} is not connected; the servers command lists them",
+            quote(name)
+        );
+        ProtocolError::new(Code::NoSuchClient, message)
+    })
+}
+
 fn not_connected(name: &str) -> ProtocolError {
     let message = format!("no client named {name} is connected; the clients command lists them");
     ProtocolError::new(Code::NoSuchClient, message)
@@ -164,13 +175,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         (_, Some(owner)) if is_local => owner.clone(),
         (Some(_), _) if is_local => return Err(not_connected(bare_name)),
         (Some(server), _) => {
-            let Some(targets) = cluster.target_by_name(server) else {
-                let message = format!(
-                    "server {} is not connected; the servers command lists them",
-                    quote(server)
-                );
-                return Err(ProtocolError::new(Code::NoSuchClient, message));
-            };
+            let targets = peer_by_name(call.server, server)?;
             match remote
                 .iter()
                 .find(|location| location.server.eq_ignore_ascii_case(server))
@@ -304,7 +309,8 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
     )
 }
 
-/// Closes the connections of an account or a client on all servers.
+/// Closes the connections of an account or a client on all servers, or, for `NAME@SERVER`, on that
+/// server only.
 pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     let server = call.server;
     let qualified_name = call.command.required("name")?;
@@ -314,17 +320,27 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         reason = "an admin closed your connection".to_owned();
     }
 
-    let name = qualified_name.split('@').next().unwrap_or_default();
+    let (name, server_name) = match qualified_name.split_once('@') {
+        Some((name, server_name)) => (name, Some(server_name)),
+        None => (&*qualified_name, None),
+    };
+    ClientName::parse(name)?;
     let kick = Kick {
         name: name.to_owned(),
         is_account: server.access.is_account(name),
         reason,
     };
-    let (local, remote) = if kick.is_account {
-        (kick.find(&server.hub), server.cluster.all_targets())
-    } else {
-        let connections = resolve_name(&call, &qualified_name)?;
-        (connections.local, connections.remote)
+    let (local, remote) = match server_name {
+        Some(server_name) if server_name.eq_ignore_ascii_case(&server.hub.name) => {
+            (kick.find(&server.hub), GatherTargets::default())
+        }
+        Some(server_name) => (Vec::new(), peer_by_name(server, server_name)?),
+        None if kick.is_account => (kick.find(&server.hub), server.cluster.all_targets()),
+        None => {
+            let Connections { local, remote, .. } = resolve_name(&call, name)?;
+            let missing = server.cluster.all_targets().missing;
+            (local, GatherTargets { missing, ..remote })
+        }
     };
     let closed_locally = kick.close(&local, &server.hub, call.turn);
 
@@ -332,7 +348,8 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     let finish = move |mut gathered: GatheredResponses<'_>| {
         let counts = collect_successes(Some(Ok(closed_locally)), &mut gathered)?;
         let was_connected = counts.iter().any(|closed| *closed > 0);
-        if was_connected {
+        // A server that responds late still closes the connections.
+        if was_connected || !gathered.missing.is_empty() {
             audit::access_changed(&admin, &format!("client/{name}"), "kicked");
         }
         if !gathered.missing.is_empty() {

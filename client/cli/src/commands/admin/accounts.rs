@@ -449,7 +449,7 @@ Examples:
 
 The client can reconnect. Use hubbub ban to prevent that.")]
 pub(crate) struct KickArgs {
-    /// Account name, client name, or NAME@SERVER
+    /// Account or client name; NAME@SERVER closes only the connections to that server
     #[arg(value_name = "NAME")]
     client: String,
     /// Reason to send to the client
