@@ -52,19 +52,21 @@ pub(crate) fn classify_first_line(bytes: &[u8]) -> FirstLine {
     }
 }
 
-/// Builds a complete 400 response, with the body `text`, to a request that starts with `request`.
-pub(crate) fn rejection_response(request: &[u8], text: &str) -> Box<[u8]> {
+/// Builds a complete 400 response to a request that starts with `request`.
+pub(crate) fn rejection_response(request: &[u8], content_type: &str, text: &str) -> Box<[u8]> {
     // A response to HEAD has a `Content-Length` but no body.
     let body = if request.trim_ascii_start().starts_with(b"HEAD ") {
         ""
     } else {
         text
     };
-    let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: \
-         close\r\n";
-    format!("{head}Content-Length: {}\r\n\r\n{body}", text.len())
-        .into_bytes()
-        .into()
+    let length = text.len();
+    format!(
+        "HTTP/1.1 400 Bad Request\r\nContent-Type: {content_type}\r\nConnection: close\r\n\
+         Content-Length: {length}\r\n\r\n{body}"
+    )
+    .into_bytes()
+    .into()
 }
 
 #[cfg(test)]

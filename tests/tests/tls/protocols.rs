@@ -2,7 +2,8 @@
 
 use crate::{exchange, exchange_text, self_signed_certificate, self_signed_hub, session};
 use hubbub_tests::client::codec::frame;
-use hubbub_tests::{Encoding, Hub, Socket, hub, prerequisite};
+use hubbub_tests::process::program::hubbub_command;
+use hubbub_tests::{Encoding, Hub, Program, Socket, hub, prerequisite};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -178,6 +179,11 @@ fn required_tls_applies_only_to_remote_clients() {
         response.starts_with("HTTP/1.1 400 ") && response.contains("use https://"),
         "{response}"
     );
+
+    let mut command = hubbub_command();
+    command.args(["--server", &format!("http://{addr}"), "pub", "ops", "x"]);
+    let finished = Program::start(command).finish();
+    assert!(finished.failed(1).contains("use https://"), "{finished:?}");
 
     let encrypted = exchange(
         addr,

@@ -182,8 +182,10 @@ impl MaybeTlsStream {
         let explanation = "this server requires TLS for remote clients";
         let mut response = Vec::new();
         if classify_first_line(&request) == FirstLine::Http {
-            let text = format!("{explanation}; use https:// instead of http://\n");
-            response = rejection_response(&request, &text).into();
+            let error = format!("{explanation}; use https:// instead of http://");
+            let body = serde_json::json!({"code": 40000, "http": 400, "error": error});
+            response =
+                rejection_response(&request, "application/json", &format!("{body}\n")).into();
         } else {
             let local_addr = self
                 .tcp

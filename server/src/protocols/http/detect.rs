@@ -50,8 +50,11 @@ impl Protocol for RejectedRequest {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let text = "This Hubbub port serves a legacy protocol. Send HTTP requests to the hub's \
                     client port.\n";
-        self.client
-            .set_close_frame(rejection_response(input.unread(), text));
+        self.client.set_close_frame(rejection_response(
+            input.unread(),
+            "text/plain; charset=utf-8",
+            text,
+        ));
         let error = ProtocolError::new(Code::BadCommand, "HTTP request on a legacy protocol port");
         self.server
             .hub
