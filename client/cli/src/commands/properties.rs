@@ -136,6 +136,9 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         "topic",
         &args.topic[usize::from(keep.is_some())..],
     );
+    if keep.is_some() && args.keep.is_some() {
+        return Err(Failure::usage("pass either --keep or keep=, not both"));
+    }
     let keep = keep.or(args.keep.as_deref());
     if let Some(keep) = keep {
         params["keep"] = json!(keep);
