@@ -75,7 +75,7 @@ export class ScheduledRows {
     );
     const preview = singleLine(sanitize(message).data, MAX_PREVIEW_LENGTH);
     const date = formatDate(message.at);
-    const day = date !== formatDate(Date.now()) && ` (${date})`;
+    const day = date !== formatDate(Date.now()) && el("span", { class: "day" }, date);
     return el(
       "li",
       { class: "message scheduled", tabindex: -1 },
