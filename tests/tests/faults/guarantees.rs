@@ -57,7 +57,7 @@ define_guarantees! {
          disconnect.",
     "guides/high-availability.md":
     CLUSTER_DELIVERY
-        "A message published on one server reaches the subscribers on all servers once each",
+        "A message published on one server is delivered once to each subscriber on every server",
     GROUP_AT_MOST_ONCE
         "each message goes to at most one member, if possible on the publisher's server.",
     SUBSCRIBE_DEADLINE
