@@ -1,6 +1,7 @@
 //! Message headers: string names and values, stored as a JSON object.
 
 use crate::encoding::scan::{Scanner, parse_string};
+use crate::message::alert;
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::limits::MAX_HEADERS;
 use serde::de::Error;
@@ -34,7 +35,8 @@ impl<'a> Headers<'a> {
     ///
     /// # Errors
     ///
-    /// Returns `bad-argument` if a value is not a string or a name is repeated, and `too-many` if
+    /// Returns `bad-argument` if a value is not a string, a name is repeated or an [`alert`] header
+    /// is invalid, and `too-many` if
     /// there are more than [`MAX_HEADERS`] headers.
     pub fn parse(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
         let (mut is_unique, mut names) = (true, Vec::new());
@@ -54,7 +56,12 @@ impl<'a> Headers<'a> {
                 format!("a message may have at most {MAX_HEADERS} headers"),
             ));
         }
-        Ok(Headers(Some(json.into())))
+
+        let headers = Headers(Some(json.into()));
+        if names.iter().any(|name| name == alert::STATE) {
+            alert::validate(&headers)?;
+        }
+        Ok(headers)
     }
 
     /// Wraps JSON that has already been validated, such as the result of [`Headers::as_json`].

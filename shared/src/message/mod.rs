@@ -3,6 +3,7 @@
 //! [`Message`] can own its contents and is used for storage and queues. [`Item`] borrows them, for
 //! fan-out and history.
 
+pub mod alert;
 pub mod cursor;
 pub(crate) mod encode;
 pub mod headers;

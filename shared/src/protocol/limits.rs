@@ -153,6 +153,48 @@ pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// Maximum total size of the scheduled messages of one account or anonymous IP address
 /// (`too-many`).
 pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
+/// The maximum number of routes in a hub. Every server caches them. Further routes are rejected
+/// with `too-many`.
+pub const MAX_ROUTES: usize = 10_000;
+/// The maximum number of routes that a non-admin account owns, including its devices.
+pub const MAX_ROUTES_PER_ACCOUNT: usize = 200;
+/// The maximum number of a non-admin account's routes that delay or repeat alerts.
+pub const MAX_TIMED_ROUTES_PER_ACCOUNT: usize = 20;
+/// The maximum number of routes from one person, such as devices.
+pub const MAX_ROUTES_PER_PERSON: usize = 20;
+/// The maximum number of `route test` commands per hour for a non-admin account, on each server.
+pub const MAX_ROUTE_TESTS_PER_HOUR: u64 = 30;
+/// The maximum size of the deliveries that wait for one route, in bytes, unless
+/// [`Limits::max_job_bytes`] is lower. Beyond it, the oldest are dead-lettered.
+pub const MAX_ROUTE_BACKLOG_BYTES: usize = 64 << 20;
+/// Like [`MAX_ROUTE_BACKLOG_BYTES`], for a route from a person. Its oldest deliveries are dropped;
+/// the messages remain in their channels.
+pub const MAX_PERSON_BACKLOG_BYTES: usize = 4 << 20;
+/// The number of routes that a message may pass through, on any hubs. After that, routes ignore it.
+pub const MAX_HOPS: u8 = 3;
+/// The shortest interval at which a route repeats an alert.
+pub const MIN_ALERT_REPEAT: Duration = Duration::from_secs(30);
+/// The maximum number of unresolved alerts in a hub, not counting those of heartbeat monitors.
+/// Further alerts are rejected with `too-many`.
+pub const MAX_ALERTS: usize = 20_000;
+/// The maximum number of unresolved alerts that a non-admin account or an address has opened.
+pub const MAX_ALERTS_PER_TENANT: usize = 1_000;
+/// The number of resolved alerts that are retained per account or address. Older ones are deleted,
+/// but their messages remain in the history.
+pub const MAX_RESOLVED_ALERTS_PER_TENANT: usize = 1_000;
+/// How long a resolved alert is retained.
+pub const RESOLVED_ALERT_TTL: Duration = Duration::from_secs(30 * 86_400);
+/// The maximum number of silences in a hub. Further silences are rejected with `too-many`.
+pub const MAX_SILENCES: usize = 1_000;
+/// The maximum number of silences that a non-admin account or an address has set.
+pub const MAX_SILENCES_PER_TENANT: usize = 100;
+/// The longest silence, escalation delay, heartbeat interval or grace period.
+pub const MAX_ALERT_TIME: Duration = Duration::from_secs(366 * 86_400);
+/// The maximum number of heartbeat monitors in a hub. Further monitors are rejected with
+/// `too-many`.
+pub const MAX_MONITORS: usize = 50_000;
+/// The maximum number of heartbeat monitors of a non-admin account or an address.
+pub const MAX_MONITORS_PER_TENANT: usize = 10_000;
 /// The byte budget for stored MQTT state, such as retained messages and sessions (`too-many`). The
 /// effective budget is at most an eighth of the memory limit, because every server caches the
 /// retained messages and subscriptions.

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod command;
+pub mod delivery;
 pub mod error;
 pub mod event;
 pub mod limits;

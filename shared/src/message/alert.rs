@@ -1,0 +1,144 @@
+//! The headers that make a message part of an alert, or a signal to a heartbeat monitor.
+//!
+//! An alert is identified by its channel and its key, which is the `sequence` header.
+
+use crate::message::headers::Headers;
+use crate::names::quote;
+use crate::protocol::error::ProtocolError;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The header that requests a state: `open`, `acked` or `resolved`.
+pub const STATE: &str = "alert";
+/// The header that holds the alert's key. If it is absent, the hub derives the key from the title
+/// and the text.
+pub const KEY: &str = "sequence";
+/// The header that limits an acknowledgment to a duration such as `2h`. The alert then reopens.
+pub const ACK_FOR: &str = "alert-for";
+/// The header that lists the members of an alert group, separated by commas. A new member reopens
+/// an acknowledged alert. The hub removes this header.
+pub const MEMBERS: &str = "alert-members";
+/// The header in which the hub stores the id of the alert's occurrence.
+pub const ID: &str = "alert-id";
+/// The header in which the hub stores how often the occurrence has been opened.
+pub const COUNT: &str = "alert-count";
+/// The header that the hub sets to `true` if a message did not change the alert's state. Clients
+/// should not notify the user of such a message.
+pub const DUPLICATE: &str = "alert-duplicate";
+
+/// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
+/// do not send pings.
+pub const HEARTBEAT: &str = "heartbeat";
+/// The key of the alert that a heartbeat monitor opens.
+pub const HEARTBEAT_KEY: &str = "heartbeat";
+
+/// The header that counts how many routes a message has passed through. It ends routing loops.
+pub const HOPS: &str = "hops";
+/// The HTTP header that carries [`HOPS`] in the requests of a route.
+pub const HOPS_HTTP_HEADER: &str = "hubbub-hops";
+
+/// The priority of an alert whose message has no `priority` header.
+pub const DEFAULT_ALERT_PRIORITY: u8 = 4;
+
+/// The state of an alert.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum AlertState {
+    /// Nobody has acknowledged the alert, so routes repeat and escalate it.
+    Open,
+    /// Somebody has acknowledged the alert.
+    Acked,
+    /// The problem is over. Opening the same key again starts a new occurrence.
+    Resolved,
+}
+
+impl AlertState {
+    /// Returns the state's name, as used in the [`STATE`] header.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AlertState::Open => "open",
+            AlertState::Acked => "acked",
+            AlertState::Resolved => "resolved",
+        }
+    }
+
+    /// Returns the state that a message requests, given the JSON of its headers. Returns `None` if
+    /// the [`STATE`] header is absent or invalid.
+    #[inline]
+    pub fn from_headers(json: Option<&str>) -> Option<AlertState> {
+        // Most headers need no parsing. A name can be hidden only by a Unicode escape.
+        let json = json.filter(|json| json.contains(STATE) || json.contains("\\u"))?;
+        Headers::trusted(Some(json)).get(STATE)?.parse().ok()
+    }
+}
+
+impl FromStr for AlertState {
+    type Err = ProtocolError;
+
+    fn from_str(text: &str) -> Result<AlertState, ProtocolError> {
+        [AlertState::Open, AlertState::Acked, AlertState::Resolved]
+            .into_iter()
+            .find(|state| state.as_str().eq_ignore_ascii_case(text))
+            .ok_or_else(|| {
+                ProtocolError::bad_argument(format!(
+                    "the alert header must be open, acked or resolved, not {}",
+                    quote(text)
+                ))
+            })
+    }
+}
+
+impl fmt::Display for AlertState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// Checks the values of the [`STATE`] and [`ACK_FOR`] headers, if they are present.
+///
+/// # Errors
+///
+/// Returns `bad-argument` with the expected form.
+pub fn validate(headers: &Headers<'_>) -> Result<(), ProtocolError> {
+    if let Some(state) = headers.get(STATE) {
+        state.parse::<AlertState>()?;
+    }
+
+    match headers.get(ACK_FOR) {
+        Some(text) if !crate::duration::parse(&text).is_ok_and(|time| !time.is_zero()) => {
+            Err(ProtocolError::bad_argument(format!(
+                "an acknowledgment must last for a duration such as 30m or 2h, not {}",
+                quote(&text)
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_is_found_however_its_name_is_escaped() {
+        for json in [r#"{"alert":"open"}"#, r#"{"a":"b", "\u0061lert":"OPEN"}"#] {
+            assert_eq!(AlertState::from_headers(Some(json)), Some(AlertState::Open));
+        }
+        for json in [r#"{"title":"alert"}"#, r#"{"alert":"yes"}"#] {
+            assert_eq!(AlertState::from_headers(Some(json)), None);
+        }
+    }
+
+    #[test]
+    fn publishers_cannot_misspell_a_state() {
+        for json in [
+            r#"{"alert":"opne"}"#,
+            r#"{"alert":"acked","alert-for":"soon"}"#,
+        ] {
+            assert!(Headers::parse(json).is_err(), "{json}");
+        }
+        assert!(Headers::parse(r#"{"alert":"acked","alert-for":"2h"}"#).is_ok());
+    }
+}

@@ -1,0 +1,398 @@
+//! The replies to the commands for routes, alerts, silences and heartbeat monitors.
+
+use crate::message::alert::AlertState;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A route: a subscription that the hub serves by sending each message to a target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RouteInfo {
+    /// The route's id. It is never reused.
+    pub id: u64,
+    /// A channel, a pattern or `person:NAME`.
+    pub source: String,
+    /// The type of the target: `person`, `webhook`, `mail`, `slack`, `discord`, `telegram`,
+    /// `apprise`, `ntfy-ios` or `webpush`.
+    pub kind: String,
+    /// The target, with its secret parts masked.
+    pub target: String,
+    /// The account that owns the route. Absent if the operator owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// The conditions under which the route applies.
+    #[serde(flatten)]
+    pub conditions: RouteConditions,
+    /// The number of deliveries that are queued or in progress.
+    pub waiting: u64,
+    /// When the target last accepted a delivery (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_success_at: Option<String>,
+    /// The most recent error, even if later deliveries succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+    /// When the most recent error occurred (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error_at: Option<String>,
+    /// Whether the route works.
+    pub state: RouteState,
+    /// When the route was created (RFC 3339).
+    pub created_at: String,
+}
+
+/// The health of a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum RouteState {
+    /// The latest attempt succeeded, or there has been none.
+    Ok,
+    /// The latest attempt failed.
+    Failing,
+    /// The target responded that it no longer exists, so the route is disabled.
+    Ended,
+}
+
+/// The conditions under which a route applies. The default matches every message.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RouteConditions {
+    /// The lowest priority that the route sends, from 1 to 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
+    /// The time of day during which the route sends, such as `08:00-22:00`. The rest of the day is
+    /// its quiet hours, which priority 5 ignores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hours: Option<String>,
+    /// The IANA time zone of `hours`, such as `Europe/Berlin`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tz: Option<String>,
+    /// If set, the route sends only alerts, once they have been unacknowledged for this many
+    /// seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_s: Option<u64>,
+    /// The interval at which the route sends an unacknowledged alert again, in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeat_s: Option<u64>,
+    /// How long the repeats continue, in seconds. Present if `repeat_s` is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_s: Option<u64>,
+}
+
+/// The reply to `route add`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RouteReply {
+    /// The route.
+    pub route: RouteInfo,
+    /// Whether the route is new. Otherwise, the conditions of an existing route were replaced.
+    pub created: bool,
+    /// The secret that verifies the signatures of a new webhook, starting with `whsec_`. It cannot
+    /// be retrieved again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    /// Why the route cannot reach anyone yet, such as a person without a device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The reply to `routes`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RoutesReply {
+    /// The routes, oldest first.
+    pub routes: Vec<RouteInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// The result of sending a test notification to one target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RouteTestResult {
+    /// The id of the route that leads to the target.
+    pub route: u64,
+    /// The target, with its secret parts masked.
+    pub target: String,
+    /// Whether the target accepted the notification.
+    pub accepted: bool,
+    /// The target's status and the start of its response, or the reason that there was none.
+    pub response: String,
+}
+
+/// The reply to `route test`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RouteTestReply {
+    /// One result per target. A route to a person leads to each of that person's targets.
+    pub results: Vec<RouteTestResult>,
+}
+
+/// The reply to `pushkey`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PushKeyReply {
+    /// The hub's VAPID public key (RFC 8292): an uncompressed P-256 point in URL-safe Base64.
+    /// Browsers take it as the `applicationServerKey`.
+    pub key: String,
+}
+
+/// One occurrence of an alert, from the message that opened it to the one that resolved it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AlertInfo {
+    /// The id of this occurrence. It is never reused.
+    pub id: u64,
+    /// The alert's channel.
+    pub channel: String,
+    /// The key that identifies the alert within its channel.
+    pub key: String,
+    /// The current state.
+    pub state: AlertState,
+    /// The title of the latest message that opened the alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
+    /// The text of the latest message that opened the alert, shortened in lists. Empty if the
+    /// caller may write to the channel but not read it.
+    pub text: String,
+    /// The priority, from 1 to 5.
+    pub priority: u8,
+    /// The number of messages that have opened this occurrence, including duplicates.
+    pub count: u64,
+    /// The name of the client that opened the alert.
+    pub opened_by: String,
+    /// When the alert was opened (RFC 3339).
+    pub opened_at: String,
+    /// Who acknowledged the alert: a client's name, or the address that an e-mail was sent to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acked_by: Option<String>,
+    /// When the alert was acknowledged (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acked_at: Option<String>,
+    /// When the acknowledgment expires and the alert reopens (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acked_until: Option<String>,
+    /// The name of the client that resolved the alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolved_by: Option<String>,
+    /// When the alert was resolved (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolved_at: Option<String>,
+    /// When the silence that covers the alert's channel ends (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_until: Option<String>,
+    /// The most recent notifications about the alert, oldest first. Empty unless the command named
+    /// a single alert.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deliveries: Vec<DeliveryInfo>,
+}
+
+/// One notification about an alert, to one target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct DeliveryInfo {
+    /// The id of the route that leads to the target.
+    pub route: u64,
+    /// The type of the target, as in a route's `kind`.
+    pub kind: String,
+    /// The account that the notification is for, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<String>,
+    /// Why the notification was sent.
+    pub reason: DeliveryReason,
+    /// How far the delivery has progressed.
+    pub state: DeliveryState,
+    /// When the notification was queued (RFC 3339).
+    pub queued_at: String,
+    /// When the state last changed (RFC 3339).
+    pub updated_at: String,
+    /// The number of completed attempts.
+    pub attempts: u32,
+    /// The error of the latest attempt. Only admins and the recipient see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// Why a notification about an alert was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum DeliveryReason {
+    /// The alert was opened or reopened.
+    Opened,
+    /// The alert was still unacknowledged after a route's `after` delay.
+    Escalated,
+    /// The alert was still unacknowledged after a route's `repeat` interval.
+    Repeated,
+    /// The alert was acknowledged.
+    Acked,
+    /// The alert was resolved.
+    Resolved,
+}
+
+impl DeliveryReason {
+    /// Returns `true` if the notification asks for an acknowledgment.
+    pub fn is_page(self) -> bool {
+        !matches!(self, DeliveryReason::Acked | DeliveryReason::Resolved)
+    }
+}
+
+/// The progress of a notification. No state implies that a person has seen it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum DeliveryState {
+    /// The notification is waiting for its first attempt.
+    Queued,
+    /// An attempt failed, and another will follow.
+    Retrying,
+    /// The other service accepted the notification.
+    Accepted,
+    /// The hub has stopped retrying.
+    Failed,
+    /// The notification became obsolete before it was accepted.
+    Canceled,
+}
+
+/// The reply to `alert`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AlertReply {
+    /// The alert after the command.
+    pub alert: AlertInfo,
+    /// The number of subscribers that the alert's message was queued to.
+    pub subscribers: u64,
+    /// The number of targets that the channel's routes lead to, now or by escalation. If this and
+    /// `subscribers` are both 0, nobody is notified.
+    pub targets: u64,
+}
+
+/// The reply to `alerts`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AlertsReply {
+    /// The alerts, newest first.
+    pub alerts: Vec<AlertInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// A period during which no route sends the messages of some channels.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SilenceInfo {
+    /// The channel or pattern.
+    pub channel: String,
+    /// The name of the client that set the silence.
+    pub by: String,
+    /// The reason; empty if none was given.
+    pub reason: String,
+    /// When the silence began (RFC 3339).
+    pub since: String,
+    /// When the silence ends (RFC 3339).
+    pub until: String,
+}
+
+/// The reply to `silence` and `silences`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SilencesReply {
+    /// The silences in effect. For `silence`, only the one that the command set.
+    pub silences: Vec<SilenceInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// A heartbeat monitor, which opens an alert if its channel receives no message in time.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HeartbeatInfo {
+    /// The monitored channel.
+    pub channel: String,
+    /// The current state.
+    pub state: HeartbeatState,
+    /// The expected interval between messages, in seconds. Absent if `cron` is present.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every_s: Option<u64>,
+    /// The cron expression for the times at which a message is expected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron: Option<String>,
+    /// The IANA time zone of `cron`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tz: Option<String>,
+    /// How late a message may be, in seconds.
+    pub grace_s: u64,
+    /// The priority of the monitor's alert, from 1 to 5.
+    pub priority: u8,
+    /// The account that owns the monitor, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// When the last sign of life arrived (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_success_at: Option<String>,
+    /// When the monitor opens an alert unless a message arrives (RFC 3339). Absent while it is
+    /// down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<String>,
+    /// When the monitor was created (RFC 3339).
+    pub created_at: String,
+}
+
+/// The state of a heartbeat monitor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum HeartbeatState {
+    /// No message has arrived, and none is due yet.
+    New,
+    /// The last message arrived in time.
+    Up,
+    /// A job has reported its start, but not its end.
+    Running,
+    /// A message is due, and the grace period has not ended.
+    Late,
+    /// The deadline passed or the job failed, so the monitor's alert is unresolved.
+    Down,
+}
+
+/// The reply to `heartbeat add`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HeartbeatReply {
+    /// The monitor.
+    pub heartbeat: HeartbeatInfo,
+    /// Whether the monitor is new. Otherwise, the schedule of an existing monitor was replaced.
+    pub created: bool,
+    /// The URL that reports a sign of life. It contains a secret that permits nothing else.
+    pub ping_url: String,
+    /// The number of targets that the channel's routes lead to. If it is 0, only connected
+    /// subscribers see the monitor's alert.
+    pub targets: u64,
+}
+
+/// The reply to `heartbeats`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HeartbeatsReply {
+    /// The monitors: first those that are down, then the others, each sorted by channel.
+    pub heartbeats: Vec<HeartbeatInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub truncated: bool,
+}
+
+/// Implements `Display` with the name that each variant has in JSON.
+macro_rules! display_as_json_name {
+    ($($type:ty),*) => {
+        $(impl fmt::Display for $type {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.serialize(f)
+            }
+        })*
+    };
+}
+
+display_as_json_name!(RouteState, DeliveryReason, DeliveryState, HeartbeatState);
