@@ -1,0 +1,373 @@
+//! The HTTP client, and the classification of its responses.
+
+use crate::address::{Network, is_public};
+use crate::endpoint::Endpoint;
+use crate::outcome::{Outcome, Verdict, redact};
+use crate::transport::TransportOptions;
+use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::io::{ErrorKind, Read};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use ureq::Agent;
+use ureq::config::Config;
+use ureq::http::{StatusCode, Uri};
+use ureq::tls::{Certificate, TlsConfig};
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
+use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
+
+const USER_AGENT: &str = concat!("Hubbub/", env!("CARGO_PKG_VERSION"));
+
+/// How much of a response body is read. A longer body costs the connection.
+const MAX_BODY_BYTES: u64 = 16 << 10;
+/// How long to wait for a response body. The status alone determines the verdict.
+const BODY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of each of a connection's buffers, which also limits the response headers.
+const BUFFER_BYTES: usize = 32 << 10;
+
+const MAX_IDLE_CONNECTIONS: usize = 128;
+const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 64;
+
+/// How long resolved addresses are reused. ureq resolves before it consults its pool, which would
+/// otherwise cost a thread and a DNS query for each request.
+const DNS_CACHE_TTL: Duration = Duration::from_secs(5);
+const MAX_DNS_CACHE_ENTRIES: usize = 256;
+
+/// The delay after a 429 response that does not specify one.
+const DEFAULT_RATE_LIMIT_DELAY: Duration = Duration::from_secs(60);
+const MIN_RETRY_AFTER: Duration = Duration::from_secs(1);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
+
+/// An HTTP client with one connection pool for each [`Network`], so that a restricted delivery
+/// never reuses an unrestricted connection.
+pub(crate) struct HttpClient {
+    options: TransportOptions,
+    tls: OnceLock<TlsConfig>,
+    public: OnceLock<Agent>,
+    any: OnceLock<Agent>,
+}
+
+/// A POST request.
+pub(crate) struct Request<'a> {
+    pub(crate) endpoint: &'a Endpoint,
+    pub(crate) headers: &'a [(&'a str, &'a str)],
+    pub(crate) body: &'a [u8],
+    pub(crate) network: Network,
+    pub(crate) hops: u8,
+}
+
+pub(crate) struct Response {
+    pub(crate) status: StatusCode,
+    /// The delay that the service asked for.
+    pub(crate) retry_after: Option<Duration>,
+    /// The start of the body, which may contain secrets.
+    body: Vec<u8>,
+    /// The start of the body, without secrets.
+    redacted: String,
+}
+
+impl HttpClient {
+    pub(crate) fn new(options: TransportOptions) -> HttpClient {
+        HttpClient {
+            options,
+            tls: OnceLock::new(),
+            public: OnceLock::new(),
+            any: OnceLock::new(),
+        }
+    }
+
+    /// Sends a request.
+    ///
+    /// # Errors
+    ///
+    /// Returns the outcome of the attempt if there was no response.
+    pub(crate) fn post(&self, request: &Request<'_>) -> Result<Response, Outcome> {
+        let agent = self.agent(request.network);
+        let deadline = Instant::now() + self.options.timeout;
+        let build = || {
+            let authorization = request
+                .endpoint
+                .authorization()
+                .map(|value| ("authorization", value));
+            let builder = agent
+                .post(request.endpoint.url().as_str())
+                .header(HOPS_HTTP_HEADER, u16::from(request.hops));
+            let headers = request.headers.iter().copied().chain(authorization);
+            headers.fold(builder, |builder, (name, value)| {
+                builder.header(name, value)
+            })
+        };
+
+        let result = match build().send(request.body) {
+            // The server may have closed a pooled connection just as it was reused.
+            Err(error) if is_disconnect(&error) => build()
+                .config()
+                .timeout_global(Some(deadline.saturating_duration_since(Instant::now())))
+                .max_idle_age(Duration::ZERO)
+                .build()
+                .send(request.body),
+            result => result,
+        };
+        let secrets = request.endpoint.secrets();
+        let mut response = result.map_err(|error| self.failure(&error, secrets))?;
+
+        let mut body = Vec::new();
+        // After an error, `body` holds what has arrived.
+        let _ = response
+            .body_mut()
+            .as_reader()
+            .take(MAX_BODY_BYTES)
+            .read_to_end(&mut body);
+        let retry_after = response.headers().get("retry-after");
+        Ok(Response {
+            status: response.status(),
+            retry_after: retry_after
+                .and_then(|value| parse_retry_after(value.to_str().ok()?, Timestamp::now())),
+            redacted: redact(&String::from_utf8_lossy(&body), secrets),
+            body,
+        })
+    }
+
+    fn agent(&self, network: Network) -> &Agent {
+        let agent = match network {
+            Network::Public => &self.public,
+            Network::Any => &self.any,
+        };
+        agent.get_or_init(|| {
+            let config = Config::builder()
+                .tls_config(self.tls.get_or_init(|| self.load_tls_config()).clone())
+                .https_only(network == Network::Public)
+                .proxy(None)
+                .max_redirects(0)
+                .http_status_as_error(false)
+                .user_agent(USER_AGENT)
+                .no_delay(true)
+                .timeout_global(Some(self.options.timeout))
+                .timeout_recv_body(Some(BODY_TIMEOUT))
+                .input_buffer_size(BUFFER_BYTES)
+                .output_buffer_size(BUFFER_BYTES)
+                .max_response_header_size(BUFFER_BYTES / 2)
+                .max_idle_connections(MAX_IDLE_CONNECTIONS)
+                .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS_PER_HOST)
+                .build();
+            let resolver = PolicyResolver {
+                network,
+                cache: Mutex::default(),
+            };
+            Agent::with_parts(config, DefaultConnector::new(), resolver)
+        })
+    }
+
+    /// Loads the system's root certificates, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+    fn load_tls_config(&self) -> TlsConfig {
+        let system = rustls_native_certs::load_native_certs().certs;
+        let roots = system.iter().chain(&self.options.extra_roots);
+        TlsConfig::builder()
+            .root_certs(
+                roots
+                    .map(|der| Certificate::from_der(der).to_owned())
+                    .into(),
+            )
+            .unversioned_rustls_crypto_provider(Arc::new(
+                rustls::crypto::aws_lc_rs::default_provider(),
+            ))
+            .build()
+    }
+
+    fn failure(&self, error: &ureq::Error, secrets: &[String]) -> Outcome {
+        let reason = match error {
+            ureq::Error::Other(error) if error.is::<PrivateAddress>() => {
+                return Outcome::new(Verdict::Rejected, &error.to_string());
+            }
+            // The messages of these errors can quote the URL.
+            ureq::Error::BadUri(_) | ureq::Error::Http(_) | ureq::Error::RequireHttpsOnly(_) => {
+                return Outcome::new(Verdict::Rejected, "the URL or a request header is invalid");
+            }
+            ureq::Error::Timeout(_) => format!("timed out after {:?}", self.options.timeout),
+            ureq::Error::Io(error) => {
+                format!("connection failed: {}", redact(&error.to_string(), secrets))
+            }
+            error => redact(&error.to_string(), secrets),
+        };
+        Outcome::new(Verdict::Retry(None), &reason)
+    }
+}
+
+impl Response {
+    /// Classifies the response by the rules that most services share.
+    pub(crate) fn outcome(&self) -> Outcome {
+        let verdict = match self.status.as_u16() {
+            200..300 => Verdict::Accepted,
+            300..400 => {
+                return self.explained(
+                    Verdict::Rejected,
+                    "redirects are not followed; use the final URL as the target",
+                );
+            }
+            410 => Verdict::Gone,
+            429 => Verdict::Retry(self.retry_after.or(Some(DEFAULT_RATE_LIMIT_DELAY))),
+            408 | 500..600 => Verdict::Retry(self.retry_after),
+            _ => Verdict::Rejected,
+        };
+        self.with_verdict(verdict)
+    }
+
+    /// Returns an outcome that quotes the status and the body.
+    pub(crate) fn with_verdict(&self, verdict: Verdict) -> Outcome {
+        self.explained(verdict, &self.redacted)
+    }
+
+    /// Returns an outcome with the status and an explanation in place of the body.
+    pub(crate) fn explained(&self, verdict: Verdict, explanation: &str) -> Outcome {
+        let reason = self.status.canonical_reason().unwrap_or_default();
+        let status = format!("{} {reason}", self.status.as_u16());
+        if explanation.trim().is_empty() {
+            Outcome::new(verdict, &status)
+        } else {
+            Outcome::new(verdict, &format!("{}: {explanation}", status.trim_end()))
+        }
+    }
+
+    /// Returns the value at a JSON Pointer (RFC 6901) in the body.
+    pub(crate) fn json_field(&self, pointer: &str) -> Option<serde_json::Value> {
+        let json: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
+        json.pointer(pointer).cloned()
+    }
+
+    /// Takes the retry delay from a number of seconds in the body, if there is one.
+    pub(crate) fn read_retry_after(&mut self, pointer: &str) {
+        let seconds = self.json_field(pointer).and_then(|value| value.as_f64());
+        self.retry_after = seconds.map(bounded_delay).or(self.retry_after);
+    }
+}
+
+/// Resolves hosts, and fails if any of their addresses is outside the permitted network. The
+/// connection uses exactly the checked addresses, which defeats DNS rebinding.
+#[derive(Debug)]
+struct PolicyResolver {
+    network: Network,
+    cache: Mutex<DnsCache>,
+}
+
+/// The expiry and the addresses for each host and port.
+type DnsCache = HashMap<(String, u16), (Instant, Vec<SocketAddr>)>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the host has a private address, which only an admin's route may reach")]
+struct PrivateAddress;
+
+impl PolicyResolver {
+    fn lookup(
+        &self,
+        uri: &Uri,
+        config: &Config,
+        timeout: NextTimeout,
+    ) -> Result<Vec<SocketAddr>, ureq::Error> {
+        let host = uri.host().ok_or(ureq::Error::HostNotFound)?;
+        let default_port = if uri.scheme_str() == Some("https") {
+            443
+        } else {
+            80
+        };
+        let port = uri.port_u16().unwrap_or(default_port);
+        if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            return Ok(vec![SocketAddr::new(address, port)]);
+        }
+
+        let (key, now) = ((host.to_owned(), port), Instant::now());
+        if let Some((expiry, addresses)) = self.cache.lock().get(&key)
+            && now < *expiry
+        {
+            return Ok(addresses.clone());
+        }
+
+        let addresses = DefaultResolver::default()
+            .resolve(uri, config, timeout)?
+            .to_vec();
+        let mut cache = self.cache.lock();
+        cache.retain(|_, (expiry, _)| now < *expiry);
+        if cache.len() < MAX_DNS_CACHE_ENTRIES {
+            cache.insert(key, (now + DNS_CACHE_TTL, addresses.clone()));
+        }
+        Ok(addresses)
+    }
+}
+
+impl Resolver for PolicyResolver {
+    fn resolve(
+        &self,
+        uri: &Uri,
+        config: &Config,
+        timeout: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        let mut resolved = self.empty();
+        for address in self.lookup(uri, config, timeout)? {
+            if self.network == Network::Public && !is_public(address.ip()) {
+                return Err(ureq::Error::Other(Box::new(PrivateAddress)));
+            }
+            resolved.push(address);
+        }
+        Ok(resolved)
+    }
+}
+
+fn is_disconnect(error: &ureq::Error) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+
+    let ureq::Error::Io(error) = error else {
+        return false;
+    };
+    matches!(
+        error.kind(),
+        BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof
+    )
+}
+
+/// Parses a `Retry-After` header: a number of seconds, or a date (RFC 9110, section 10.2.3).
+fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
+    let seconds = text
+        .trim()
+        .parse::<f64>()
+        .ok()
+        .filter(|seconds| seconds.is_finite())
+        .or_else(|| {
+            let date = DateTimeParser::new().parse_timestamp(text.trim()).ok()?;
+            Some(date.duration_since(now).as_secs_f64())
+        });
+    seconds.map(bounded_delay)
+}
+
+fn bounded_delay(seconds: f64) -> Duration {
+    Duration::from_secs_f64(
+        seconds.clamp(MIN_RETRY_AFTER.as_secs_f64(), MAX_RETRY_AFTER.as_secs_f64()),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_parsed_and_bounded() {
+        let now = "2015-10-21T07:28:00Z".parse().expect("the time is valid");
+        for (text, seconds) in [
+            ("120", Some(120)),
+            ("0", Some(1)),
+            ("99999999999999999999999", Some(86_400)),
+            ("Wed, 21 Oct 2015 07:30:00 GMT", Some(120)),
+            ("Tue, 20 Oct 2015 07:30:00 GMT", Some(1)),
+            ("NaN", None),
+            ("soon", None),
+        ] {
+            assert_eq!(
+                parse_retry_after(text, now),
+                seconds.map(Duration::from_secs),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Sends notifications to services outside the hub: webhooks, mail relays, chat services and push
+//! services.
+//!
+//! The API is blocking. [`Sender::send`] makes one attempt and classifies its result. Queuing,
+//! retries and concurrency limits are the caller's responsibility.
+
+mod address;
+mod endpoint;
+mod http;
+mod jwt_cache;
+mod keys;
+mod notification;
+mod outcome;
+mod sender;
+mod smtp;
+mod targets;
+#[cfg(test)]
+mod tests;
+mod transport;
+
+pub use address::Network;
+pub use keys::{LinkKey, VapidKey, new_signing_secret};
+pub use notification::{Alert, Kind, Notification};
+pub use outcome::{Outcome, Verdict};
+pub use sender::{Context, SEND_TIMEOUT, Sender, Settings};
+pub use smtp::{MailFrom, SmtpUrl};
+pub use targets::Target;
+
+/// The error for a target or a setting that cannot be used. The message gives an example of a valid
+/// one, and contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(pub String);
+
+impl Invalid {
+    fn new(message: impl Into<String>) -> Invalid {
+        Invalid(message.into())
+    }
+}

@@ -1,0 +1,348 @@
+//! The content of a delivery, and its rendering as plain text.
+
+use hubbub_shared::message::Message;
+use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
+use hubbub_shared::message::notification::{Attachment, DEFAULT_PRIORITY, parse_priority};
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::borrow::Cow;
+
+/// The maximum size of the publisher's part of a title, in bytes.
+const MAX_HEADLINE_BYTES: usize = 150;
+
+/// The paths that the hub serves itself, so that the web client cannot use them for a channel.
+const RESERVED_PATHS: [&str; 5] = ["v1", "static", "file", "metrics", "openapi.json"];
+
+/// Everything except the unreserved characters of RFC 3986, section 2.3.
+const URL_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+const ELLIPSIS: &str = "…";
+
+/// The content of one delivery.
+#[derive(Debug, Clone)]
+pub struct Notification {
+    /// Identifies the notification. It is the same in every attempt, so that receivers can discard
+    /// duplicates. It contains only ASCII letters, digits, `_` and `-`.
+    pub id: String,
+    /// The id of the message in its channel. `None` for direct messages and tests.
+    pub message_id: Option<String>,
+    /// The channel. `None` for a direct message, and for a test of a route from a person.
+    pub channel: Option<String>,
+    /// The publisher's name.
+    pub from: String,
+    /// The publish time, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    /// The payload and headers. For an alert, these are from the message that opened it.
+    pub message: Message<'static>,
+    pub kind: Kind,
+    /// The number of other messages that were collapsed into this notification.
+    pub more: u64,
+    /// The number of routes that the message has passed through, including this one.
+    pub hops: u8,
+}
+
+/// What a [`Notification`] is about.
+#[derive(Debug, Clone)]
+pub enum Kind {
+    /// A message in a channel.
+    Message,
+    /// A message in a channel that mentions the recipient.
+    Mention,
+    /// A direct message.
+    Direct,
+    /// The result of `route test`.
+    Test,
+    /// An alert, or a change of its state.
+    Alert(Alert),
+}
+
+/// The alert that a [`Notification`] is about.
+#[derive(Debug, Clone)]
+pub struct Alert {
+    /// The id of the occurrence.
+    pub id: u64,
+    /// The key that identifies the alert within its channel.
+    pub key: String,
+    pub reason: DeliveryReason,
+    /// The number of messages that have opened the occurrence.
+    pub count: u64,
+    /// Who acknowledged or resolved the alert, if that is the reason.
+    pub by: Option<String>,
+    /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
+    /// Only targets for which [`Target::is_private`] is `true` may reveal it.
+    pub ack_token: Option<String>,
+}
+
+/// The plain text below a title.
+pub(crate) struct Body {
+    text: String,
+    /// Lines that follow the text and survive its truncation, each with a leading line feed.
+    footer: String,
+}
+
+impl Notification {
+    pub(crate) fn alert(&self) -> Option<&Alert> {
+        match &self.kind {
+            Kind::Alert(alert) => Some(alert),
+            _ => None,
+        }
+    }
+
+    /// Returns `true` if the notification asks for an acknowledgment.
+    pub(crate) fn is_page(&self) -> bool {
+        self.alert().is_some_and(|alert| alert.reason.is_page())
+    }
+
+    /// Returns `true` if the notification reports an acknowledgment or a resolution, and so should
+    /// make no sound.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.alert().is_some_and(|alert| !alert.reason.is_page())
+    }
+
+    /// Returns the priority, from 1 to 5.
+    pub(crate) fn priority(&self) -> u8 {
+        let default = self
+            .alert()
+            .map_or(DEFAULT_PRIORITY, |_| DEFAULT_ALERT_PRIORITY);
+        self.header("priority")
+            .and_then(|text| parse_priority(&text))
+            .unwrap_or(default)
+    }
+
+    /// Returns the value of a header, unless it is blank.
+    pub(crate) fn header(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.message
+            .headers
+            .get(name)
+            .filter(|value| !value.trim().is_empty())
+    }
+
+    /// Returns a single line that is never empty, such as `Resolved: disk full (ops)`.
+    pub(crate) fn title(&self) -> String {
+        let from = &self.from;
+        let channel = self.channel.as_deref().unwrap_or("Hubbub");
+        let headline = self.header("title").map(|title| first_line(&title));
+
+        let title = match (&self.kind, headline) {
+            (Kind::Message, Some(headline)) => format!("{headline} ({channel})"),
+            (Kind::Message, None) => format!("{from} in {channel}"),
+            (Kind::Mention, Some(headline)) => {
+                format!("{from} mentioned you in {channel}: {headline}")
+            }
+            (Kind::Mention, None) => format!("{from} mentioned you in {channel}"),
+            (Kind::Direct, Some(headline)) => format!("Message from {from}: {headline}"),
+            (Kind::Direct, None) => format!("Message from {from}"),
+            (Kind::Test, headline) => headline.unwrap_or_else(|| "Hubbub test notification".into()),
+            (Kind::Alert(alert), headline) => {
+                let headline = headline
+                    .or_else(|| Some(first_line(&self.text())).filter(|line| !line.is_empty()))
+                    .unwrap_or_else(|| first_line(&alert.key));
+                format!("{}: {headline} ({channel})", alert.prefix())
+            }
+        };
+        single_line(&title)
+    }
+
+    pub(crate) fn body(&self) -> Body {
+        let mut footer = String::new();
+        let attachment = self
+            .header("attachment")
+            .and_then(|json| serde_json::from_str::<Attachment>(&json).ok());
+        if let Some(attachment) = attachment {
+            footer += &format!("\nAttachment: {}", first_line(&attachment.name));
+        }
+        if let Some(alert) = self.alert().filter(|alert| alert.count > 1) {
+            footer += &format!("\nReported {} times", alert.count);
+        }
+        if self.more > 0 {
+            footer += &format!("\nand {} more", self.more);
+        }
+
+        Body {
+            text: self.text(),
+            footer,
+        }
+    }
+
+    /// Returns the title, the body and the link as one text. The body is truncated to fit into
+    /// `max_bytes`.
+    pub(crate) fn chat_text(&self, hub_url: &str, max_bytes: usize) -> String {
+        let (title, link, mut body) = (self.title(), self.link(hub_url), self.body());
+        // The title of an untitled alert already contains a short text.
+        if self.alert().is_some() && self.header("title").is_none() && title.contains(&body.text) {
+            body.text.clear();
+        }
+
+        let body = body.fit(max_bytes.saturating_sub(title.len() + link.len() + 2));
+        if body.is_empty() {
+            format!("{title}\n{link}")
+        } else {
+            format!("{title}\n{body}\n{link}")
+        }
+    }
+
+    /// Returns the URL of the web client's page for the notification. It contains no credential.
+    pub(crate) fn link(&self, hub_url: &str) -> String {
+        match (&self.kind, &self.channel) {
+            (Kind::Alert(alert), _) => format!("{hub_url}/?alerts={}", alert.id),
+            (Kind::Test, _) => format!("{hub_url}/?routes"),
+            (Kind::Direct, _) | (_, None) => conversation_url(hub_url, &format!("@{}", self.from)),
+            (_, Some(channel)) => conversation_url(hub_url, channel),
+        }
+    }
+
+    /// Returns the URL that acknowledges a page without a login. Only private targets may send it.
+    pub(crate) fn ack_link(&self, hub_url: &str) -> Option<String> {
+        let alert = self.alert().filter(|alert| alert.reason.is_page())?;
+        Some(format!("{hub_url}/v1/ack/{}", alert.ack_token.as_ref()?))
+    }
+
+    /// Returns the payload as text, or a description of it if it is binary.
+    fn text(&self) -> String {
+        let bytes = self.message.to_bytes();
+        match str::from_utf8(&bytes) {
+            Ok(text) if !self.message.headers.is_base64() && !text.contains('\0') => {
+                text.trim().to_owned()
+            }
+            _ => format!("Binary message ({} bytes)", bytes.len()),
+        }
+    }
+}
+
+impl Alert {
+    fn prefix(&self) -> String {
+        let state = match self.reason {
+            DeliveryReason::Opened => "Alert",
+            DeliveryReason::Escalated => "Escalated",
+            DeliveryReason::Repeated => "Still open",
+            DeliveryReason::Acked => "Acknowledged",
+            DeliveryReason::Resolved => "Resolved",
+        };
+        match &self.by {
+            Some(by) if self.reason == DeliveryReason::Acked => format!("{state} by {by}"),
+            _ => state.to_owned(),
+        }
+    }
+}
+
+impl Body {
+    /// Returns the body in at most `max_bytes`, without control characters other than line feeds
+    /// and tabs.
+    pub(crate) fn fit(&self, max_bytes: usize) -> String {
+        let text = truncate(&self.text, max_bytes.saturating_sub(self.footer.len()));
+        let mut body = format!("{text}{}", self.footer);
+        body.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
+        truncate(body.trim_start(), max_bytes).into_owned()
+    }
+}
+
+/// Shortens `text` to at most `max_bytes` at a character boundary, and marks the cut.
+pub(crate) fn truncate(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    if text.len() <= max_bytes {
+        return text.into();
+    }
+    match max_bytes.checked_sub(ELLIPSIS.len()) {
+        Some(end) => format!("{}{ELLIPSIS}", &text[..text.floor_char_boundary(end)]).into(),
+        None => "".into(),
+    }
+}
+
+/// Replaces each run of whitespace and control characters by one space.
+pub(crate) fn single_line(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+    words
+        .filter(|word| !word.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn first_line(text: &str) -> String {
+    let line = text.trim().lines().next().unwrap_or_default();
+    let line = single_line(&truncate(line, MAX_HEADLINE_BYTES));
+    if line.is_empty() && !text.is_empty() {
+        ELLIPSIS.to_owned()
+    } else {
+        line
+    }
+}
+
+/// Returns the web client's URL for a channel, or for `@NAME`.
+fn conversation_url(hub_url: &str, key: &str) -> String {
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"_~.:=+-".contains(&byte);
+    if key.bytes().all(is_safe) && !RESERVED_PATHS.contains(&key) {
+        format!("{hub_url}/{key}")
+    } else {
+        format!("{hub_url}/#{}", utf8_percent_encode(key, URL_COMPONENT))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{alert, message};
+    use hubbub_shared::message::Headers;
+
+    #[test]
+    fn alert_titles_state_the_reason() {
+        for (reason, title) in [
+            (DeliveryReason::Opened, "Alert: disk full (ops)"),
+            (DeliveryReason::Escalated, "Escalated: disk full (ops)"),
+            (DeliveryReason::Repeated, "Still open: disk full (ops)"),
+            (
+                DeliveryReason::Acked,
+                "Acknowledged by ann: disk full (ops)",
+            ),
+            (DeliveryReason::Resolved, "Resolved: disk full (ops)"),
+        ] {
+            assert_eq!(alert(reason).title(), title);
+        }
+    }
+
+    #[test]
+    fn truncation_keeps_the_footer_and_whole_characters() {
+        let notification = Notification {
+            more: 40,
+            ..message(&"🔥".repeat(100))
+        };
+        for max_bytes in 0..60 {
+            let body = notification.body().fit(max_bytes);
+            assert!(body.len() <= max_bytes);
+            assert!(max_bytes < 11 || body.ends_with("and 40 more"), "{body}");
+        }
+    }
+
+    #[test]
+    fn binary_payloads_are_described() {
+        let message = Message::from_bytes(b"\xff\xfe\x01", Headers::default(), None);
+        let notification = Notification {
+            message,
+            ..crate::tests::message("")
+        };
+        assert_eq!(notification.body().fit(100), "Binary message (3 bytes)");
+    }
+
+    #[test]
+    fn links_open_the_conversation() {
+        for (channel, link) in [
+            ("ops.db", "/ops.db"),
+            ("v1", "/#v1"),
+            ("a/b%2E", "/#a%2Fb%252E"),
+        ] {
+            let notification = Notification {
+                channel: Some(channel.into()),
+                ..message("")
+            };
+            assert_eq!(notification.link(""), link);
+        }
+        let direct = Notification {
+            kind: Kind::Direct,
+            channel: None,
+            ..message("")
+        };
+        assert_eq!(direct.link(""), "/#%40bob");
+    }
+}

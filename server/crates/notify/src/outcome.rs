@@ -1,0 +1,126 @@
+//! The result of an attempt, and the redaction of secrets from it.
+
+use crate::notification::{single_line, truncate};
+use percent_encoding::percent_decode_str;
+use std::cmp::Reverse;
+use std::time::Duration;
+
+const MAX_RESPONSE_BYTES: usize = 500;
+
+/// The length from which a part of a secret is redacted by itself. Shorter parts, such as `api` in
+/// a path, would match ordinary words.
+pub(crate) const MIN_SECRET_PART_BYTES: usize = 6;
+
+const REDACTED: &str = "***";
+
+/// The result of one attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    pub verdict: Verdict,
+    /// The status and the start of the response, or the reason that there was none. It is one line
+    /// of at most 500 bytes, and contains no secret.
+    pub response: String,
+    /// The text of a target that replaces this one, if the service reported that it has moved.
+    /// It contains the target's secrets.
+    pub moved_to: Option<String>,
+}
+
+/// What to do after an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The service accepted the notification.
+    Accepted,
+    /// The failure may be temporary. If a delay is given, the service asked to receive no requests
+    /// for that long.
+    Retry(Option<Duration>),
+    /// The service rejected this notification, but may accept others.
+    Rejected,
+    /// The target no longer exists.
+    Gone,
+}
+
+impl Outcome {
+    /// Creates an outcome from a response whose secrets have already been redacted.
+    pub(crate) fn new(verdict: Verdict, response: &str) -> Outcome {
+        let response = truncate(&single_line(response), MAX_RESPONSE_BYTES).into_owned();
+        Outcome {
+            verdict,
+            response,
+            moved_to: None,
+        }
+    }
+}
+
+/// Removes `secrets` from text that another server sent, even if it has escaped them.
+pub(crate) fn redact(text: &str, secrets: &[String]) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
+
+    let mut secrets: Vec<String> = secrets
+        .iter()
+        .map(|secret| unescape(secret))
+        // Form encoding writes a space as a plus sign.
+        .flat_map(|secret| [secret.replace(' ', "+"), secret.replace('+', " "), secret])
+        .filter(|secret| !secret.is_empty())
+        .collect();
+    secrets.sort_by_key(|secret| Reverse(secret.len()));
+
+    let mut text = unescape(text);
+    for secret in &secrets {
+        text = text.replace(secret, REDACTED);
+    }
+
+    // A truncated response can end in the middle of a secret.
+    let partial = secrets
+        .iter()
+        .flat_map(|secret| {
+            (MIN_SECRET_PART_BYTES..secret.len()).filter_map(|end| secret.get(..end))
+        })
+        .filter(|prefix| text.ends_with(prefix))
+        .map(str::len)
+        .max();
+    if let Some(length) = partial {
+        text.replace_range(text.len() - length.., REDACTED);
+    }
+    text
+}
+
+/// Reverses the escapes that URLs acquire in JSON, in HTML and within other URLs.
+fn unescape(text: &str) -> String {
+    let mut text = text
+        .replace("\\/", "/")
+        .replace("\\u0026", "&")
+        .replace("&#x2F;", "/")
+        .replace("&amp;", "&");
+    for _ in 0..3 {
+        text = percent_decode_str(&text).decode_utf8_lossy().into_owned();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escaped_and_truncated_secrets_are_redacted() {
+        let secrets = ["/a/b%20c&d=efgh".to_owned()];
+        for echo in [
+            "/a/b%20c&d=efgh",
+            "/a/b+c&amp;d=efgh",
+            r"\/a\/b c\u0026d=efgh",
+            "%2fa%2Fb%2520c%26d%3Defgh",
+            "/a/b c&d=ef",
+        ] {
+            assert_eq!(redact(&format!("no {echo}"), &secrets), "no ***");
+        }
+    }
+
+    #[test]
+    fn response_is_one_bounded_line() {
+        let outcome = Outcome::new(Verdict::Rejected, &"é\r\n\x1b".repeat(500));
+        assert!(outcome.response.starts_with("é é "));
+        assert!(outcome.response.len() <= MAX_RESPONSE_BYTES);
+    }
+}

@@ -1,0 +1,121 @@
+//! The configuration and the connections that all attempts share.
+
+use crate::endpoint::Endpoint;
+use crate::http::{HttpClient, Request, Response};
+use crate::jwt_cache::JwtCache;
+use crate::smtp::Relay;
+use crate::transport::TransportOptions;
+use crate::{MailFrom, Network, Notification, Outcome, SmtpUrl, VapidKey};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest that [`Sender::send`] blocks.
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The credentials and permissions of one delivery.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub network: Network,
+    /// The route's webhook secret, from [`new_signing_secret`](crate::new_signing_secret).
+    pub signing_secret: Option<&'a str>,
+    /// The hub's identity for Web Push.
+    pub vapid: Option<&'a VapidKey>,
+}
+
+/// The configuration of a [`Sender`].
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The hub's public URL, without a trailing slash, if the operator has configured one.
+    pub base_url: Option<String>,
+    /// The URL of this server's listener. Links use it if there is no `base_url`.
+    pub local_url: String,
+    /// The mail relay and the sender's address.
+    pub mail: Option<(SmtpUrl, MailFrom)>,
+}
+
+/// Sends notifications, and holds the connections that they share.
+pub struct Sender {
+    pub(crate) settings: Settings,
+    pub(crate) http: HttpClient,
+    pub(crate) relay: Option<Arc<Relay>>,
+    pub(crate) jwt_cache: JwtCache,
+}
+
+/// Everything that a target needs to make one attempt.
+pub(crate) struct Attempt<'a> {
+    pub(crate) sender: &'a Sender,
+    pub(crate) notification: &'a Notification,
+    pub(crate) context: Context<'a>,
+}
+
+impl Sender {
+    /// Creates a sender. This performs no I/O: the system's root certificates are loaded on first
+    /// use.
+    pub fn new(settings: Settings) -> Sender {
+        Sender::with_options(
+            settings,
+            TransportOptions {
+                timeout: SEND_TIMEOUT,
+                extra_roots: Vec::new(),
+            },
+        )
+    }
+
+    pub(crate) fn with_options(settings: Settings, options: TransportOptions) -> Sender {
+        let relay = settings
+            .mail
+            .clone()
+            .map(|(url, from)| Arc::new(Relay::new(url, from, options.clone())));
+        Sender {
+            settings,
+            http: HttpClient::new(options),
+            relay,
+            jwt_cache: JwtCache::default(),
+        }
+    }
+
+    /// Returns the URL under which links to the hub are built.
+    pub fn hub_url(&self) -> &str {
+        self.settings
+            .base_url
+            .as_deref()
+            .unwrap_or(&self.settings.local_url)
+    }
+}
+
+impl Attempt<'_> {
+    /// Sends a POST request. Returns the attempt's outcome as the error if there was no response.
+    pub(crate) fn post(
+        &self,
+        endpoint: &Endpoint,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Result<Response, Outcome> {
+        self.sender.http.post(&Request {
+            endpoint,
+            headers,
+            body,
+            network: self.context.network,
+            hops: self.notification.hops,
+        })
+    }
+
+    /// Like [`Attempt::post`], with a JSON body.
+    pub(crate) fn post_json(
+        &self,
+        endpoint: &Endpoint,
+        body: &serde_json::Value,
+    ) -> Result<Response, Outcome> {
+        self.post(
+            endpoint,
+            &[("content-type", "application/json")],
+            body.to_string().as_bytes(),
+        )
+    }
+
+    /// Renders the notification for a chat service, in at most `max_bytes`.
+    pub(crate) fn chat_text(&self, max_bytes: usize) -> String {
+        self.notification
+            .chat_text(self.sender.hub_url(), max_bytes)
+    }
+}

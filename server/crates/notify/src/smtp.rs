@@ -1,0 +1,432 @@
+//! The mail relay's configuration, and the SMTP client.
+//!
+//! lettre's timeout applies to each read, so a relay that drips its replies could hold a session
+//! for much longer. Each session therefore runs on its own thread, which the caller abandons at its
+//! deadline. An abandoned session keeps its connection permit until it ends, which bounds the
+//! number of threads.
+
+use crate::endpoint::percent_decode;
+use crate::outcome::redact;
+use crate::transport::TransportOptions;
+use crate::{Invalid, Outcome, Verdict};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use lettre::Address;
+use lettre::message::Mailbox;
+use lettre::transport::smtp::Error as SmtpError;
+use lettre::transport::smtp::authentication::{Credentials, Mechanism};
+use lettre::transport::smtp::client::{Certificate, SmtpConnection, TlsParameters};
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
+use lettre::transport::smtp::extension::ClientId;
+use parking_lot::{Condvar, Mutex};
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Instant;
+use std::{fmt, thread};
+use url::Url;
+
+/// The maximum number of simultaneous connections to the relay.
+pub(crate) const MAX_CONNECTIONS: usize = 4;
+
+/// The permanent reply codes that demand a login or TLS (RFC 4954, section 6). They concern the
+/// hub's configuration rather than one message.
+const AUTHENTICATION_CODES: [u16; 4] = [530, 534, 535, 538];
+
+/// The address and credentials of a mail relay. `Display` and `Debug` omit the credentials.
+///
+/// The form is `smtp[s]://[USER:PASSWORD@]HOST[:PORT][?tls=required|opportunistic|none]`. `smtp`
+/// requires STARTTLS by default, except on loopback. The default port is 465 for `smtps`, 587 if
+/// STARTTLS is required, and 25 otherwise.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SmtpUrl {
+    /// A name or an address, without brackets.
+    host: String,
+    port: u16,
+    tls: TlsMode,
+    /// The user name and the password.
+    login: Option<(String, String)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TlsMode {
+    /// TLS from the first byte (RFC 8314).
+    Implicit,
+    /// STARTTLS (RFC 3207).
+    Required,
+    /// STARTTLS if the relay offers it. The certificate must then be valid.
+    Opportunistic,
+    None,
+}
+
+impl FromStr for SmtpUrl {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<SmtpUrl, Invalid> {
+        let invalid = |problem: &str| {
+            Invalid(format!(
+                "{problem}; expected a URL such as smtp://USER:PASSWORD@mail.example.org:587"
+            ))
+        };
+        let malformed = || invalid("the URL is invalid, or its password is not percent-encoded");
+
+        let url = Url::parse(text).map_err(|_| malformed())?;
+        if !matches!(url.scheme(), "smtp" | "smtps") {
+            return Err(invalid("the URL must start with smtp:// or smtps://"));
+        }
+        let host = url
+            .host_str()
+            .unwrap_or_default()
+            .trim_matches(['[', ']'])
+            .to_ascii_lowercase();
+        if host.is_empty() || !matches!(url.path(), "" | "/") || url.fragment().is_some() {
+            return Err(malformed());
+        }
+
+        let tls = match (url.scheme(), url.query()) {
+            ("smtps", None | Some("tls=required")) => TlsMode::Implicit,
+            ("smtps", _) => return Err(invalid("smtps:// always uses TLS, and takes no options")),
+            (_, None) if is_loopback(&host) => TlsMode::None,
+            (_, None | Some("tls=required")) => TlsMode::Required,
+            (_, Some("tls=opportunistic")) => TlsMode::Opportunistic,
+            (_, Some("tls=none")) => TlsMode::None,
+            _ => {
+                return Err(invalid(
+                    "the only option is tls=required, tls=opportunistic or tls=none",
+                ));
+            }
+        };
+        let login = match (url.username(), url.password()) {
+            ("", None) => None,
+            ("", _) | (_, None) => {
+                return Err(invalid("a login needs both a user name and a password"));
+            }
+            (user, Some(password)) => Some((percent_decode(user), percent_decode(password))),
+        };
+        if login.is_some() && tls == TlsMode::None && !is_loopback(&host) {
+            return Err(invalid("tls=none would send the password unencrypted"));
+        }
+
+        let port = url.port().unwrap_or(match tls {
+            TlsMode::Implicit => 465,
+            TlsMode::Required => 587,
+            TlsMode::Opportunistic | TlsMode::None => 25,
+        });
+        Ok(SmtpUrl {
+            host,
+            port,
+            tls,
+            login,
+        })
+    }
+}
+
+impl fmt::Display for SmtpUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let SmtpUrl { host, port, .. } = self;
+        let (scheme, query) = match self.tls {
+            TlsMode::Implicit => ("smtps", ""),
+            TlsMode::Required => ("smtp", "?tls=required"),
+            TlsMode::Opportunistic => ("smtp", "?tls=opportunistic"),
+            TlsMode::None => ("smtp", "?tls=none"),
+        };
+        if host.contains(':') {
+            write!(f, "{scheme}://[{host}]:{port}{query}")
+        } else {
+            write!(f, "{scheme}://{host}:{port}{query}")
+        }
+    }
+}
+
+impl fmt::Debug for SmtpUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SmtpUrl({self})")
+    }
+}
+
+/// A sender's address, such as `Hubbub <hub@example.org>`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MailFrom(pub(crate) Mailbox);
+
+impl FromStr for MailFrom {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<MailFrom, Invalid> {
+        match text.parse::<Mailbox>() {
+            Ok(mailbox)
+                if mailbox.email.to_string().is_ascii() && !text.contains(char::is_control) =>
+            {
+                Ok(MailFrom(mailbox))
+            }
+            _ => Err(Invalid::new(
+                "the sender must be an ASCII address such as hub@example.org or \
+                 'Hubbub <hub@example.org>'",
+            )),
+        }
+    }
+}
+
+impl fmt::Display for MailFrom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The SMTP client for the operator's relay.
+pub(crate) struct Relay {
+    url: SmtpUrl,
+    pub(crate) from: Mailbox,
+    options: TransportOptions,
+    tls: OnceLock<TlsParameters>,
+    connections: Mutex<usize>,
+    connection_closed: Condvar,
+}
+
+/// The right to hold one of the relay's [`MAX_CONNECTIONS`].
+struct Permit(Arc<Relay>);
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        *self.0.connections.lock() -= 1;
+        self.0.connection_closed.notify_one();
+    }
+}
+
+impl Relay {
+    pub(crate) fn new(url: SmtpUrl, from: MailFrom, options: TransportOptions) -> Relay {
+        Relay {
+            url,
+            from: from.0,
+            options,
+            tls: OnceLock::new(),
+            connections: Mutex::new(0),
+            connection_closed: Condvar::new(),
+        }
+    }
+
+    /// Submits a formatted message over a new connection. Returns within the timeout.
+    pub(crate) fn send(self: &Arc<Self>, to: Address, message: Vec<u8>) -> Outcome {
+        let deadline = Instant::now() + self.options.timeout;
+        let Some(permit) = self.acquire(deadline) else {
+            return retry("all connections to the mail relay are busy");
+        };
+
+        let (report, outcome) = mpsc::sync_channel(1);
+        let session = move || {
+            let relay = &permit.0;
+            // Reporting fails if the caller has timed out.
+            match relay.connect() {
+                Ok(mut connection) => {
+                    let result = relay.submit(&mut connection, to, &message, deadline);
+                    let _ = report.send(result.unwrap_or_else(|outcome| outcome));
+                    connection.abort();
+                }
+                Err(error) => {
+                    let _ = report.send(relay.failure("connecting", &error, Verdict::Retry(None)));
+                }
+            }
+            drop(permit);
+        };
+        if let Err(error) = thread::Builder::new().name("smtp".into()).spawn(session) {
+            return retry(&format!("could not start a thread: {error}"));
+        }
+
+        outcome
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            .unwrap_or_else(|_| self.timed_out())
+    }
+
+    fn acquire(self: &Arc<Self>, deadline: Instant) -> Option<Permit> {
+        let mut connections = self.connections.lock();
+        self.connection_closed.wait_while_until(
+            &mut connections,
+            |count| *count >= MAX_CONNECTIONS,
+            deadline,
+        );
+        (*connections < MAX_CONNECTIONS).then(|| {
+            *connections += 1;
+            Permit(self.clone())
+        })
+    }
+
+    /// Opens a connection, with as much encryption as the URL asks for.
+    fn connect(&self) -> Result<SmtpConnection, SmtpError> {
+        let SmtpUrl {
+            host, port, tls, ..
+        } = &self.url;
+        let name = ClientId::Domain(self.from.email.domain().to_owned());
+        let implicit_tls = (*tls == TlsMode::Implicit)
+            .then(|| self.tls_parameters())
+            .transpose()?;
+        let mut connection = SmtpConnection::connect(
+            (host.as_str(), *port),
+            Some(self.options.timeout),
+            &name,
+            implicit_tls,
+            None,
+        )?;
+
+        if matches!(tls, TlsMode::Required | TlsMode::Opportunistic) && connection.can_starttls() {
+            connection.starttls(self.tls_parameters()?, &name)?;
+        }
+        Ok(connection)
+    }
+
+    /// Logs in and runs one mail transaction.
+    fn submit(
+        &self,
+        connection: &mut SmtpConnection,
+        to: Address,
+        message: &[u8],
+        deadline: Instant,
+    ) -> Result<Outcome, Outcome> {
+        let url = &self.url;
+        let needs_tls =
+            url.tls == TlsMode::Required || (url.login.is_some() && !is_loopback(&url.host));
+        if needs_tls && !connection.is_encrypted() {
+            return Err(retry(
+                "the mail relay does not offer STARTTLS, which --smtp requires",
+            ));
+        }
+
+        if let Some((user, password)) = url.login.clone() {
+            connection
+                .auth(
+                    &[Mechanism::Plain, Mechanism::Login],
+                    &Credentials::new(user, password),
+                )
+                .map_err(|error| self.failure("logging in", &error, Verdict::Retry(None)))?;
+        }
+        connection
+            .command(Mail::new(Some(self.from.email.clone()), Vec::new()))
+            .map_err(|error| self.failure("MAIL FROM", &error, Verdict::Retry(None)))?;
+
+        let refusal = |step: &str, error: SmtpError| {
+            let is_about_login = error
+                .status()
+                .is_some_and(|code| AUTHENTICATION_CODES.contains(&code.into()));
+            let verdict = if error.is_permanent() && !is_about_login {
+                Verdict::Rejected
+            } else {
+                Verdict::Retry(None)
+            };
+            self.failure(step, &error, verdict)
+        };
+        connection
+            .command(Rcpt::new(to, Vec::new()))
+            .map_err(|error| refusal("RCPT TO", error))?;
+        // The caller will retry an abandoned session, so completing it would send a duplicate.
+        if Instant::now() >= deadline {
+            return Err(self.timed_out());
+        }
+        connection
+            .command(Data)
+            .map_err(|error| refusal("DATA", error))?;
+        let reply = connection
+            .message(message)
+            .map_err(|error| refusal("DATA", error))?;
+
+        let text = self.redact(reply.first_line().unwrap_or_default());
+        Ok(Outcome::new(
+            Verdict::Accepted,
+            &format!("{} {text}", reply.code()),
+        ))
+    }
+
+    fn tls_parameters(&self) -> Result<&TlsParameters, SmtpError> {
+        if let Some(parameters) = self.tls.get() {
+            return Ok(parameters);
+        }
+
+        let mut builder = TlsParameters::builder(self.url.host.clone());
+        for root in &self.options.extra_roots {
+            builder = builder.add_root_certificate(Certificate::from_der(root.to_vec())?);
+        }
+        let parameters = builder.build_rustls()?;
+        Ok(self.tls.get_or_init(|| parameters))
+    }
+
+    fn failure(&self, step: &str, error: &SmtpError, verdict: Verdict) -> Outcome {
+        Outcome::new(
+            verdict,
+            &format!("mail relay, {step}: {}", self.redact(&error.to_string())),
+        )
+    }
+
+    fn timed_out(&self) -> Outcome {
+        retry(&format!(
+            "the mail relay timed out after {:?}",
+            self.options.timeout
+        ))
+    }
+
+    /// Removes the password, also as the LOGIN and PLAIN mechanisms encode it.
+    fn redact(&self, text: &str) -> String {
+        let Some((user, password)) = &self.url.login else {
+            return text.to_owned();
+        };
+        let plain = BASE64_STANDARD.encode(format!("\0{user}\0{password}"));
+        redact(
+            text,
+            &[password.clone(), BASE64_STANDARD.encode(password), plain],
+        )
+    }
+}
+
+fn retry(reason: &str) -> Outcome {
+    Outcome::new(Verdict::Retry(None), reason)
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost"
+        || host
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_have_safe_defaults_and_hide_the_password() -> Result<(), Invalid> {
+        for (text, shown) in [
+            (
+                "smtp://ann:hunter2@example.org",
+                "smtp://example.org:587?tls=required",
+            ),
+            ("smtps://ann:hunter2@example.org", "smtps://example.org:465"),
+            (
+                "smtp://ann:hunter2@127.0.0.1:2525",
+                "smtp://127.0.0.1:2525?tls=none",
+            ),
+            (
+                "smtp://[::1]?tls=opportunistic",
+                "smtp://[::1]:25?tls=opportunistic",
+            ),
+        ] {
+            let url: SmtpUrl = text.parse()?;
+            assert_eq!(url.to_string(), shown);
+            assert!(!format!("{url:?}").contains("hunter2"));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn unsafe_and_malformed_urls_are_rejected() {
+        for text in [
+            "example.org:25",
+            "smtp://",
+            "smtp://ann:hunter2@example.org?tls=none",
+            "smtp://ann:1/hunter2@example.org",
+            "smtp://hunter2@example.org",
+            "smtp://example.org?tls=hunter2",
+            "smtps://example.org?tls=none",
+        ] {
+            let Invalid(error) = text.parse::<SmtpUrl>().expect_err(text);
+            assert!(
+                error.contains("such as") && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The Apprise API, a gateway to many other services.
+
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::Endpoint;
+use crate::sender::Attempt;
+use crate::{Invalid, Notification, Outcome, Verdict};
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use serde_json::json;
+use std::sync::Arc;
+
+/// A bound on the request. Apprise applies the limit of each service itself.
+const MAX_BODY_BYTES: usize = 16 << 10;
+
+struct Apprise(Endpoint);
+
+pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
+    let endpoint = Endpoint::parse(url)?;
+    if endpoint.url().path() == "/" {
+        return Err(Invalid::new("the URL must include the path /notify/KEY"));
+    }
+    Ok(Arc::new(Apprise(endpoint)))
+}
+
+impl Notifier for Apprise {
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+        let notification = attempt.notification;
+        let text = notification.body().fit(MAX_BODY_BYTES);
+        let link = notification.link(attempt.sender.hub_url());
+        let body = json!({
+            "title": notification.title(),
+            "body": format!("{text}\n{link}").trim_start(),
+            "type": notification_type(notification),
+            "format": "text",
+        });
+
+        let response = attempt.post_json(&self.0, &body)?;
+        Ok(match response.status.as_u16() {
+            204 => response.explained(
+                Verdict::Rejected,
+                "Apprise has no configuration for this key, and sent nothing",
+            ),
+            // At least one of the configured services failed.
+            424 => response.with_verdict(Verdict::Retry(response.retry_after)),
+            _ => response.outcome(),
+        })
+    }
+
+    fn masked(&self) -> String {
+        format!("apprise:{}", self.0.masked())
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        Some(&self.0)
+    }
+}
+
+fn notification_type(notification: &Notification) -> &'static str {
+    match notification.alert().map(|alert| alert.reason) {
+        Some(DeliveryReason::Resolved) => "success",
+        Some(DeliveryReason::Acked) => "info",
+        Some(_) => "failure",
+        None if notification.priority() >= 4 => "warning",
+        None => "info",
+    }
+}

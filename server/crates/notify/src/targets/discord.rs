@@ -1,0 +1,43 @@
+//! Discord's webhooks.
+
+use super::notifier::{Notifier, Parsed};
+use crate::Outcome;
+use crate::endpoint::Endpoint;
+use crate::sender::Attempt;
+use serde_json::json;
+use std::sync::Arc;
+
+/// Discord accepts 2,000 characters.
+const MAX_CONTENT_BYTES: usize = 2000;
+
+/// The message flag that turns off link previews.
+const SUPPRESS_EMBEDS: u32 = 1 << 2;
+
+struct Discord(Endpoint);
+
+pub(super) fn parse(_scheme: &str, url: &str) -> Parsed {
+    Ok(Arc::new(Discord(Endpoint::parse(url)?)))
+}
+
+impl Notifier for Discord {
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+        let body = json!({
+            "content": attempt.chat_text(MAX_CONTENT_BYTES),
+            // Otherwise a publisher could mention everybody.
+            "allowed_mentions": { "parse": [] },
+            "flags": SUPPRESS_EMBEDS,
+        });
+
+        let mut response = attempt.post_json(&self.0, &body)?;
+        response.read_retry_after("/retry_after");
+        Ok(response.outcome())
+    }
+
+    fn masked(&self) -> String {
+        format!("discord:{}", self.0.masked())
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        Some(&self.0)
+    }
+}

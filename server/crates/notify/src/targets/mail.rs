@@ -1,0 +1,134 @@
+//! Mail, submitted to the operator's relay.
+
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::Endpoint;
+use crate::keys::sha256_hex;
+use crate::sender::Attempt;
+use crate::{Invalid, Notification, Outcome, Settings, Verdict};
+use lettre::message::header::{HeaderName, HeaderValue};
+use lettre::message::{Mailbox, MultiPart};
+use lettre::{Address, Message};
+use std::sync::Arc;
+
+/// With its HTML copy, a body of this size stays below the 102 KB at which Gmail clips a message.
+const MAX_BODY_BYTES: usize = 32 << 10;
+
+const NEEDS_RELAY: &str = "mail needs the server options --smtp and --smtp-from, such as --smtp \
+                           smtp://USER:PASSWORD@mail.example.org --smtp-from hub@example.org";
+
+struct Mail(Address);
+
+pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
+    match text.parse() {
+        Ok(address) if text.is_ascii() && !text.contains(['?', ',', '"', '/']) => {
+            Ok(Arc::new(Mail(address)))
+        }
+        _ => Err(Invalid::new(
+            "the recipient must be a single ASCII mail address",
+        )),
+    }
+}
+
+impl Notifier for Mail {
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+        let Some(relay) = &attempt.sender.relay else {
+            return Err(Outcome::new(Verdict::Retry(None), NEEDS_RELAY));
+        };
+
+        let message = compose(
+            attempt.notification,
+            attempt.sender.hub_url(),
+            &relay.from,
+            &self.0,
+        )
+        .map_err(|error| {
+            Outcome::new(
+                Verdict::Rejected,
+                &format!("could not compose the mail: {error}"),
+            )
+        })?;
+        Ok(relay.send(self.0.clone(), message.formatted()))
+    }
+
+    fn masked(&self) -> String {
+        format!("mailto:{}", self.0)
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        None
+    }
+
+    fn identity(&self) -> String {
+        self.0.to_string().to_ascii_lowercase()
+    }
+
+    fn check(&self, settings: &Settings) -> Result<(), Invalid> {
+        if settings.mail.is_none() {
+            return Err(Invalid::new(NEEDS_RELAY));
+        }
+        Ok(())
+    }
+
+    fn is_private(&self) -> bool {
+        true
+    }
+
+    fn mail_address(&self) -> Option<String> {
+        Some(self.0.to_string())
+    }
+}
+
+fn compose(
+    notification: &Notification,
+    hub_url: &str,
+    from: &Mailbox,
+    to: &Address,
+) -> Result<Message, lettre::error::Error> {
+    let domain = from.email.domain();
+    let mut builder = Message::builder()
+        .from(from.clone())
+        .to(to.clone().into())
+        .subject(notification.title())
+        .message_id(Some(format!("<{}@{domain}>", notification.id)))
+        // Suppresses vacation replies (RFC 3834).
+        .raw_header(HeaderValue::new(
+            HeaderName::new_from_ascii_str("Auto-Submitted"),
+            "auto-generated".into(),
+        ));
+
+    // All mails about an alert refer to the same parent, which is never sent. The hash separates
+    // the alerts of hubs that share a domain.
+    if let Some(alert) = notification.alert() {
+        let channel = notification.channel.as_deref().unwrap_or_default();
+        let hash = sha256_hex(&format!("{channel} {}", alert.key));
+        let parent = format!("<alert.{}.{}@{domain}>", alert.id, &hash[..12]);
+        builder = builder.in_reply_to(parent.clone()).references(parent);
+    }
+
+    let mut text = notification.body().fit(MAX_BODY_BYTES);
+    let mut html = format!(
+        "<!DOCTYPE html>\n<p style=\"white-space: pre-wrap\">{}</p>\n",
+        escape_html(&text)
+    );
+    let acknowledge = notification
+        .ack_link(hub_url)
+        .map(|url| ("Acknowledge", url));
+    for (label, url) in acknowledge
+        .into_iter()
+        .chain([("Open in Hubbub", notification.link(hub_url))])
+    {
+        text += &format!("\n\n{label}:\n{url}");
+        html += &format!("<p><a href=\"{}\">{label}</a></p>\n", escape_html(&url));
+    }
+    builder.multipart(MultiPart::alternative_plain_html(
+        format!("{}\n", text.trim_start()),
+        html,
+    ))
+}
+
+fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+}

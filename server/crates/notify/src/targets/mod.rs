@@ -1,0 +1,245 @@
+//! The types of target.
+//!
+//! To add one, implement [`Notifier`] in a new module, and add a row to [`TARGET_TYPES`].
+
+mod apprise;
+mod discord;
+mod mail;
+mod notifier;
+mod ntfy_ios;
+mod slack;
+mod telegram;
+mod web_push;
+mod webhook;
+
+use self::notifier::{Notifier, Parsed};
+use crate::keys::sha256_hex;
+use crate::sender::Attempt;
+use crate::{Context, Invalid, Network, Notification, Outcome, Sender, Verdict};
+use std::fmt;
+use std::sync::Arc;
+
+/// The maximum size of a target's text. The longest push endpoints have several hundred bytes.
+const MAX_TARGET_BYTES: usize = 2 << 10;
+
+static TARGET_TYPES: [TargetType; 8] = [
+    TargetType {
+        kind: "webhook",
+        schemes: &["https", "http"],
+        parse: webhook::parse,
+        form: "https://HOST/PATH",
+        example: "https://example.org/hook",
+    },
+    TargetType {
+        kind: "mail",
+        schemes: &["mailto"],
+        parse: mail::parse,
+        form: "mailto:ADDRESS",
+        example: "mailto:ann@example.org",
+    },
+    TargetType {
+        kind: "slack",
+        schemes: &["slack"],
+        parse: slack::parse,
+        form: "slack:URL",
+        example: "slack:https://hooks.slack.com/services/T0/B0/SECRET",
+    },
+    TargetType {
+        kind: "discord",
+        schemes: &["discord"],
+        parse: discord::parse,
+        form: "discord:URL",
+        example: "discord:https://discord.com/api/webhooks/ID/TOKEN",
+    },
+    TargetType {
+        kind: "telegram",
+        schemes: &["telegram"],
+        parse: telegram::parse,
+        form: "telegram:BOT_TOKEN/CHAT_ID",
+        example: "telegram:123456:ABC-DEF/-1001234567890",
+    },
+    TargetType {
+        kind: "apprise",
+        schemes: &["apprise"],
+        parse: apprise::parse,
+        form: "apprise:URL",
+        example: "apprise:http://apprise.example.org:8000/notify/KEY",
+    },
+    TargetType {
+        kind: "ntfy-ios",
+        schemes: &["ntfy-ios"],
+        parse: ntfy_ios::parse,
+        form: "ntfy-ios[:URL]",
+        example: "ntfy-ios or ntfy-ios:https://TOKEN@ntfy.sh",
+    },
+    TargetType {
+        kind: "webpush",
+        schemes: &["webpush"],
+        parse: web_push::parse,
+        form: "webpush:SUBSCRIPTION",
+        example: "webpush:https://push.example.org/ID#p256dh=KEY&auth=SECRET",
+    },
+];
+
+struct TargetType {
+    kind: &'static str,
+    /// What precedes the first colon in the target's text, in lowercase.
+    schemes: &'static [&'static str],
+    /// Parses a target, given its scheme and what follows the colon.
+    parse: fn(&str, &str) -> Parsed,
+    /// The syntax, for the list of all types.
+    form: &'static str,
+    /// A valid target, which is appended to the errors of `parse`.
+    example: &'static str,
+}
+
+/// A destination outside the hub. Cheap to clone.
+#[derive(Clone)]
+pub struct Target {
+    kind: &'static str,
+    notifier: Arc<dyn Notifier>,
+}
+
+impl Target {
+    /// Parses a target such as `https://example.org/hook` or `mailto:ann@example.org`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is malformed or longer than 2 KiB. The error never quotes the text.
+    pub fn parse(text: &str) -> Result<Target, Invalid> {
+        if text.len() > MAX_TARGET_BYTES {
+            return Err(Invalid(format!(
+                "a target can have at most {MAX_TARGET_BYTES} bytes"
+            )));
+        }
+
+        let (scheme, rest) = text.split_once(':').unwrap_or((text, ""));
+        let scheme = scheme.to_ascii_lowercase();
+        let Some(row) = TARGET_TYPES
+            .iter()
+            .find(|row| row.schemes.contains(&scheme.as_str()))
+        else {
+            let forms: Vec<_> = TARGET_TYPES.iter().map(|row| row.form).collect();
+            return Err(Invalid(format!(
+                "unknown type of target; expected one of person:NAME, {}",
+                forms.join(", ")
+            )));
+        };
+
+        let parsed = if rest.contains(|c: char| c.is_whitespace() || c.is_control()) {
+            Err(Invalid::new(
+                "a target cannot contain whitespace or control characters",
+            ))
+        } else {
+            (row.parse)(&scheme, rest)
+        };
+        match parsed {
+            Ok(notifier) => Ok(Target {
+                kind: row.kind,
+                notifier,
+            }),
+            Err(problem) => Err(Invalid(format!(
+                "{problem}; expected a target such as {}",
+                row.example
+            ))),
+        }
+    }
+
+    /// Returns the name of the target's type, such as `webhook`.
+    pub fn kind(&self) -> &'static str {
+        self.kind
+    }
+
+    /// Returns the target's text with its secret parts masked.
+    pub fn masked(&self) -> String {
+        self.notifier.masked()
+    }
+
+    /// Returns a hash, in hexadecimal, that is equal for targets with the same final destination.
+    pub fn fingerprint(&self) -> String {
+        sha256_hex(&format!("{} {}", self.kind, self.notifier.identity()))
+    }
+
+    /// Returns `true` if the target is a browser's push subscription.
+    pub fn is_device(&self) -> bool {
+        self.notifier.is_device()
+    }
+
+    /// Returns `true` if only the recipient sees what is sent, so that it may contain a credential.
+    pub fn is_private(&self) -> bool {
+        self.notifier.is_private()
+    }
+
+    /// Returns `true` if the target needs a [`signing_secret`](crate::Context::signing_secret).
+    pub fn is_signed(&self) -> bool {
+        self.notifier.is_signed()
+    }
+
+    /// Returns `true` if the target can only announce a message that is stored in a channel.
+    pub fn needs_channel(&self) -> bool {
+        self.notifier.needs_channel()
+    }
+
+    /// Returns the recipient's address, if the target is a mailbox.
+    pub fn mail_address(&self) -> Option<String> {
+        self.notifier.mail_address()
+    }
+
+    /// Returns the number of deliveries that may be in progress at once.
+    pub fn max_concurrency(&self) -> usize {
+        self.notifier.max_concurrency()
+    }
+
+    pub(crate) fn notifier(&self) -> &dyn Notifier {
+        &*self.notifier
+    }
+}
+
+impl fmt::Debug for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Target({})", self.masked())
+    }
+}
+
+impl Sender {
+    /// Checks, without I/O, that this sender is configured for a target and may connect to it.
+    /// Mail goes through the operator's relay, so `network` does not restrict it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a server option is missing, or if the target's URL is outside `network`.
+    pub fn check(&self, target: &Target, network: Network) -> Result<(), Invalid> {
+        target.notifier().check(&self.settings)?;
+        check_address(target, network)
+    }
+
+    /// Makes one attempt to deliver a notification. Blocks for at most
+    /// [`SEND_TIMEOUT`](crate::SEND_TIMEOUT).
+    pub fn send(
+        &self,
+        target: &Target,
+        notification: &Notification,
+        context: Context<'_>,
+    ) -> Outcome {
+        if let Err(Invalid(reason)) = check_address(target, context.network) {
+            return Outcome::new(Verdict::Rejected, &reason);
+        }
+
+        let attempt = Attempt {
+            sender: self,
+            notification,
+            context,
+        };
+        target
+            .notifier()
+            .send(&attempt)
+            .unwrap_or_else(|outcome| outcome)
+    }
+}
+
+fn check_address(target: &Target, network: Network) -> Result<(), Invalid> {
+    target
+        .notifier()
+        .endpoint()
+        .map_or(Ok(()), |endpoint| network.check(endpoint.url()))
+}

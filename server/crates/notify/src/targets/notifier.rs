@@ -1,0 +1,55 @@
+//! The trait that each type of target implements.
+
+use crate::endpoint::Endpoint;
+use crate::sender::Attempt;
+use crate::{Invalid, Outcome, Settings};
+use std::sync::Arc;
+
+pub(super) type Parsed = Result<Arc<dyn Notifier>, Invalid>;
+
+/// The behavior of one type of target. The methods without a comment implement those of
+/// [`Target`](crate::Target).
+pub(crate) trait Notifier: Send + Sync {
+    /// Makes one attempt. The error is the outcome of an attempt that ended without a response.
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome>;
+
+    fn masked(&self) -> String;
+
+    /// Returns the URL that the address policy applies to, if the target uses HTTP.
+    fn endpoint(&self) -> Option<&Endpoint>;
+
+    /// Returns a text, possibly secret, that identifies the final destination within this type.
+    fn identity(&self) -> String {
+        self.endpoint()
+            .map_or_else(|| self.masked(), Endpoint::identity)
+    }
+
+    /// Checks that the server has the options that the target needs.
+    fn check(&self, _settings: &Settings) -> Result<(), Invalid> {
+        Ok(())
+    }
+
+    fn is_device(&self) -> bool {
+        false
+    }
+
+    fn is_private(&self) -> bool {
+        false
+    }
+
+    fn is_signed(&self) -> bool {
+        false
+    }
+
+    fn needs_channel(&self) -> bool {
+        false
+    }
+
+    fn mail_address(&self) -> Option<String> {
+        None
+    }
+
+    fn max_concurrency(&self) -> usize {
+        1
+    }
+}

@@ -1,0 +1,100 @@
+//! Poll requests that wake ntfy's iOS app through an upstream ntfy server.
+//!
+//! The request contains only a hash of the channel's URL and the message's id. The app then fetches
+//! the message from the hub.
+
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::{Endpoint, percent_decode};
+use crate::keys::sha256_hex;
+use crate::sender::Attempt;
+use crate::{Invalid, Kind, Outcome, Settings, Verdict};
+use std::sync::Arc;
+use std::time::Duration;
+use url::Url;
+
+const DEFAULT_UPSTREAM: &str = "https://ntfy.sh";
+
+/// The delay after a 429 response that does not specify one. The quota of ntfy.sh is daily, and it
+/// bans addresses that keep exceeding it.
+const RATE_LIMIT_DELAY: Duration = Duration::from_secs(3600);
+
+/// The id in a test. The app finds no such message, and shows a placeholder.
+const TEST_POLL_ID: &str = "hubbubtest00";
+
+const NEEDS_BASE_URL: &str = "ntfy-ios needs the server option --base-url, set to the URL that the \
+                              app uses, such as https://hub.example.org";
+
+struct NtfyIos(Endpoint);
+
+pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
+    let text = if text.is_empty() {
+        DEFAULT_UPSTREAM
+    } else {
+        text
+    };
+    let mut upstream = Endpoint::parse(text)?;
+
+    // A user name without a password is an access token.
+    if let Ok(url) = Url::parse(text)
+        && !url.username().is_empty()
+        && url.password().is_none()
+    {
+        upstream = upstream.with_authorization("Bearer", &percent_decode(url.username()));
+    }
+    Ok(Arc::new(NtfyIos(upstream)))
+}
+
+impl Notifier for NtfyIos {
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+        let notification = attempt.notification;
+        let Some(base_url) = &attempt.sender.settings.base_url else {
+            return Err(Outcome::new(Verdict::Retry(None), NEEDS_BASE_URL));
+        };
+        let poll_id = match notification.kind {
+            Kind::Test => Some(TEST_POLL_ID),
+            _ => notification.message_id.as_deref(),
+        };
+        let (Some(channel), Some(poll_id)) = (&notification.channel, poll_id) else {
+            return Err(Outcome::new(
+                Verdict::Rejected,
+                "ntfy's app can only fetch messages that are stored in a channel",
+            ));
+        };
+
+        let topic = self
+            .0
+            .clone()
+            .join(&sha256_hex(&format!("{base_url}/{channel}")));
+        let mut response = attempt.post(&topic, &[("x-poll-id", poll_id)], &[])?;
+        if response.status == 429 {
+            response.retry_after.get_or_insert(RATE_LIMIT_DELAY);
+        }
+        Ok(response.outcome())
+    }
+
+    fn masked(&self) -> String {
+        match self.0.masked() {
+            upstream if upstream == DEFAULT_UPSTREAM => "ntfy-ios".to_owned(),
+            upstream => format!("ntfy-ios:{upstream}"),
+        }
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        Some(&self.0)
+    }
+
+    fn identity(&self) -> String {
+        self.0.url().to_string()
+    }
+
+    fn check(&self, settings: &Settings) -> Result<(), Invalid> {
+        if settings.base_url.is_none() {
+            return Err(Invalid::new(NEEDS_BASE_URL));
+        }
+        Ok(())
+    }
+
+    fn needs_channel(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,105 @@
+//! Telegram's Bot API.
+//!
+//! The target is `telegram:BOT_TOKEN/CHAT_ID`, optionally followed by `?api=URL` for a self-hosted
+//! Bot API server.
+
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::{Endpoint, percent_decode};
+use crate::sender::Attempt;
+use crate::{Invalid, Outcome, Verdict};
+use serde_json::json;
+use std::sync::Arc;
+
+const DEFAULT_API: &str = "https://api.telegram.org";
+
+/// Telegram accepts 4,096 characters.
+const MAX_TEXT_BYTES: usize = 4096;
+
+struct Telegram {
+    endpoint: Endpoint,
+    token: String,
+    /// A number, or `@` and the name of a public chat.
+    chat: String,
+    /// What follows the chat id in the target's text.
+    options: String,
+}
+
+pub(super) fn parse(_scheme: &str, text: &str) -> Parsed {
+    let (address, options) = text.split_at(text.find('?').unwrap_or(text.len()));
+    let (token, chat) = address.split_once('/').unwrap_or((address, ""));
+
+    let (bot, secret) = token.split_once(':').unwrap_or_default();
+    if bot.parse::<u64>().is_err() || !is_word(secret) {
+        return Err(Invalid::new(
+            "the bot token must be a number, a colon and a secret",
+        ));
+    }
+    if chat.parse::<i64>().is_err() && !chat.strip_prefix('@').is_some_and(is_word) {
+        return Err(Invalid::new("the chat id must be a number or @NAME"));
+    }
+    let api = match options.strip_prefix("?api=") {
+        Some(url) if url.contains("://") => url.to_owned(),
+        Some(encoded) => percent_decode(encoded),
+        None if options.is_empty() => DEFAULT_API.to_owned(),
+        None => return Err(Invalid::new("the only option is ?api=URL")),
+    };
+
+    Ok(Arc::new(Telegram {
+        endpoint: Endpoint::parse(&api)?
+            .join(&format!("bot{token}/sendMessage"))
+            .with_secret(secret),
+        token: token.to_owned(),
+        chat: chat.to_owned(),
+        options: options.to_owned(),
+    }))
+}
+
+impl Notifier for Telegram {
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+        // Without a `parse_mode`, the text needs no escaping.
+        let body = json!({
+            "chat_id": self.chat.parse::<i64>().map_or_else(|_| json!(self.chat), |id| json!(id)),
+            "text": attempt.chat_text(MAX_TEXT_BYTES),
+            "disable_notification": attempt.notification.is_silent(),
+            "link_preview_options": { "is_disabled": true },
+        });
+        let mut response = attempt.post_json(&self.endpoint, &body)?;
+
+        // A group gets a new id when it becomes a supergroup.
+        let new_chat = response
+            .json_field("/parameters/migrate_to_chat_id")
+            .and_then(|id| id.as_i64());
+        if let Some(chat) = new_chat.filter(|_| response.status.is_client_error()) {
+            return Ok(Outcome {
+                moved_to: Some(format!("telegram:{}/{chat}{}", self.token, self.options)),
+                ..response.with_verdict(Verdict::Retry(None))
+            });
+        }
+
+        response.read_retry_after("/parameters/retry_after");
+        Ok(response.outcome())
+    }
+
+    fn masked(&self) -> String {
+        format!("telegram:…/{}", self.chat)
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        Some(&self.endpoint)
+    }
+
+    fn identity(&self) -> String {
+        format!(
+            "{} {}",
+            self.endpoint.identity(),
+            self.chat.to_ascii_lowercase()
+        )
+    }
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}

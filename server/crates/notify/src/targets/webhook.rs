@@ -1,0 +1,140 @@
+//! JSON webhooks, signed according to the Standard Webhooks specification.
+
+use super::notifier::{Notifier, Parsed};
+use crate::endpoint::Endpoint;
+use crate::keys::sign_webhook;
+use crate::sender::Attempt;
+use crate::{Kind, Notification, Outcome, Verdict};
+use hubbub_shared::message::Headers;
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::sync::Arc;
+
+const MAX_CONCURRENCY: usize = 8;
+
+struct Webhook(Endpoint);
+
+pub(super) fn parse(scheme: &str, rest: &str) -> Parsed {
+    Ok(Arc::new(Webhook(Endpoint::parse(&format!(
+        "{scheme}:{rest}"
+    ))?)))
+}
+
+impl Notifier for Webhook {
+    fn send(&self, attempt: &Attempt<'_>) -> Result<Outcome, Outcome> {
+        let notification = attempt.notification;
+        let body = serde_json::to_vec(&Event::new(notification, attempt.sender.hub_url()))
+            .map_err(|_| {
+                Outcome::new(
+                    Verdict::Rejected,
+                    "the message's headers are not valid JSON",
+                )
+            })?;
+
+        let now = Timestamp::now().as_second();
+        let signature = attempt
+            .context
+            .signing_secret
+            .and_then(|secret| sign_webhook(secret, &notification.id, now, &body))
+            .ok_or_else(|| {
+                Outcome::new(Verdict::Rejected, "the route has no valid signing secret")
+            })?;
+
+        let headers = [
+            ("content-type", "application/json"),
+            ("webhook-id", &notification.id),
+            ("webhook-timestamp", &now.to_string()),
+            ("webhook-signature", &signature),
+        ];
+        Ok(attempt.post(&self.0, &headers, &body)?.outcome())
+    }
+
+    fn masked(&self) -> String {
+        self.0.masked()
+    }
+
+    fn endpoint(&self) -> Option<&Endpoint> {
+        Some(&self.0)
+    }
+
+    fn is_signed(&self) -> bool {
+        true
+    }
+
+    fn max_concurrency(&self) -> usize {
+        MAX_CONCURRENCY
+    }
+}
+
+/// The request body.
+#[derive(Serialize)]
+struct Event<'a> {
+    #[serde(rename = "type")]
+    event_type: &'static str,
+    id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    channel: Option<&'a str>,
+    from: &'a str,
+    at: String,
+    data: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Headers::is_none")]
+    headers: &'a Headers<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    more: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    alert: Option<EventAlert<'a>>,
+    url: String,
+}
+
+#[derive(Serialize)]
+struct EventAlert<'a> {
+    id: u64,
+    key: &'a str,
+    count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<&'a str>,
+}
+
+impl<'a> Event<'a> {
+    fn new(notification: &'a Notification, hub_url: &str) -> Event<'a> {
+        let at = Timestamp::from_millisecond(notification.at_ms).unwrap_or_default();
+        Event {
+            event_type: event_type(&notification.kind),
+            id: &notification.id,
+            message_id: notification.message_id.as_deref(),
+            channel: notification.channel.as_deref(),
+            from: &notification.from,
+            at: format!("{at:.3}"),
+            data: notification.message.payload.get().to_json(),
+            headers: &notification.message.headers,
+            more: Some(notification.more).filter(|more| *more > 0),
+            alert: notification.alert().map(|alert| EventAlert {
+                id: alert.id,
+                key: &alert.key,
+                count: alert.count,
+                by: alert.by.as_deref(),
+            }),
+            url: notification.link(hub_url),
+        }
+    }
+}
+
+fn event_type(kind: &Kind) -> &'static str {
+    match kind {
+        Kind::Message => "message",
+        Kind::Mention => "mention",
+        Kind::Direct => "direct",
+        Kind::Test => "test",
+        Kind::Alert(alert) => match alert.reason {
+            DeliveryReason::Opened => "alert.opened",
+            DeliveryReason::Escalated => "alert.escalated",
+            DeliveryReason::Repeated => "alert.repeated",
+            DeliveryReason::Acked => "alert.acked",
+            DeliveryReason::Resolved => "alert.resolved",
+        },
+    }
+}

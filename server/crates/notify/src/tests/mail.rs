@@ -1,0 +1,178 @@
+//! Mail through a scripted relay.
+
+use super::server::{accept_tls, drip, listen};
+use super::*;
+use crate::Verdict;
+use crate::smtp::MAX_CONNECTIONS;
+use parking_lot::Mutex;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::sync::Arc;
+
+const ANN: &str = "mailto:ann@example.org";
+
+/// Sends a notification to a relay that gives `reply` to the line `trigger`. Returns the outcome
+/// and what the relay received. In `url`, `RELAY` stands for the address.
+fn submit(
+    url: &str,
+    (trigger, reply): (&'static str, &'static str),
+    notification: &Notification,
+) -> (Outcome, String) {
+    let transcript = Arc::new(Mutex::new(String::new()));
+    let (log, is_implicit_tls) = (transcript.clone(), url.starts_with("smtps"));
+    let address = listen(move |mut stream| {
+        if is_implicit_tls {
+            let mut stream = accept_tls(stream);
+            stream.write_all(b"220 ready\r\n")?;
+            return converse(&mut stream, trigger, reply, &log);
+        }
+        stream.write_all(b"220 ready\r\n")?;
+        converse(&mut stream, trigger, reply, &log)?;
+        converse(&mut accept_tls(stream), trigger, reply, &log)
+    });
+
+    let sender = sender_with(LONG_TIMEOUT, Some(&url.replace("RELAY", &address)));
+    let outcome = send(&sender, ANN, notification);
+    (outcome, transcript.lock().clone())
+}
+
+/// Answers commands until the client sends STARTTLS or disconnects.
+fn converse(
+    stream: &mut (impl Read + Write),
+    trigger: &str,
+    reply: &str,
+    log: &Mutex<String>,
+) -> io::Result<()> {
+    let (mut reader, mut is_in_data) = (BufReader::new(stream), false);
+    loop {
+        let line = (&mut reader)
+            .lines()
+            .next()
+            .ok_or(io::ErrorKind::UnexpectedEof)??;
+        *log.lock() += &format!("{line}\n");
+        if is_in_data && line != "." {
+            continue;
+        }
+
+        is_in_data = line == "DATA";
+        let reply = match line.split(' ').next().unwrap_or_default() {
+            verb if verb == trigger => reply,
+            "EHLO" => "250-relay\r\n250-STARTTLS\r\n250 AUTH PLAIN",
+            "STARTTLS" => "220 go ahead",
+            "AUTH" => "235 welcome",
+            "DATA" => "354 go ahead",
+            _ => "250 fine",
+        };
+        reader
+            .get_mut()
+            .write_all(format!("{reply}\r\n").as_bytes())?;
+        if line == "STARTTLS" {
+            return Ok(());
+        }
+    }
+}
+
+#[test]
+fn page_has_an_acknowledgment_link_and_a_thread() {
+    let mut page = alert(DeliveryReason::Opened);
+    page.message = message("<b>full</b>").message;
+    page.message
+        .headers
+        .set("title", "Disk\r\nBcc: eve@example.org");
+    let (outcome, mail) = submit("smtp://RELAY", (".", "250 queued"), &page);
+    assert_eq!(outcome, Outcome::new(Verdict::Accepted, "250 queued"));
+    for expected in [
+        "\nRCPT TO:<ann@example.org>\n",
+        "\nSubject: Alert: Disk (ops)\n",
+        "\nMessage-ID: <n_1@example.org>\n",
+        "\nAuto-Submitted: auto-generated\n",
+        "\nhttps://hub.example.org/v1/ack/ACKTOKEN\n",
+        "&lt;b&gt;full",
+    ] {
+        assert!(mail.contains(expected), "{expected} is missing from {mail}");
+    }
+    assert!(!mail.contains("eve@") && !mail.contains("STARTTLS"));
+
+    let (_, resolution) = submit(
+        "smtp://RELAY",
+        (".", "250 queued"),
+        &alert(DeliveryReason::Resolved),
+    );
+    let parent = mail
+        .lines()
+        .find(|line| line.starts_with("References: <alert.7."));
+    assert!(resolution.contains(parent.expect("the mail has a parent")));
+    assert!(!resolution.contains("ACKTOKEN"));
+}
+
+#[test]
+fn login_follows_encryption() {
+    for (url, start) in [
+        (
+            "smtp://u:hunter2@RELAY?tls=required",
+            "EHLO example.org\nSTARTTLS\nEHLO example.org\nAUTH",
+        ),
+        (
+            "smtp://u:hunter2@RELAY?tls=opportunistic",
+            "EHLO example.org\nSTARTTLS\n",
+        ),
+        ("smtps://u:hunter2@RELAY", "EHLO example.org\nAUTH"),
+    ] {
+        let (outcome, transcript) = submit(url, (".", "250 queued"), &message("grüße"));
+        assert_eq!(outcome.verdict, Verdict::Accepted, "{outcome:?}");
+        assert!(
+            transcript.starts_with(start) && transcript.is_ascii(),
+            "{transcript}"
+        );
+    }
+
+    let stripped = ("EHLO", "250-relay\r\n250 AUTH PLAIN");
+    let (outcome, transcript) = submit(
+        "smtp://u:hunter2@RELAY?tls=required",
+        stripped,
+        &message("hi"),
+    );
+    assert_eq!(outcome.verdict, Verdict::Retry(None));
+    assert!(!transcript.contains("AUTH") && !transcript.contains("MAIL"));
+}
+
+#[test]
+fn only_refusals_of_the_recipient_or_the_message_are_permanent() {
+    for (script, verdict) in [
+        (("EHLO", "554 go away"), Verdict::Retry(None)),
+        (("AUTH", "535 wrong password hunter2"), Verdict::Retry(None)),
+        (("MAIL", "550 unknown sender"), Verdict::Retry(None)),
+        (("RCPT", "450 greylisted"), Verdict::Retry(None)),
+        (("RCPT", "530 log in first"), Verdict::Retry(None)),
+        (("RCPT", "550 unknown user"), Verdict::Rejected),
+        ((".", "554 spam"), Verdict::Rejected),
+    ] {
+        let (outcome, _) = submit("smtp://u:hunter2@RELAY", script, &message("hi"));
+        assert_eq!(outcome.verdict, verdict, "{outcome:?}");
+        assert!(outcome.response.contains(&script.1[..3]) && !outcome.response.contains("hunter2"));
+    }
+}
+
+#[test]
+fn dripping_relay_holds_no_caller_and_few_connections() {
+    let address = listen(|stream| drip(stream, "220 "));
+    let sender = sender_with(SHORT_TIMEOUT, Some(&format!("smtp://{address}")));
+
+    let outcomes = std::thread::scope(|scope| {
+        let attempts: Vec<_> = (0..MAX_CONNECTIONS + 2)
+            .map(|_| scope.spawn(|| send(&sender, ANN, &message("hi"))))
+            .collect();
+        attempts
+            .into_iter()
+            .map(|attempt| attempt.join().expect("the attempt returns"))
+            .collect::<Vec<_>>()
+    });
+    assert!(
+        outcomes
+            .iter()
+            .all(|outcome| outcome.verdict == Verdict::Retry(None))
+    );
+    let busy = outcomes
+        .iter()
+        .filter(|outcome| outcome.response.contains("busy"));
+    assert_eq!(busy.count(), 2, "{outcomes:?}");
+}

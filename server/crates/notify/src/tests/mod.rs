@@ -1,0 +1,99 @@
+//! Tests against loopback servers, and the fixtures of all tests.
+
+mod http;
+mod mail;
+mod server;
+mod targets;
+
+use crate::transport::TransportOptions;
+use crate::{
+    Alert, Context, Kind, Network, Notification, Outcome, Sender, Settings, Target, VapidKey,
+};
+use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+/// The browser's keys in RFC 8291, section 5.
+pub(crate) const P256DH: &str =
+    "BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4";
+pub(crate) const AUTH: &str = "BTBZMqHH6r4Tts7J_aSIgg";
+
+const HUB_URL: &str = "https://hub.example.org";
+
+/// The timeout of attempts that should succeed.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of attempts that can only end by timing out.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
+
+static SECRET: LazyLock<String> = LazyLock::new(crate::new_signing_secret);
+static VAPID: LazyLock<VapidKey> =
+    LazyLock::new(|| VapidKey::parse(&VapidKey::generate()).expect("a generated key is valid"));
+
+pub(crate) fn message(text: &str) -> Notification {
+    Notification {
+        id: "n_1".into(),
+        message_id: Some("m1".into()),
+        channel: Some("ops".into()),
+        from: "bob".into(),
+        at_ms: 1_700_000_000_000,
+        message: Message::from_bytes(text.as_bytes(), Headers::default(), None).into_owned(),
+        kind: Kind::Message,
+        more: 0,
+        hops: 2,
+    }
+}
+
+pub(crate) fn alert(reason: DeliveryReason) -> Notification {
+    let kind = Kind::Alert(Alert {
+        id: 7,
+        key: "db1".into(),
+        reason,
+        count: 1,
+        by: (!reason.is_page()).then(|| "ann".into()),
+        ack_token: Some("ACKTOKEN".into()),
+    });
+    Notification {
+        kind,
+        ..message("disk full")
+    }
+}
+
+/// Returns a sender that trusts the certificate of the test servers.
+fn sender_with(timeout: Duration, smtp: Option<&str>) -> Sender {
+    let from = "Hubbub <hub@example.org>"
+        .parse()
+        .expect("the address is valid");
+    let settings = Settings {
+        base_url: Some(HUB_URL.into()),
+        local_url: "http://127.0.0.1:1".into(),
+        mail: smtp.map(|url| (url.parse().expect("the URL is valid"), from)),
+    };
+    Sender::with_options(
+        settings,
+        TransportOptions {
+            timeout,
+            extra_roots: vec![server::certificate()],
+        },
+    )
+}
+
+fn sender() -> Sender {
+    sender_with(LONG_TIMEOUT, None)
+}
+
+fn target(text: &str) -> Target {
+    Target::parse(text).expect(text)
+}
+
+fn context(network: Network) -> Context<'static> {
+    Context {
+        network,
+        signing_secret: Some(&SECRET),
+        vapid: Some(&VAPID),
+    }
+}
+
+fn send(sender: &Sender, text: &str, notification: &Notification) -> Outcome {
+    sender.send(&target(text), notification, context(Network::Any))
+}
