@@ -139,6 +139,8 @@ pub struct ChannelRow<'a> {
 pub struct ChannelState {
     /// Whether the channel has stored retention limits.
     pub is_durable: bool,
+    /// Whether the channel has a heartbeat monitor.
+    pub is_monitored: bool,
     /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
     /// was.
     pub deleted_version: i64,

@@ -35,6 +35,7 @@ pub(crate) const SHARED: &[&str] = &[
     UNICODE_NAMES,
     include_str!("../migrations/024_subscription_versions.sql"),
     include_str!("../migrations/025_publish_errors.sql"),
+    include_str!("../migrations/026_delivery.sql"),
     // Append here.
 ];
 
@@ -75,6 +76,12 @@ pub(crate) const TABLES: &[&str] = &[
     "mqtt_received",
     "mqtt_usage",
     "eviction_watermark",
+    "signing_key",
+    "route",
+    "silence",
+    "alert",
+    "alert_delivery",
+    "monitor",
     // Append here.
 ];
 

@@ -194,6 +194,7 @@ from_value! {
     u64 => Value::Int(number) => (*number).try_into().ok();
     u32 => Value::Int(number) => (*number).try_into().ok();
     u16 => Value::Int(number) => (*number).try_into().ok();
+    u8 => Value::Int(number) => (*number).try_into().ok();
     usize => Value::Int(number) => (*number).try_into().ok();
     bool => Value::Int(number) => Some(*number != 0);
     &'a str => Value::Text(text) => Some(text);

@@ -56,6 +56,7 @@ struct LockedChannel {
     messages: i64,
     bytes: i64,
     is_durable: bool,
+    is_monitored: bool,
     deleted_version: i64,
 }
 
@@ -77,7 +78,7 @@ struct BufferedRows {
 /// The subquery lets PostgreSQL reuse its cached plan, as explained in [`super::columns`]. `+ 0`
 /// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
-    "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version
+    "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version, monitored <> 0
     FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[])
     ORDER BY id + 0 FOR UPDATE";
@@ -221,6 +222,7 @@ impl<'a> PostgresTransaction<'a> {
                 messages: row.get(4),
                 bytes: row.get(5),
                 is_durable: row.get(6),
+                is_monitored: row.get(8),
                 deleted_version: row.get(7),
             };
             self.channels.insert(row.get::<_, &str>(0).into(), locked);
@@ -477,6 +479,7 @@ impl Transaction for PostgresTransaction<'_> {
         let locked = self.channel(name)?;
         Ok(ChannelState {
             is_durable: locked.is_durable,
+            is_monitored: locked.is_monitored,
             deleted_version: locked.deleted_version,
             messages: locked.messages as u64,
             bytes: locked.bytes as u64,

@@ -9,7 +9,7 @@
 //! the retention limits.
 
 use super::mqtt::{retained, session_queue};
-use super::{FeedCursor, attachment, feed, queue};
+use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
 use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";
@@ -267,8 +267,8 @@ pub fn set_retention(
         .map(drop)
 }
 
-/// Deletes a channel with its settings, messages, jobs, retained message and attachments. If the
-/// name is used again, sequence numbers continue from the deleted channel's last one.
+/// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
+/// monitor. If the name is used again, sequence numbers continue from the deleted channel's last one.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     sql.reset_channel(name)?;
     let version = feed::advance(sql, FEED)?;
@@ -281,6 +281,8 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     retained::delete(sql, name)?;
     session_queue::release_channel_usage(sql, name)?;
     queue::delete_by_channel(sql, name)?;
+    alerts::delete_by_channel(sql, name)?;
+    monitors::delete(sql, name)?;
     attachment::delete_by_channel(sql, name).map(drop)
 }
 
@@ -291,13 +293,13 @@ pub(crate) fn copy(
     name: &str,
 ) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, owner, tenant, deleted_ms, cleared_ms
+            keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored
         FROM channel
         WHERE name = $1";
     let update = "UPDATE channel
         SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
             kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
-            deleted_ms = $12, cleared_ms = $13
+            deleted_ms = $12, cleared_ms = $13, monitored = $14
         WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;

@@ -162,11 +162,7 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
     let Some(row) = sql.query_opt(select, &[])? else {
         return Ok(false);
     };
-    let group: GroupId = row.get(0)?;
-    let delete = "DELETE FROM job WHERE id IN (SELECT id FROM job WHERE queue = $1 LIMIT $2)";
-    if sql.execute(delete, &[&group, &limit])? < limit as u64 {
-        queue::delete(sql, group)?;
-    }
+    queue::purge(sql, row.get(0)?, limit)?;
     Ok(true)
 }
 

@@ -1,6 +1,7 @@
 //! Typed queries on the tables common to both backends. Each module is a set of functions over
 //! [`Sql`].
 
+pub mod alerts;
 pub mod attachment;
 pub mod channels;
 pub mod envelope;
@@ -8,11 +9,14 @@ mod feed;
 pub mod groups;
 pub mod history;
 pub mod inbox;
+pub mod monitors;
 pub mod mqtt;
 pub mod peers;
 pub mod queue;
 pub mod retention;
+pub mod routes;
 pub mod schedule;
+pub mod silences;
 
 pub use feed::{Changes, FeedCursor};
 

@@ -208,6 +208,59 @@ pub fn release(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> 
     execute_per_lease(sql, update, leases, None)
 }
 
+/// Like [`release`], but the jobs become due after `delay`.
+pub fn postpone(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<Vec<bool>, Error> {
+    let update = "UPDATE job SET is_leased = false, fence = fence + 1, attempts = attempts - 1,
+            due_ms = now_ms() + $3
+        WHERE id = $1 AND fence = $2";
+    execute_per_lease(sql, update, leases, Some(delay))
+}
+
+/// Moves the job with this key to the front of its queue, unless a consumer holds an unexpired
+/// lease on it. Returns whether it was moved.
+pub fn expedite(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
+    let update = "UPDATE job SET due_ms = 0
+        WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
+    Ok(sql.execute(update, &[&queue, &key])? > 0)
+}
+
+/// Sets a timer without content in the queue named `queue`, replacing any timer with the same key.
+/// Deleting `channel` deletes the timer.
+pub fn set_timer(
+    sql: &mut dyn Sql,
+    queue: &str,
+    key: &str,
+    channel: Option<&str>,
+    due_ms: Option<i64>,
+) -> Result<(), Error> {
+    let timer = NewJob {
+        key: Some(key),
+        channel,
+        due_ms,
+        ..NewJob::default()
+    };
+    let queue = open(sql, queue)?;
+    enqueue(sql, queue, &[timer])
+}
+
+/// Deletes the timers with these keys from the queue named `queue`.
+pub fn cancel_timers(sql: &mut dyn Sql, queue: &str, keys: &[String]) -> Result<(), Error> {
+    let delete = "DELETE FROM job
+        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)";
+    sql.execute(delete, &[&queue, &keys]).map(drop)
+}
+
+/// Deletes up to `limit` jobs of a queue, and the queue itself once it is empty. Returns `true` if
+/// the queue is gone.
+pub fn purge(sql: &mut dyn Sql, queue: QueueId, limit: usize) -> Result<bool, Error> {
+    let statement = "DELETE FROM job WHERE id IN (SELECT id FROM job WHERE queue = $1 LIMIT $2)";
+    let is_empty = sql.execute(statement, &[&queue, &limit])? < limit as u64;
+    if is_empty {
+        delete(sql, queue)?;
+    }
+    Ok(is_empty)
+}
+
 /// Renews leases for `duration` from now, with one statement per distinct fencing token. Returns
 /// how many were still valid.
 pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<u64, Error> {
@@ -281,6 +334,24 @@ pub fn list(
         " FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4"
     );
     sql.query(select, &[&queue, &after.0, &after.1, &limit])?
+        .iter()
+        .map(decode)
+        .collect()
+}
+
+/// Returns at most `limit` jobs that have had no attempt and were not expedited, in the order of
+/// their due times.
+pub fn list_unattempted(
+    sql: &mut dyn Sql,
+    queue: QueueId,
+    limit: usize,
+) -> Result<Vec<Job>, Error> {
+    let select = concat!(
+        "SELECT ",
+        columns!(),
+        " FROM job WHERE queue = $1 AND due_ms > 0 AND attempts = 0 ORDER BY due_ms, id LIMIT $2"
+    );
+    sql.query(select, &[&queue, &limit])?
         .iter()
         .map(decode)
         .collect()

@@ -20,6 +20,8 @@ pub(crate) struct CachedChannel {
     pub durable_seq: u64,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
+    /// Whether the channel has a heartbeat monitor.
+    pub is_monitored: bool,
     /// The version of the channel metadata at which the channel was last deleted, or 0 if it never
     /// was.
     pub deleted_version: i64,
@@ -45,6 +47,7 @@ impl CachedChannel {
     pub(crate) fn state(&self) -> ChannelState {
         let CachedChannel {
             is_durable,
+            is_monitored,
             deleted_version,
             messages,
             bytes,
@@ -52,6 +55,7 @@ impl CachedChannel {
         } = *self;
         ChannelState {
             is_durable,
+            is_monitored,
             deleted_version,
             messages,
             bytes,
@@ -189,7 +193,7 @@ impl ChannelCache {
 
 fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
     let select = "SELECT id, last_seq, published, messages, bytes, last_place, write_behind_place,
-            durable_seq, kept, deleted_version, oldest_ms
+            durable_seq, kept, deleted_version, oldest_ms, monitored
         FROM channel
         WHERE name = ?1";
     let decode = |row: &rusqlite::Row<'_>| {
@@ -206,6 +210,7 @@ fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
             is_durable: row.get(8)?,
             deleted_version: row.get(9)?,
             oldest_ms: row.get(10)?,
+            is_monitored: row.get(11)?,
             ..CachedChannel::default()
         };
         channel.stored_counters = channel.counters();

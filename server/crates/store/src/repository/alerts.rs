@@ -1,0 +1,457 @@
+//! Alerts, and the record of the notifications that were sent about each.
+//!
+//! A row is one *occurrence* of an alert, from opening to resolution. Each has one timer in
+//! [`TIMER_QUEUE`]. Functions that write require [`super::lock_hub`].
+
+use super::queue::{self, QueueId};
+use crate::{Error, ErrorKind, Row, Sql};
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
+use serde::de::{DeserializeOwned, IntoDeserializer, value};
+
+/// The name of the queue of alert timers. A timer's key is the alert's id.
+pub const TIMER_QUEUE: &str = "alert-timers";
+
+/// The maximum number of rows that [`summaries`] reads, which takes tens of milliseconds.
+pub const MAX_SUMMARIES: usize = 100_000;
+
+/// The id of an occurrence. It is never reused.
+pub type AlertId = i64;
+
+/// One occurrence of an alert. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Alert {
+    pub id: AlertId,
+    pub channel: String,
+    pub key: String,
+    /// The tenant whose quota the alert counts toward.
+    pub tenant: String,
+    pub opened_by: String,
+    pub opened_ms: i64,
+    /// The id of the message that last opened or reopened the alert.
+    pub message_id: String,
+    /// The payload of the latest `open` message, possibly shortened.
+    pub payload: String,
+    /// Whether `payload` is a JSON value rather than text.
+    pub is_json: bool,
+    /// The headers of the latest `open` message, as a JSON object.
+    pub headers: Option<String>,
+    pub priority: u8,
+    /// The members of the alert group, separated by commas.
+    pub members: String,
+    /// The number of `open` messages.
+    pub open_count: u64,
+    /// The number of times that paging has restarted, after an acknowledgment or a silence.
+    pub round: i64,
+    /// The time from which this round's escalations and repeats are measured. `None` while a
+    /// silence has covered the whole round.
+    pub paging_since_ms: Option<i64>,
+    pub acked_by: Option<String>,
+    pub acked_ms: Option<i64>,
+    /// When the acknowledgment expires.
+    pub acked_until_ms: Option<i64>,
+    pub resolved_by: Option<String>,
+    pub resolved_ms: Option<i64>,
+}
+
+impl Alert {
+    /// Returns the current state.
+    pub fn state(&self) -> AlertState {
+        match (self.resolved_ms, self.acked_ms) {
+            (Some(_), _) => AlertState::Resolved,
+            (None, Some(_)) => AlertState::Acked,
+            (None, None) => AlertState::Open,
+        }
+    }
+}
+
+/// The identity and recipient of one notification about an alert.
+#[derive(Debug, Clone)]
+pub struct NewDelivery {
+    pub alert: AlertId,
+    /// The alert's [`Alert::round`].
+    pub round: i64,
+    /// Distinguishes the notifications that one destination receives in a round.
+    pub step: i64,
+    /// Identifies the destination.
+    pub fingerprint: String,
+    /// The route that leads to the destination.
+    pub route: QueueId,
+    /// The route from the alert's channel. It differs from `route` if it leads to a person.
+    pub via: QueueId,
+    /// The type of the target.
+    pub kind: String,
+    /// The case-folded name of the recipient's account.
+    pub person: Option<String>,
+    pub reason: DeliveryReason,
+}
+
+/// A notification about an alert, with its progress. Times are in milliseconds since the Unix
+/// epoch.
+#[derive(Debug, Clone)]
+pub struct DeliveryRecord {
+    pub details: NewDelivery,
+    pub state: DeliveryState,
+    pub attempts: u32,
+    pub error: Option<String>,
+    pub queued_ms: i64,
+    pub updated_ms: i64,
+}
+
+macro_rules! select {
+    ($condition:literal) => {
+        concat!(
+            "SELECT id, channel, key, tenant, opened_by, opened_ms, message_id, payload, is_json,
+                headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
+                acked_until_ms, resolved_by, resolved_ms
+            FROM alert WHERE ",
+            $condition
+        )
+    };
+}
+
+macro_rules! select_deliveries {
+    ($condition:literal) => {
+        concat!(
+            "SELECT alert, round, step, fingerprint, route, via, kind, person, reason, state,
+                attempts, error, queued_ms, updated_ms
+            FROM alert_delivery WHERE ",
+            $condition
+        )
+    };
+}
+
+/// Returns the occurrence with this id.
+pub fn get(sql: &mut dyn Sql, id: AlertId) -> Result<Option<Alert>, Error> {
+    let row = sql.query_opt(select!("id = $1"), &[&id])?;
+    row.as_ref().map(decode).transpose()
+}
+
+/// Returns the latest occurrence of an alert. All earlier ones are resolved.
+pub fn latest(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
+    let select = select!("channel = $1 AND key = $2 ORDER BY id DESC LIMIT 1");
+    let row = sql.query_opt(select, &[&channel, &key])?;
+    row.as_ref().map(decode).transpose()
+}
+
+/// Returns the id of the occurrence of an alert that precedes the occurrence `id`.
+pub fn previous(
+    sql: &mut dyn Sql,
+    channel: &str,
+    key: &str,
+    id: AlertId,
+) -> Result<Option<AlertId>, Error> {
+    let select = "SELECT max(id) FROM alert WHERE channel = $1 AND key = $2 AND id < $3";
+    sql.query_one(select, &[&channel, &key, &id])?.get(0)
+}
+
+/// Returns the occurrences with these ids, newest first.
+pub fn load(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<Vec<Alert>, Error> {
+    let rows = sql.query(select!("id = ANY($1) ORDER BY id DESC"), &[&ids])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns the id and channel of the newest [`MAX_SUMMARIES`] alerts that are resolved, or of those
+/// that are not, newest first.
+pub fn summaries(sql: &mut dyn Sql, is_resolved: bool) -> Result<Vec<(AlertId, String)>, Error> {
+    let select = if is_resolved {
+        "SELECT id, channel FROM alert WHERE resolved_ms IS NOT NULL ORDER BY id DESC LIMIT $1"
+    } else {
+        "SELECT id, channel FROM alert WHERE resolved_ms IS NULL ORDER BY id DESC LIMIT $1"
+    };
+    let rows = sql.query(select, &[&MAX_SUMMARIES])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
+}
+
+/// Returns up to `limit` of a channel's unresolved alerts.
+pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<Vec<Alert>, Error> {
+    let select = select!("channel = $1 AND resolved_ms IS NULL LIMIT $2");
+    let rows = sql.query(select, &[&channel, &limit])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns the number of unresolved alerts that are not charged to `exempt_tenant`, and the number
+/// that are charged to `tenant`. The cost is linear in their number.
+pub fn usage(sql: &mut dyn Sql, tenant: &str, exempt_tenant: &str) -> Result<[usize; 2], Error> {
+    let select = "SELECT count(*), count(CASE WHEN tenant = $1 THEN 1 END) FROM alert
+        WHERE resolved_ms IS NULL AND tenant <> $2";
+    let row = sql.query_one(select, &[&tenant, &exempt_tenant])?;
+    Ok([row.get(0)?, row.get(1)?])
+}
+
+/// Returns the number of open alerts and the number of acknowledged ones.
+pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
+    let select = "SELECT count(*) - count(acked_ms), count(acked_ms) FROM alert
+        WHERE resolved_ms IS NULL";
+    let row = sql.query_one(select, &[])?;
+    Ok([row.get(0)?, row.get(1)?])
+}
+
+/// Stores a new occurrence, and sets its id.
+pub fn create(sql: &mut dyn Sql, alert: &mut Alert) -> Result<(), Error> {
+    let insert =
+        "INSERT INTO alert (channel, key, tenant, opened_by, opened_ms, message_id, payload,
+            is_json, priority, members, open_count, round)
+        VALUES ($1, $2, $3, $4, $5, '', '', false, 0, '', 0, 0) RETURNING id";
+    let row = sql.query_one(
+        insert,
+        &[
+            &alert.channel,
+            &alert.key,
+            &alert.tenant,
+            &alert.opened_by,
+            &alert.opened_ms,
+        ],
+    )?;
+    alert.id = row.get(0)?;
+    update(sql, alert)
+}
+
+/// Stores the content and state of an existing occurrence.
+pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
+    let update = "UPDATE alert SET message_id = $2, payload = $3, is_json = $4, headers = $5,
+            priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
+            acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
+            resolved_ms = $15
+        WHERE id = $1";
+    sql.execute(
+        update,
+        &[
+            &alert.id,
+            &alert.message_id,
+            &alert.payload,
+            &alert.is_json,
+            &alert.headers,
+            &u16::from(alert.priority),
+            &alert.members,
+            &alert.open_count,
+            &alert.round,
+            &alert.paging_since_ms,
+            &alert.acked_by,
+            &alert.acked_ms,
+            &alert.acked_until_ms,
+            &alert.resolved_by,
+            &alert.resolved_ms,
+        ],
+    )
+    .map(drop)
+}
+
+/// Sets an alert's timer to `due_ms`, in milliseconds since the Unix epoch.
+pub fn set_timer(sql: &mut dyn Sql, alert: AlertId, due_ms: i64) -> Result<(), Error> {
+    queue::set_timer(sql, TIMER_QUEUE, &alert.to_string(), None, Some(due_ms))
+}
+
+/// Makes the timers of the unresolved alerts whose channel matches one of `patterns` due now.
+pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Error> {
+    let alerts = if patterns.iter().any(Pattern::has_wildcards) {
+        summaries(sql, false)?
+            .into_iter()
+            .filter(|(_, channel)| patterns.iter().any(|pattern| pattern.matches(channel)))
+            .map(|(id, _)| id)
+            .collect()
+    } else {
+        let channels: Vec<String> = patterns.iter().map(ToString::to_string).collect();
+        let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";
+        ids(&sql.query(select, &[&channels])?)?
+    };
+
+    let keys: Vec<String> = alerts.iter().map(ToString::to_string).collect();
+    let update = "UPDATE job SET due_ms = now_ms(), is_leased = false, fence = fence + 1
+        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)";
+    sql.execute(update, &[&TIMER_QUEUE, &keys]).map(drop)
+}
+
+/// Deletes occurrences with their timers and their record of deliveries.
+pub fn delete(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<(), Error> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let keys: Vec<String> = ids.iter().map(ToString::to_string).collect();
+    queue::cancel_timers(sql, TIMER_QUEUE, &keys)?;
+    sql.execute("DELETE FROM alert WHERE id = ANY($1)", &[&ids])
+        .map(drop)
+}
+
+/// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last.
+pub fn trim_resolved(sql: &mut dyn Sql, tenant: &str, retained: usize) -> Result<(), Error> {
+    let select = "SELECT id FROM alert WHERE tenant = $1 AND resolved_ms IS NOT NULL
+        ORDER BY resolved_ms DESC LIMIT 100 OFFSET $2";
+    let rows = sql.query(select, &[&tenant, &retained])?;
+    delete(sql, &ids(&rows)?)
+}
+
+pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    let rows = sql.query("SELECT id FROM alert WHERE channel = $1", &[&channel])?;
+    delete(sql, &ids(&rows)?)
+}
+
+/// Records a notification as queued, and returns its id. Returns `None` if the destination already
+/// has one for this round and step.
+///
+/// An unsent notification is replaced if its obstacle may be gone: it was canceled with an error,
+/// or one of its routes was deleted.
+pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<i64>, Error> {
+    let insert = "INSERT INTO alert_delivery (alert, round, step, fingerprint, route, via, kind,
+            person, reason, state, queued_ms, updated_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms())
+        ON CONFLICT (alert, round, step, fingerprint) DO UPDATE
+        SET route = excluded.route, via = excluded.via, person = excluded.person, state = 'queued',
+            error = NULL, updated_ms = now_ms()
+        WHERE alert_delivery.state = 'canceled' AND alert_delivery.error IS NOT NULL
+            OR alert_delivery.state IN ('canceled', 'failed') AND NOT (
+                EXISTS (SELECT 1 FROM route WHERE queue = alert_delivery.route)
+                AND EXISTS (SELECT 1 FROM route WHERE queue = alert_delivery.via))
+        RETURNING id";
+    let row = sql.query_opt(
+        insert,
+        &[
+            &delivery.alert,
+            &delivery.round,
+            &delivery.step,
+            &delivery.fingerprint,
+            &delivery.route,
+            &delivery.via,
+            &delivery.kind,
+            &delivery.person,
+            &delivery.reason.to_string(),
+        ],
+    )?;
+    row.map(|row| row.get(0)).transpose()
+}
+
+/// Records the progress of a notification. Every state but `Canceled` counts as an attempt.
+pub fn update_delivery(
+    sql: &mut dyn Sql,
+    id: i64,
+    state: DeliveryState,
+    error: Option<&str>,
+) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET state = $2, error = $3, attempts = attempts + $4,
+            updated_ms = now_ms()
+        WHERE id = $1 AND state <> 'accepted'";
+    let attempts = i64::from(state != DeliveryState::Canceled);
+    sql.execute(update, &[&id, &state.to_string(), &error, &attempts])
+        .map(drop)
+}
+
+/// Marks the pending notifications of unresolved alerts to deleted routes as canceled.
+pub(super) fn cancel_deliveries(sql: &mut dyn Sql, routes: &[QueueId]) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET state = 'canceled', updated_ms = now_ms()
+        WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)
+            AND route = ANY($1) AND state IN ('queued', 'retrying')";
+    sql.execute(update, &[&routes]).map(drop)
+}
+
+/// Allows [`add_delivery`] to replace the failed notifications of unresolved alerts on a route.
+pub fn reset_failed_deliveries(sql: &mut dyn Sql, route: QueueId) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET state = 'canceled'
+        WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL AND acked_ms IS NULL)
+            AND $1 IN (route, via) AND state = 'failed'";
+    sql.execute(update, &[&route]).map(drop)
+}
+
+/// Returns `true` if a route's target has accepted any notification about an alert.
+pub fn has_reached(sql: &mut dyn Sql, alert: AlertId, route: QueueId) -> Result<bool, Error> {
+    let select = "SELECT id FROM alert_delivery WHERE alert = $1 AND route = $2 AND state = 'accepted' LIMIT 1";
+    Ok(sql.query_opt(select, &[&alert, &route])?.is_some())
+}
+
+/// Returns the latest `limit` notifications about an alert, oldest first.
+pub fn deliveries(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    limit: usize,
+) -> Result<Vec<DeliveryRecord>, Error> {
+    let select = select_deliveries!("alert = $1 ORDER BY id DESC LIMIT $2");
+    let rows = sql.query(select, &[&alert, &limit])?;
+    rows.iter().rev().map(decode_delivery).collect()
+}
+
+/// Returns, for each route that may have delivered a notification about an alert, the latest such
+/// notification.
+pub fn recipients(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<NewDelivery>, Error> {
+    let select = select_deliveries!(
+        "id IN (
+            SELECT max(id) FROM alert_delivery
+            WHERE alert = $1 AND (state <> 'canceled' OR attempts > 0) GROUP BY route
+        ) ORDER BY id"
+    );
+    let rows = sql.query(select, &[&alert])?;
+    rows.iter()
+        .map(|row| Ok(decode_delivery(row)?.details))
+        .collect()
+}
+
+/// Deletes the record of an alert's older notifications, so that it stays bounded. The rows of the
+/// current `round`, the latest `retained` rows and the latest row of each route remain.
+pub fn trim_deliveries(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    round: i64,
+    retained: usize,
+) -> Result<(), Error> {
+    let delete = "DELETE FROM alert_delivery WHERE alert = $1 AND round < $2
+        AND id <= (SELECT id FROM alert_delivery WHERE alert = $1 ORDER BY id DESC LIMIT 1 OFFSET $3)
+        AND id NOT IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY route)";
+    sql.execute(delete, &[&alert, &round, &retained]).map(drop)
+}
+
+fn ids(rows: &[Row]) -> Result<Vec<AlertId>, Error> {
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+fn decode(row: &Row) -> Result<Alert, Error> {
+    Ok(Alert {
+        id: row.get(0)?,
+        channel: row.get(1)?,
+        key: row.get(2)?,
+        tenant: row.get(3)?,
+        opened_by: row.get(4)?,
+        opened_ms: row.get(5)?,
+        message_id: row.get(6)?,
+        payload: row.get(7)?,
+        is_json: row.get(8)?,
+        headers: row.get(9)?,
+        priority: row.get(10)?,
+        members: row.get(11)?,
+        open_count: row.get(12)?,
+        round: row.get(13)?,
+        paging_since_ms: row.get(14)?,
+        acked_by: row.get(15)?,
+        acked_ms: row.get(16)?,
+        acked_until_ms: row.get(17)?,
+        resolved_by: row.get(18)?,
+        resolved_ms: row.get(19)?,
+    })
+}
+
+fn decode_delivery(row: &Row) -> Result<DeliveryRecord, Error> {
+    Ok(DeliveryRecord {
+        details: NewDelivery {
+            alert: row.get(0)?,
+            round: row.get(1)?,
+            step: row.get(2)?,
+            fingerprint: row.get(3)?,
+            route: row.get(4)?,
+            via: row.get(5)?,
+            kind: row.get(6)?,
+            person: row.get(7)?,
+            reason: decode_variant(row.get(8)?)?,
+        },
+        state: decode_variant(row.get(9)?)?,
+        attempts: row.get(10)?,
+        error: row.get(11)?,
+        queued_ms: row.get(12)?,
+        updated_ms: row.get(13)?,
+    })
+}
+
+/// Parses the name of an enum variant.
+fn decode_variant<T: DeserializeOwned>(name: &str) -> Result<T, Error> {
+    T::deserialize(name.into_deserializer())
+        .map_err(|error: value::Error| Error::new(ErrorKind::Corrupt, error.to_string()))
+}

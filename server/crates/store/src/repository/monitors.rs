@@ -1,0 +1,212 @@
+//! Heartbeat monitors. A channel has at most one, and each has one timer in [`TIMER_QUEUE`].
+//!
+//! Functions that write require [`super::lock_hub`].
+
+use super::queue;
+use crate::{Error, Row, Sql, Transaction};
+
+/// The name of the queue of monitor timers. A timer's key is the monitor's channel.
+pub const TIMER_QUEUE: &str = "monitor-timers";
+
+/// A stored monitor. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Monitor {
+    pub channel: String,
+    /// The owning principal, as JSON.
+    pub owner: String,
+    /// The tenant whose quota the monitor counts toward.
+    pub tenant: String,
+    /// The secret in the monitor's ping URL.
+    pub ping_key: String,
+    /// The expected interval between messages, in seconds. `None` if `cron` is set.
+    pub every_s: Option<u64>,
+    pub cron: Option<String>,
+    /// The IANA time zone of `cron`.
+    pub tz: Option<String>,
+    pub grace_s: u64,
+    /// The priority of the monitor's alert.
+    pub priority: u8,
+    pub created_ms: i64,
+    /// When the monitor was created or rescheduled, or its alert was resolved by hand. The next
+    /// message is expected relative to the later of this and `success_ms`.
+    pub armed_ms: i64,
+    /// When the last sign of life arrived.
+    pub success_ms: Option<i64>,
+    /// When the job that is currently running reported its start.
+    pub started_ms: Option<i64>,
+    /// The description of a reported failure that has not opened the alert yet.
+    pub failure: Option<String>,
+    /// Whether a sign of life has arrived since the last failure or missed deadline.
+    pub is_passing: bool,
+    /// Whether the monitor has opened its alert, and the alert is unresolved.
+    pub is_down: bool,
+}
+
+macro_rules! select {
+    ($condition:literal) => {
+        concat!(
+            "SELECT channel, owner, tenant, ping_key, every_s, cron, tz, grace_s, priority,
+                created_ms, armed_ms, success_ms, started_ms, failure, is_passing, is_down
+            FROM monitor WHERE ",
+            $condition
+        )
+    };
+}
+
+/// Returns a channel's monitor.
+pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Monitor>, Error> {
+    let row = sql.query_opt(select!("channel = $1"), &[&channel])?;
+    row.as_ref().map(decode).transpose()
+}
+
+/// Returns the monitors of these channels, in no particular order.
+pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Monitor>, Error> {
+    let rows = sql.query(select!("channel = ANY($1)"), &[&channels])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns the channels of all monitors: first those that are down, then the others, each in byte
+/// order.
+pub fn channels(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
+    let select = r#"SELECT channel FROM monitor ORDER BY is_down DESC, channel COLLATE "C""#;
+    let rows = sql.query(select, &[])?;
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+/// Returns the number of all monitors, and the number that are charged to `tenant`.
+pub fn usage(sql: &mut dyn Sql, tenant: &str) -> Result<[usize; 2], Error> {
+    let select = "SELECT (SELECT count(*) FROM monitor),
+        (SELECT count(*) FROM monitor WHERE tenant = $1)";
+    let row = sql.query_one(select, &[&tenant])?;
+    Ok([row.get(0)?, row.get(1)?])
+}
+
+/// Returns the number of monitors that are not down, and the number that are.
+pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
+    let select =
+        "SELECT count(CASE WHEN NOT is_down THEN 1 END), count(CASE WHEN is_down THEN 1 END)
+        FROM monitor";
+    let row = sql.query_one(select, &[])?;
+    Ok([row.get(0)?, row.get(1)?])
+}
+
+/// Stores a new monitor. The channel's row must exist, and the transaction must have declared a
+/// [`crate::WriteIntent`] for it.
+pub fn create(sql: &mut dyn Transaction, monitor: &Monitor) -> Result<(), Error> {
+    let insert = "INSERT INTO monitor (channel, owner, tenant, ping_key, created_ms, grace_s,
+            priority, armed_ms, is_passing, is_down)
+        VALUES ($1, $2, $3, $4, $5, 0, 0, 0, false, false)";
+    sql.execute(
+        insert,
+        &[
+            &monitor.channel,
+            &monitor.owner,
+            &monitor.tenant,
+            &monitor.ping_key,
+            &monitor.created_ms,
+        ],
+    )?;
+    update(sql, monitor)?;
+    mark_channel(sql, &monitor.channel, true)
+}
+
+/// Stores the schedule and state of an existing monitor.
+pub fn update(sql: &mut dyn Sql, monitor: &Monitor) -> Result<(), Error> {
+    let update = "UPDATE monitor SET every_s = $2, cron = $3, tz = $4, grace_s = $5, priority = $6,
+            armed_ms = $7, success_ms = $8, started_ms = $9, failure = $10, is_passing = $11,
+            is_down = $12
+        WHERE channel = $1";
+    sql.execute(
+        update,
+        &[
+            &monitor.channel,
+            &monitor.every_s,
+            &monitor.cron,
+            &monitor.tz,
+            &monitor.grace_s,
+            &u16::from(monitor.priority),
+            &monitor.armed_ms,
+            &monitor.success_ms,
+            &monitor.started_ms,
+            &monitor.failure,
+            &monitor.is_passing,
+            &monitor.is_down,
+        ],
+    )
+    .map(drop)
+}
+
+/// Sets a monitor's timer to `due_ms`, in milliseconds since the Unix epoch, or to now.
+pub fn set_timer(sql: &mut dyn Sql, channel: &str, due_ms: Option<i64>) -> Result<(), Error> {
+    queue::set_timer(sql, TIMER_QUEUE, channel, Some(channel), due_ms)
+}
+
+/// Deletes a channel's monitor with its timer. The transaction must have declared a
+/// [`crate::WriteIntent`] for the channel.
+pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
+    if sql.execute("DELETE FROM monitor WHERE channel = $1", &[&channel])? == 0 {
+        return Ok(());
+    }
+    queue::cancel_timers(sql, TIMER_QUEUE, &[channel.to_owned()])?;
+    mark_channel(sql, channel, false)
+}
+
+/// Returns the channels of the monitors that the principal `owner` owns.
+pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
+    let rows = sql.query(
+        "SELECT channel FROM monitor WHERE owner = $1 ORDER BY channel",
+        &[&owner],
+    )?;
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+/// Gives a channel's monitor a new owner, which is a principal as JSON, and a new ping key.
+pub fn transfer(
+    sql: &mut dyn Sql,
+    channel: &str,
+    owner: &str,
+    ping_key: &str,
+) -> Result<(), Error> {
+    let update = "UPDATE monitor SET owner = $2, ping_key = $3 WHERE channel = $1";
+    sql.execute(update, &[&channel, &owner, &ping_key])
+        .map(drop)
+}
+
+/// Returns when the hub last became available after an outage, in milliseconds since the Unix
+/// epoch.
+pub fn resumed_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
+    sql.query_one("SELECT resumed_ms FROM hub", &[])?.get(0)
+}
+
+/// Advances [`resumed_ms`] to `at_ms`.
+pub fn set_resumed_ms(sql: &mut dyn Sql, at_ms: i64) -> Result<(), Error> {
+    let update = "UPDATE hub SET resumed_ms = $1 WHERE resumed_ms < $1";
+    sql.execute(update, &[&at_ms]).map(drop)
+}
+
+fn mark_channel(sql: &mut dyn Transaction, channel: &str, is_monitored: bool) -> Result<(), Error> {
+    sql.flush_channel(channel)?;
+    let update = "UPDATE channel SET monitored = $2 WHERE name = $1";
+    sql.execute(update, &[&channel, &is_monitored]).map(drop)
+}
+
+fn decode(row: &Row) -> Result<Monitor, Error> {
+    Ok(Monitor {
+        channel: row.get(0)?,
+        owner: row.get(1)?,
+        tenant: row.get(2)?,
+        ping_key: row.get(3)?,
+        every_s: row.get(4)?,
+        cron: row.get(5)?,
+        tz: row.get(6)?,
+        grace_s: row.get(7)?,
+        priority: row.get(8)?,
+        created_ms: row.get(9)?,
+        armed_ms: row.get(10)?,
+        success_ms: row.get(11)?,
+        started_ms: row.get(12)?,
+        failure: row.get(13)?,
+        is_passing: row.get(14)?,
+        is_down: row.get(15)?,
+    })
+}

@@ -1,0 +1,383 @@
+//! Routes, and the keys with which they sign what they send.
+//!
+//! Each route has one [`queue`] of deliveries. Servers cache the routes. Every change to a
+//! definition updates [`version`], but changes to a route's [`Status`] do not.
+//!
+//! Functions that write require [`super::lock_hub`], which also orders the row locks of concurrent
+//! transactions.
+
+use super::queue::{self, QueueId};
+use crate::{Error, Row, Sql};
+use std::time::Duration;
+
+/// The name of the queue of timers that purge the deliveries of deleted routes. A timer's key is
+/// the route's id.
+pub const PURGE_QUEUE: &str = "route-purges";
+
+/// The id of a route, which is also the id of its queue.
+pub type RouteId = QueueId;
+
+/// The definition of a route.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Definition {
+    /// The owning principal, as JSON.
+    pub owner: String,
+    /// A channel, a pattern or `person:NAME`.
+    pub source: String,
+    /// `person:NAME`, or a destination outside the hub, which may contain credentials.
+    pub target: String,
+    /// A value that is equal for targets with the same destination.
+    pub fingerprint: String,
+    /// The case-folded name of the account that the source or the target names.
+    pub person: Option<String>,
+    /// The conditions, as JSON.
+    pub conditions: String,
+    /// The key that signs webhooks.
+    pub secret: Option<String>,
+    /// Whether the target is a browser's push subscription.
+    pub is_device: bool,
+    /// The id of the token that registered a device.
+    pub token: Option<String>,
+    /// Whether the route is disabled, for example because its target no longer exists.
+    pub is_ended: bool,
+}
+
+/// The results of a route's latest attempts. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default)]
+pub struct Status {
+    /// Whether the latest attempt failed.
+    pub is_failing: bool,
+    pub success_ms: Option<i64>,
+    pub error: Option<String>,
+    pub error_ms: Option<i64>,
+}
+
+/// A stored route.
+#[derive(Clone)]
+pub struct StoredRoute {
+    pub id: RouteId,
+    pub definition: Definition,
+    pub status: Status,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+}
+
+macro_rules! select {
+    ($condition:literal) => {
+        concat!(
+            "SELECT queue, owner, source, target, fingerprint, person, conditions, secret,
+                is_device, token, is_ended, is_failing, success_ms, error, error_ms, created_ms
+            FROM route ",
+            $condition
+        )
+    };
+}
+
+/// Returns a number that changes whenever a route's definition, a silence or a signing key changes.
+pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
+    sql.query_one("SELECT routes_version FROM hub", &[])?.get(0)
+}
+
+/// Returns all routes.
+pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredRoute>, Error> {
+    sql.query(select!(""), &[])?.iter().map(decode).collect()
+}
+
+/// Returns the routes with these ids, oldest first.
+pub fn load(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<Vec<StoredRoute>, Error> {
+    let rows = sql.query(select!("WHERE queue = ANY($1) ORDER BY queue"), &[&ids])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns the routes that lead to one destination.
+pub fn with_fingerprint(sql: &mut dyn Sql, fingerprint: &str) -> Result<Vec<StoredRoute>, Error> {
+    let rows = sql.query(select!("WHERE fingerprint = $1"), &[&fingerprint])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns the number of all routes, of those that `owner` owns, and of those from `source`.
+pub fn count(sql: &mut dyn Sql, owner: &str, source: &str) -> Result<[usize; 3], Error> {
+    let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END),
+            count(CASE WHEN source = $2 THEN 1 END)
+        FROM route";
+    let row = sql.query_one(select, &[&owner, &source])?;
+    Ok([row.get(0)?, row.get(1)?, row.get(2)?])
+}
+
+/// Returns the routes that the principal `owner` owns.
+pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<StoredRoute>, Error> {
+    let rows = sql.query(select!("WHERE owner = $1"), &[&owner])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns the number of routes that work, that are failing and that have ended.
+pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 3], Error> {
+    let select = "SELECT count(CASE WHEN NOT is_ended AND NOT is_failing THEN 1 END),
+            count(CASE WHEN NOT is_ended AND is_failing THEN 1 END),
+            count(CASE WHEN is_ended THEN 1 END)
+        FROM route";
+    let row = sql.query_one(select, &[])?;
+    Ok([row.get(0)?, row.get(1)?, row.get(2)?])
+}
+
+/// Returns `true` if the account with this case-folded name and serial number exists.
+pub fn account_exists(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<bool, Error> {
+    let select = "SELECT key FROM account WHERE key = $1 AND serial = $2";
+    Ok(sql
+        .query_opt(select, &[&account, &(serial as i64)])?
+        .is_some())
+}
+
+/// Creates a route with an empty queue, and returns its id.
+pub fn create(sql: &mut dyn Sql, route: &Definition) -> Result<RouteId, Error> {
+    // A queue's name must be unique, but the id that makes it so is not known yet.
+    let id = queue::open(sql, "route/new")?;
+    sql.execute(
+        "UPDATE queue SET name = $2 WHERE id = $1",
+        &[&id, &format!("route/{id}")],
+    )?;
+
+    let insert = "INSERT INTO route (queue, owner, source, target, fingerprint, person, conditions,
+            secret, is_device, token, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, now_ms())";
+    sql.execute(
+        insert,
+        &[
+            &id,
+            &route.owner,
+            &route.source,
+            &route.target,
+            &route.fingerprint,
+            &route.person,
+            &route.conditions,
+            &route.secret,
+            &route.is_device,
+            &route.token,
+        ],
+    )?;
+    bump_version(sql)?;
+    Ok(id)
+}
+
+/// Replaces the target, conditions, token and `is_ended` flag of a route.
+pub fn update(sql: &mut dyn Sql, id: RouteId, route: &Definition) -> Result<(), Error> {
+    let update = "UPDATE route SET target = $2, fingerprint = $3, conditions = $4, token = $5,
+            is_ended = $6
+        WHERE queue = $1";
+    sql.execute(
+        update,
+        &[
+            &id,
+            &route.target,
+            &route.fingerprint,
+            &route.conditions,
+            &route.token,
+            &route.is_ended,
+        ],
+    )?;
+    bump_version(sql)
+}
+
+/// Deletes routes. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
+pub fn delete(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<(), Error> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+
+    sql.execute("DELETE FROM route WHERE queue = ANY($1)", &[&ids])?;
+    for id in ids {
+        queue::set_timer(sql, PURGE_QUEUE, &id.to_string(), None, None)?;
+    }
+    super::alerts::cancel_deliveries(sql, ids)?;
+    bump_version(sql)
+}
+
+/// Returns the routes that [`remove_account`] transfers.
+pub fn transferable(sql: &mut dyn Sql, account: &str, owner: &str) -> Result<Vec<RouteId>, Error> {
+    let select = "SELECT queue FROM route WHERE owner = $2 AND coalesce(person, '') <> $1
+        ORDER BY queue";
+    ids(&sql.query(select, &[&account, &owner])?)
+}
+
+/// Deletes the routes from and to an account, and transfers the other routes of the principal
+/// `owner` to `new_owner`.
+///
+/// Unless the account `was_admin`, the routes that would gain permissions are disabled: those that
+/// lead out of the hub, and those from a pattern.
+pub fn remove_account(
+    sql: &mut dyn Sql,
+    account: &str,
+    owner: &str,
+    new_owner: &str,
+    was_admin: bool,
+) -> Result<(), Error> {
+    let personal = sql.query("SELECT queue FROM route WHERE person = $1", &[&account])?;
+    delete(sql, &ids(&personal)?)?;
+
+    if !was_admin {
+        let disable = "UPDATE route SET is_ended = true, error = $2, error_ms = now_ms()
+            WHERE owner = $1
+                AND (target NOT LIKE 'person:%' OR source LIKE '%*%' OR source LIKE '%>%')";
+        let error = "its owner was deleted; the route is disabled until you retry it";
+        sql.execute(disable, &[&owner, &error])?;
+    }
+
+    let update = "UPDATE route SET owner = $2 WHERE owner = $1";
+    if sql.execute(update, &[&owner, &new_owner])? > 0 {
+        bump_version(sql)?;
+    }
+    Ok(())
+}
+
+/// Deletes the devices that were registered with one of these tokens.
+pub fn delete_devices_of_tokens(sql: &mut dyn Sql, tokens: &[String]) -> Result<(), Error> {
+    let rows = sql.query("SELECT queue FROM route WHERE token = ANY($1)", &[&tokens])?;
+    delete(sql, &ids(&rows)?)
+}
+
+/// Deletes an account's devices that no existing token has registered.
+pub fn delete_devices_without_token(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
+    let select = "SELECT queue FROM route WHERE person = $1 AND is_device
+        AND NOT EXISTS (SELECT 1 FROM token WHERE token.id = route.token)";
+    let rows = sql.query(select, &[&account])?;
+    delete(sql, &ids(&rows)?)
+}
+
+/// Returns the routes that have a due delivery and are not paused, each with whether the first such
+/// delivery was moved to the front of its queue.
+pub fn with_due_jobs(sql: &mut dyn Sql) -> Result<Vec<(RouteId, bool)>, Error> {
+    let select = "SELECT queue, due_ms = 0 FROM (
+            SELECT queue, (SELECT min(due_ms) FROM job WHERE job.queue = route.queue) AS due_ms
+            FROM route WHERE paused_until_ms <= now_ms()
+        ) AS first WHERE due_ms <= now_ms()";
+    let rows = sql.query(select, &[])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
+}
+
+/// Returns the subset of `routes` that exist and are not paused.
+pub fn active(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<Vec<RouteId>, Error> {
+    let select = "SELECT queue FROM route WHERE queue = ANY($1) AND paused_until_ms <= now_ms()";
+    ids(&sql.query(select, &[&routes])?)
+}
+
+/// Returns the number of a route's deliveries. The cost is linear in their number.
+pub fn count_jobs(sql: &mut dyn Sql, route: RouteId) -> Result<u64, Error> {
+    sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&route])?
+        .get(0)
+}
+
+/// Returns the ids of a route's oldest deliveries, without which the rest fit into `max_bytes`. The
+/// cost is linear in the number of deliveries.
+pub fn excess_jobs(sql: &mut dyn Sql, route: RouteId, max_bytes: usize) -> Result<Vec<i64>, Error> {
+    let select = "SELECT id FROM (
+            SELECT id, sum(bytes) OVER (ORDER BY id DESC) AS total FROM job WHERE queue = $1
+        ) AS newer WHERE total > CAST($2 AS BIGINT) ORDER BY id";
+    ids(&sql.query(select, &[&route, &max_bytes])?)
+}
+
+/// Records that the target accepted a delivery.
+pub fn record_success(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
+    let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
+            is_failure_reported = false
+        WHERE queue = $1";
+    sql.execute(update, &[&route]).map(drop)
+}
+
+/// Records a failed attempt, and stops the route's deliveries for `pause`.
+pub fn record_error(
+    sql: &mut dyn Sql,
+    route: RouteId,
+    error: &str,
+    pause: Duration,
+) -> Result<(), Error> {
+    let update = "UPDATE route SET error = $2, error_ms = now_ms(), is_failing = true,
+            paused_until_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3
+                ELSE paused_until_ms END
+        WHERE queue = $1";
+    sql.execute(update, &[&route, &error, &(pause.as_millis() as i64)])
+        .map(drop)
+}
+
+/// Records that the owner is being notified of a failure. Returns `false` if that has already
+/// happened since the route's last success.
+pub fn mark_failure_reported(sql: &mut dyn Sql, route: RouteId) -> Result<bool, Error> {
+    let update = "UPDATE route SET is_failure_reported = true
+        WHERE queue = $1 AND NOT is_failure_reported";
+    Ok(sql.execute(update, &[&route])? > 0)
+}
+
+/// Ends a route's pause, and makes its deliveries due now, in their original order.
+pub fn retry_now(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
+    sql.execute(
+        "UPDATE route SET paused_until_ms = 0 WHERE queue = $1",
+        &[&route],
+    )?;
+    let update = "UPDATE job SET due_ms = created_ms
+        WHERE queue = $1 AND due_ms > now_ms() AND NOT is_leased";
+    sql.execute(update, &[&route]).map(drop)
+}
+
+/// Moves a route's due deliveries about alerts to the front of its queue. Their keys start with
+/// `alert-`.
+pub fn prioritize_alerts(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
+    // Adding 0 makes the database use the index of keys, and not scan the ordinary backlog.
+    let update = "UPDATE job SET due_ms = 0
+        WHERE queue = $1 AND key > 'alert' AND key < 'alerz' AND due_ms + 0 BETWEEN 1 AND now_ms()";
+    sql.execute(update, &[&route]).map(drop)
+}
+
+/// Returns the signing key with this name, if it has been generated.
+pub fn signing_key(sql: &mut dyn Sql, name: &str) -> Result<Option<String>, Error> {
+    sql.query_opt("SELECT secret FROM signing_key WHERE name = $1", &[&name])?
+        .map(|row| row.get(0))
+        .transpose()
+}
+
+/// Stores `secret` as the signing key with this name, unless there already is one.
+pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result<(), Error> {
+    if signing_key(sql, name)?.is_some() {
+        return Ok(());
+    }
+    let insert = "INSERT INTO signing_key (name, secret) VALUES ($1, $2)";
+    sql.execute(insert, &[&name, &secret])?;
+    bump_version(sql)
+}
+
+pub(super) fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
+    // Add the current time instead of 1, so that a version that was lost in a failover or a restore
+    // is not reused for different routes.
+    let update =
+        "UPDATE hub SET routes_version = (routes_version + now_ms()) % 1000000000000000 + 1";
+    sql.execute(update, &[]).map(drop)
+}
+
+fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+fn decode(row: &Row) -> Result<StoredRoute, Error> {
+    Ok(StoredRoute {
+        id: row.get(0)?,
+        definition: Definition {
+            owner: row.get(1)?,
+            source: row.get(2)?,
+            target: row.get(3)?,
+            fingerprint: row.get(4)?,
+            person: row.get(5)?,
+            conditions: row.get(6)?,
+            secret: row.get(7)?,
+            is_device: row.get(8)?,
+            token: row.get(9)?,
+            is_ended: row.get(10)?,
+        },
+        status: Status {
+            is_failing: row.get(11)?,
+            success_ms: row.get(12)?,
+            error: row.get(13)?,
+            error_ms: row.get(14)?,
+        },
+        created_ms: row.get(15)?,
+    })
+}
