@@ -68,6 +68,7 @@ mod session;
 mod transport;
 
 pub use client::Client;
+pub use client::alerts::{AlertBuilder, AlertFilter};
 pub use client::consumer::ConsumerConfig;
 pub use client::publish::PublishBuilder;
 pub use client::service::{IncomingRequest, Requests};
@@ -76,11 +77,12 @@ pub use client::subscription::Subscription;
 pub use connection::backoff::Backoff;
 pub use error::Error;
 pub use events::{Delivery, Event, Events, Gap};
+pub use hubbub_shared::message::alert::AlertState;
 pub use hubbub_shared::message::cursor::Cursor;
 pub use hubbub_shared::message::id::MessageId;
 pub use hubbub_shared::message::{Headers, notification};
 pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
-pub use hubbub_shared::protocol::reply;
+pub use hubbub_shared::protocol::{delivery, reply};
 pub use hubbub_shared::{Code, DenialReason, Fingerprint, ProtocolError};
 pub use options::Options;
 

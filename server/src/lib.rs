@@ -4,11 +4,13 @@
 
 #![allow(rustdoc::private_intra_doc_links)] // these docs are for contributors
 
+mod alerts;
 pub mod app;
 pub mod auth;
 pub mod cluster;
 pub mod config;
 pub mod control;
+pub mod delivery;
 pub mod engine;
 pub mod files;
 mod groups;

@@ -31,6 +31,8 @@ OPERATIONS = {
     for method, operation in item.items()
     if method != "parameters"
 }
+# A valid link exists only in a mail or a push notification, so only the errors of these operations are validated.
+NEEDS_NOTIFICATION = {"ack_link", "ack_link_get"}
 CALLED_OPERATIONS, COVERED_SCHEMAS = set(), set()
 for name, schema in DOCUMENT["components"]["schemas"].items():
     assert schema["description"], name
@@ -71,16 +73,17 @@ def call(id, via=ADMIN, status=200, path={}, **request):
     response = via.request(method, template.format(channel="ops", sequence_id="s1", **path), **request)
     assert response.status_code == status, (id, response.text)
 
-    if status == 200:
+    if status < 300 or id in NEEDS_NOTIFICATION:
         CALLED_OPERATIONS.add(id)
-    content = (operation["responses"]["200"] if status == 200 else DOCUMENT["components"]["responses"]["Error"])["content"]
+    documented = operation["responses"][str(status) if status < 300 else "default"]
+    content = (DOCUMENT["components"]["responses"]["Error"] if "$ref" in documented else documented)["content"]
     if "*/*" in content:
         return response.text
     media_type = response.headers["content-type"].split(";")[0]
     schema, lines = content[media_type]["schema"], response.text.splitlines()
     if media_type == "application/json":
         return validate(response.json(), schema)
-    if media_type == "text/plain":
+    if media_type in ("text/plain", "text/html"):
         return validate(response.text, schema)
     if media_type == "text/event-stream":
         lines = [line.removeprefix("data: ") for line in lines if line.startswith("data: ")]
@@ -181,6 +184,40 @@ def server():
     command("request", service="echo", data=[1])
 
 
+def alerting():
+    # The hub is its own webhook receiver.
+    route = command("route", action="add", source="ops", target=f"http://{ADDRESS}/hooks", after="0s", repeat="1h")["route"]
+    assert command("route", action="test", route_id=route["id"])["results"][0]["accepted"]
+    alert = command("alert", action="open", channel="ops", key="db1", title="db1", text="disk full")["alert"]
+    wait_until(lambda: query("alerts", alert_id=alert["id"])["alerts"][0].get("deliveries"))
+    command("silence", channel="ops", reason="maintenance", **{"for": "1h"})
+    assert query("silences")["silences"] and query("routes")["routes"] and query("pushkey")["key"]
+    command("alert", action="ack", channel="ops", key="db1", **{"for": "1h"})
+    command("alert", action="resolve", channel="ops", key="db1")
+    command("silence", channel="ops", **{"for": "off"})
+    command("route", action="delete", route_id=route["id"])
+    for id in NEEDS_NOTIFICATION:
+        call(id, status=404, path={"token": "forged"})
+
+    call("heartbeat_ping", status=201, path={"token": TOKEN}, params={"create": "1"})
+    key = command("heartbeat", action="add", channel="ops", cron="0 3 * * *", tz="UTC")["ping_url"].split("/")[-2]
+    for id in ("heartbeat_ping_get", "heartbeat_signal", "heartbeat_signal_get"):
+        assert call(id, path={"token": key, "signal": "start"}) == "OK"
+    assert query("heartbeats")["heartbeats"]
+    command("heartbeat", action="delete", channel="ops")
+
+
+def inbound_webhooks():
+    for id in ("alertmanager", "grafana"):
+        call(id, json={"status": "firing", "groupKey": id, "alerts": [{"labels": {"alertname": "DiskFull"}}]})
+    assert call("grafana", json={"state": "paused"}) == {}
+    for id in ("pagerduty", "pagerduty_enqueue"):
+        call(id, status=202, json={"event_action": "trigger", "payload": {"summary": "disk full"}})
+        call(id, status=400, json={})
+    for id in ("slack", "slack_token"):
+        assert call(id, path={"token": TOKEN}, json={"text": "hi"}) == "ok"
+
+
 def accounts():
     command("account", action="add", name="root", role="admin")
     command("account", action="add", name="ann", password="correct-horse")
@@ -197,7 +234,7 @@ def accounts():
     command("token", action="delete", of=restricted["id"])
 
 
-for scenario in (ntfy_api, channels, mqtt, server, accounts):
+for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts):
     scenario()
 command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))

@@ -21,9 +21,13 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("store", &["auth", "services"]),
     ("cluster", &["auth", "services", "net", "config", "store"]),
     ("engine", &["auth", "cluster", "net", "store"]),
+    ("delivery", &["auth", "cluster", "engine", "net"]),
+    ("alerts", &["auth", "delivery", "engine", "store"]),
     (
         "operations",
-        &["auth", "services", "cluster", "store", "engine", "config"],
+        &[
+            "auth", "services", "cluster", "store", "engine", "config", "delivery", "alerts",
+        ],
     ),
     (
         "protocols",
@@ -229,6 +233,7 @@ fn import_cycles_are_small() {
         "shared/src/lib.rs",
         "server/crates/hub/src/lib.rs",
         "server/crates/builtin/src/lib.rs",
+        "server/crates/notify/src/lib.rs",
         "server/src/lib.rs",
         "client/src/lib.rs",
         "client/cli/src/main.rs",

@@ -34,6 +34,23 @@ const SPECS = [
   spec("respond", "REQUEST_ID [TEXT…]", "request_id data error"),
   spec("schedule", "CHANNEL [key=KEY] WHEN TEXT…", "channel key at data headers reply"),
   spec("ping", "", ""),
+  spec(
+    "route",
+    "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]",
+    "action source target priority hours tz after repeat until route_id",
+  ),
+  spec(
+    "alert",
+    "open|ack|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]",
+    "action channel key for title priority text headers alert_id",
+  ),
+  spec("alerts", "[PATTERN [KEY]] [state=unresolved|resolved|all]", "match key state alert_id"),
+  spec("silence", "CHANNEL TIME|off [REASON…]", "channel for reason"),
+  spec(
+    "heartbeat",
+    "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]",
+    "action channel every cron tz grace priority",
+  ),
 ];
 
 function assertParses(line, expected, currentChannel) {
@@ -103,6 +120,41 @@ test("schedule key is an option, not a positional argument", () => {
   const expected = { op: "schedule", channel: "ops", at: "20m", data: "stand up" };
   assertParses("schedule ops 20m stand up", expected);
   assertParses("schedule ops key=daily 20m stand up", { ...expected, key: "daily" });
+});
+
+test("same name is an option in one command and positional in another", () => {
+  assertParses("alert open ops key=db1 disk is full", {
+    op: "alert",
+    action: "open",
+    channel: "ops",
+    key: "db1",
+    text: "disk is full",
+  });
+  assertParses("alerts ops db1 state=all", {
+    op: "alerts",
+    match: "ops",
+    key: "db1",
+    state: "all",
+  });
+  assertParses("silence ops 2h new disk", {
+    op: "silence",
+    channel: "ops",
+    for: "2h",
+    reason: "new disk",
+  });
+  assertParses("route add ops https://a.example/?b=c repeat=5m", {
+    op: "route",
+    action: "add",
+    source: "ops",
+    target: "https://a.example/?b=c",
+    repeat: "5m",
+  });
+  assertParses('heartbeat add db cron="30 2 * * *"', {
+    op: "heartbeat",
+    action: "add",
+    channel: "db",
+    cron: "30 2 * * *",
+  });
 });
 
 test("keyword arguments are optional", () => {

@@ -7,6 +7,7 @@ use crate::units;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
@@ -42,6 +43,9 @@ pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: 
             let notification = message.notification();
             let (start, end) = style.priority(notification.priority);
             out.extend_from_slice(start.as_bytes());
+            if let Some(label) = alert_label(&message.headers) {
+                push_escaped(&label, out);
+            }
             if let Some(title) = notification.title {
                 push_escaped(&title, out);
                 out.extend_from_slice(b": ");

@@ -1,5 +1,6 @@
 //! The [`Client`] handle and its command methods.
 
+pub(crate) mod alerts;
 pub(crate) mod consumer;
 pub(crate) mod jobs;
 pub(crate) mod publish;
@@ -235,7 +236,8 @@ impl Client {
     /// Sends an arbitrary command and deserializes its reply.
     ///
     /// `args` must serialize to a JSON object; pass `()` for no arguments. The reply types are in
-    /// [`crate::reply`]. Use [`serde::de::IgnoredAny`] to discard the reply.
+    /// [`crate::reply`] and [`crate::delivery`]. Use [`serde::de::IgnoredAny`] to discard the
+    /// reply.
     ///
     /// # Errors
     /// - [`Error::BadArgument`] for `hello`, `subscribe`, `unsubscribe`, `serve`, `unserve` and

@@ -45,15 +45,18 @@ impl History {
     }
 }
 
-/// Returns `true` if `line` is a command that may contain a password or token.
+/// Returns `true` if `line` is a command that may contain a password, a token or a route's target.
 pub(crate) fn contains_secret(line: &str) -> bool {
-    let word = line
+    let mut words = line
         .trim_start()
         .trim_start_matches('/')
-        .split_ascii_whitespace()
-        .next();
-    word.and_then(CommandSpec::find)
-        .is_some_and(|spec| matches!(spec.op, Op::Login | Op::Account | Op::Password))
+        .split_ascii_whitespace();
+    match words.next().and_then(CommandSpec::find).map(|spec| spec.op) {
+        Some(Op::Login | Op::Account | Op::Password) => true,
+        // Any argument with a colon may be a target, even in a mistyped command.
+        Some(Op::Route) => words.any(|word| word.contains(':') && !word.starts_with("person:")),
+        _ => false,
+    }
 }
 
 fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
@@ -114,6 +117,15 @@ mod tests {
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn route_targets_are_secrets() {
+        assert!(contains_secret(
+            "/route add ops slack:https://hooks/T0/s3cret"
+        ));
+        assert!(contains_secret("/route add https://ci.example/s3cret"));
+        assert!(!contains_secret("/route add ops person:ann") && !contains_secret("/route test 3"));
     }
 
     #[test]

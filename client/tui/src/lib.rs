@@ -3,6 +3,7 @@
 //! Three front ends share one command parser and `Session`: a full-screen interface (`full`), a
 //! line editor (`plain`) and a non-interactive mode for scripts (`piped`).
 
+mod alerts;
 mod format;
 mod full;
 mod history;

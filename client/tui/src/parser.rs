@@ -2,6 +2,7 @@
 //!
 //! Commands and their arguments are defined by the hub's command table and by [`LOCAL_COMMANDS`].
 
+use crate::alerts;
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand, LocalOp};
 use hubbub_shared::encoding::text;
 use hubbub_shared::names::{ChannelName, ClientName, Pattern, closest_match, quote};
@@ -117,6 +118,14 @@ impl HubCommand {
             .get(name)
             .and_then(Value::as_str)
             .unwrap_or_default()
+    }
+
+    /// Returns the route's ID if this is `route test ID`, which takes longer than other commands.
+    pub(crate) fn tested_route(&self) -> Option<u64> {
+        let is_test = self.op == Op::Route
+            && self.text("action").eq_ignore_ascii_case("test")
+            && self.text("target").is_empty();
+        self.text("source").parse().ok().filter(|_| is_test)
     }
 }
 
@@ -346,19 +355,19 @@ fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action,
             name: command.spec.name,
             args: json_arguments(command),
             requires_operator: command.spec.required_access == RequiredAccess::Admin
+                || matches!(op, Op::Route | Op::Routes)
                 || sets_server_welcome(command),
         }),
     })
 }
 
-/// Inserts the current channel into a command that omits it, such as `/who`, `/topic TEXT` or
-/// `/history 20`.
+/// Inserts the current channel into a command that omits it, such as `/who`, `/topic TEXT`,
+/// `/history 20` or `/alert ack`.
 fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<String> {
-    let channel = text::quoted(
-        context
-            .channel()
-            .filter(|_| context.mode == InputMode::Interactive)?,
-    );
+    let current = context
+        .channel()
+        .filter(|_| context.mode == InputMode::Interactive)?;
+    let channel = text::quoted(current);
     let mut words = text::split_arguments(line);
     let (command, first) = (words.next()?, words.next());
     let op = command_op(command)?;
@@ -366,6 +375,9 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
     match (op, first, limit, words.next()) {
         (Op::Who | Op::Topic | Op::History, None, ..) => Some(format!("{command} {channel}")),
         (_, _, Some(number), None) => Some(format!("{command} {channel} {number}")),
+        (Op::Ack | Op::Alert | Op::Silence, ..) => {
+            alerts::expand(op, text::split_command(line).2, current, context.joined)
+        }
         // As on IRC: `/topic We are late today` sets the topic of the current channel.
         (Op::Topic, Some(first), _, Some(_))
             if !first.starts_with('#') && !context.joined.iter().any(|j| j == first) =>
@@ -403,7 +415,7 @@ pub(crate) fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
 
 /// The arguments that are sent as JSON numbers. Other arguments remain strings even if they look
 /// numeric, because a client can be named `7`.
-const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms"];
+const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms", "alert_id"];
 
 fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
     let mut args = Map::new();

@@ -72,6 +72,28 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
                 command.text("channel")
             ));
         }
+        Op::Route => match command.text("action").to_ascii_lowercase().as_str() {
+            "add" => Reply::Route(serde_json::from_str(raw)?),
+            "test" => Reply::RouteTest(serde_json::from_str(raw)?),
+            "retry" => return done("retrying the route".into()),
+            _ => return done("deleted the route".into()),
+        },
+        Op::Routes => Reply::Routes(serde_json::from_str(raw)?),
+        Op::PushKey => Reply::PushKey(serde_json::from_str(raw)?),
+        Op::Alert => Reply::Alert(serde_json::from_str(raw)?),
+        Op::Alerts => Reply::Alerts(serde_json::from_str(raw)?),
+        Op::Silence if !raw.contains("\"silences\"") => {
+            return done(format!("ended the silence of {}", command.text("channel")));
+        }
+        Op::Silence | Op::Silences => Reply::Silences(serde_json::from_str(raw)?),
+        Op::Heartbeat if !raw.contains("\"heartbeat\"") => {
+            return done(format!(
+                "deleted the monitor of {}",
+                command.text("channel")
+            ));
+        }
+        Op::Heartbeat => Reply::Heartbeat(serde_json::from_str(raw)?),
+        Op::Heartbeats => Reply::Heartbeats(serde_json::from_str(raw)?),
         Op::Sessions => Reply::Sessions(serde_json::from_str(raw)?),
         Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),

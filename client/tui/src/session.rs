@@ -25,7 +25,7 @@ use hubbub_shared::protocol::command::Op;
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use serde_json::json;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -173,7 +173,9 @@ impl Session {
         };
         match parse_line(line, context) {
             Ok(Action::Quit) => Execution::Quit,
-            Ok(Action::Forward(command)) if command.op == Op::Request => {
+            Ok(Action::Forward(command))
+                if command.op == Op::Request || command.tested_route().is_some() =>
+            {
                 Execution::Concurrent(self.forward(command))
             }
             Ok(action) => Execution::Exclusive(self.perform(action)),
@@ -445,8 +447,8 @@ impl Session {
                 let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
             }
 
-            let reply: Box<RawValue> = match command.op {
-                Op::Request => {
+            let reply: Box<RawValue> = match (command.op, command.tested_route()) {
+                (Op::Request, _) => {
                     let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
                     let data = command.text("data");
                     let response = client
@@ -455,6 +457,8 @@ impl Session {
                     let reply = RawValue::from_string(format!("{{\"data\":{}}}", response.get()));
                     reply.map_err(|e| Error::BadReply(e.to_string()))?
                 }
+                (_, Some(id)) => to_raw_value(&client.test_route(id).await?)
+                    .map_err(|e| Error::BadReply(e.to_string()))?,
                 _ => client.command(command.name, &command.args).await?,
             };
 

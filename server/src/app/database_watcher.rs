@@ -1,7 +1,7 @@
 //! A thread that watches PostgreSQL for two things: messages that applications publish through SQL,
 //! which wait in the `incoming` table, and changes in the status of database replication.
 
-use crate::operations::PublishIncoming;
+use crate::operations::{EffectContext, PublishIncoming};
 use crate::store::Store;
 use hubbub_hub::{Hub, Now};
 use hubbub_store::{Error, Replication, Watch};
@@ -19,11 +19,13 @@ pub(crate) fn start(
     watch: Box<dyn Watch>,
     store: &Arc<Store>,
     hub: &Arc<Hub>,
+    effects: Arc<EffectContext>,
 ) -> std::io::Result<()> {
     let mut watcher = Watcher {
         watch,
         store: store.clone(),
         hub: hub.clone(),
+        effects,
         in_flight: None,
     };
     // Check once up front, so that the replication status is known before the first client
@@ -39,6 +41,7 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
+    effects: Arc<EffectContext>,
     /// Receives the result of the [`PublishIncoming`] job in flight: `true` on success. `None` if
     /// no job is in flight.
     in_flight: Option<Receiver<bool>>,
@@ -89,8 +92,11 @@ impl Watcher {
         }
 
         let (done, in_flight) = mpsc::channel();
-        self.store
-            .write(Box::new(PublishIncoming::new(channels, done)));
+        self.store.write(Box::new(PublishIncoming::new(
+            self.effects.clone(),
+            channels,
+            done,
+        )));
         self.in_flight = Some(in_flight);
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Server lifecycle: wires the components together, starts their tasks, and shuts them down in
 //! order.
 
+mod alert_timers;
 pub(crate) mod database_watcher;
 pub mod reload;
 pub(crate) mod scheduler;
@@ -20,16 +21,18 @@ use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::protocols::Protocols;
-use crate::{engine, rt};
+use crate::{delivery, engine, rt};
 
 use crate::app::startup::{BoundServer, OpenDatabase};
 use crate::store::{self, DatabaseArchive, Store};
 use crate::supervisor;
 
 use anyhow::Context;
+use futures::channel::oneshot;
 use futures::future::{Either, join_all, select};
 use hubbub_hub::{Hub, Now, SysEvent, TurnContext};
 use hubbub_shared::fingerprint::Fingerprint;
+use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
 use sd_notify::NotifyState;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -177,6 +180,15 @@ async fn serve(
         server.channel_sync.start(engine, &writer);
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }
+    let dispatcher = start_delivery(
+        &server,
+        &writer,
+        &config,
+        &ready_info,
+        listener.tls.is_some(),
+    )
+    .await
+    .context("cannot load the routes")?;
     let groups = GroupTasks::start(&server, &writer)
         .await
         .context("cannot load the consumer groups")?;
@@ -236,6 +248,8 @@ async fn serve(
                 // it, so this server may have missed changes while it was starting. If this refresh
                 // fails, the periodic refresh catches up.
                 let _ = server.channel_sync.refresh(engine).await;
+                let _ = server.routes.refresh(engine).await;
+                alert_timers::start(&server, engine, &writer).await;
             }
             protocols.on_peers_connected().await;
             if let Some(groups) = &groups {
@@ -244,8 +258,8 @@ async fn serve(
             if let Some(watch) = watch {
                 // Start the watcher only after connecting to the peers, so that messages published
                 // through SQL also reach queue groups on those peers.
-                let (store, hub) = (store.clone(), hub.clone());
-                rt::unblock(move || database_watcher::start(watch, &store, &hub))
+                let (store, hub, effects) = (store.clone(), hub.clone(), server.effects.clone());
+                rt::unblock(move || database_watcher::start(watch, &store, &hub, effects))
                     .await
                     .context("cannot start the database watcher")?;
             }
@@ -288,6 +302,10 @@ async fn serve(
     protocols.announce_drain(&writer).await;
     drain(&server, &writer, deadline).await;
 
+    // After a failed start, no drain has been requested, and the dispatcher keeps running.
+    if server.drain_timeout().is_some() {
+        rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), dispatcher).await;
+    }
     if let Some(groups) = groups {
         rt::timeout_at(
             deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT),
@@ -332,6 +350,41 @@ async fn serve(
         "hubbubd stopped"
     );
     Ok(())
+}
+
+/// Loads the routes, and starts sending their deliveries until the server drains. The returned
+/// future completes when the sending has stopped.
+async fn start_delivery(
+    server: &Arc<Server>,
+    writer: &Arc<Writer>,
+    config: &Config,
+    ready_info: &ReadyInfo,
+    has_tls: bool,
+) -> anyhow::Result<oneshot::Receiver<()>> {
+    let (guard, stopped) = oneshot::channel();
+    let Ok(engine) = server.engine().cloned() else {
+        return Ok(stopped);
+    };
+
+    let scheme = if has_tls { "https" } else { "http" };
+    let settings = hubbub_notify::Settings {
+        base_url: config.web.base_url.clone(),
+        local_url: format!(
+            "{scheme}://{}",
+            advertised_addr(&config.cluster, ready_info.client_addr)
+        ),
+        mail: config.mail.clone(),
+    };
+    server.routes.start(settings, &engine, writer).await?;
+
+    let (routes, draining) = (server.routes.clone(), server.clone());
+    let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(config.limits.max_job_bytes);
+    rt::spawn(async move {
+        let stop = async move { wait_for_drain_request(&draining).await };
+        delivery::dispatcher::run(routes, engine, max_backlog_bytes, stop).await;
+        drop(guard);
+    });
+    Ok(stopped)
 }
 
 /// Writes the ready file and logs that the server is accepting clients.

@@ -115,8 +115,13 @@ impl AccessControl {
     /// An authorization decision can be cached for as long as this value is unchanged.
     #[inline]
     pub fn acl_version(&self, login: Option<&Arc<Login>>) -> u64 {
-        let version = u64::from(self.version.load(Ordering::Acquire));
-        version << 32 | u64::from(login.map_or(0, |login| login.number))
+        u64::from(self.rules_version()) << 32 | u64::from(login.map_or(0, |login| login.number))
+    }
+
+    /// Returns a counter that increases whenever anybody's permissions may have changed.
+    #[inline]
+    pub fn rules_version(&self) -> u32 {
+        self.version.load(Ordering::Acquire)
     }
 
     /// Locks the cache for reading.
@@ -721,7 +726,7 @@ impl AclCache {
         self.token(principal.token()?)?.restrictions.as_deref()
     }
 
-    fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {
+    pub(crate) fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {
         match self.ban(target) {
             Some(Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
                 let reason = if reason.is_empty() {

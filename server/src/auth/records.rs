@@ -4,7 +4,7 @@
 use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The grantee of rules that apply to all clients, including anonymous ones. No account can have
 /// this name.
@@ -179,6 +179,9 @@ pub struct Changes {
     pub accounts: BTreeMap<String, Option<Account>>,
     /// Tokens, by id.
     pub tokens: BTreeMap<String, Option<Token>>,
+    /// The ids of the deleted tokens that had merely expired. The devices that they have registered
+    /// remain.
+    pub pruned_tokens: BTreeSet<String>,
     /// Rules, keyed by grantee (an account name or [`EVERYONE`]) and subject.
     pub rules: BTreeMap<(String, Subject), Option<Access>>,
     /// Bans, by account name or address.

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod legacy;
+mod mail;
 mod options;
 mod paths;
 mod ports;
@@ -102,6 +103,8 @@ pub struct Config {
     /// `None` if TLS is disabled.
     pub tls: Option<TlsConfig>,
     pub web: WebConfig,
+    /// The relay and the sender's address for routes to e-mail addresses.
+    pub mail: Option<(hubbub_notify::SmtpUrl, hubbub_notify::MailFrom)>,
     /// Additional listeners that each serve one protocol, as pairs of protocol name and address.
     pub ports: Vec<(&'static str, SocketAddr)>,
     /// Where durable state is stored.
@@ -298,6 +301,7 @@ impl Resolver {
         let tls = self.tls();
         let ports = self.ports(insecure || tls.is_some());
         let web = self.web();
+        let mail = self.mail();
         let legacy = self.legacy(insecure);
         let allow_shutdown =
             self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
@@ -394,6 +398,7 @@ impl Resolver {
             insecure,
             tls,
             web,
+            mail,
             ports,
             store,
             database_dir,

@@ -115,6 +115,12 @@ options! {
     "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
         "Reverse proxies whose X-Forwarded-For header is trusted: an IP address, a network such as \
          10.0.0.0/24, or none";
+    "smtp" "URL" ["none"]
+        "Mail relay for mailto: routes, as smtp://USER:PASSWORD@HOST:587 for STARTTLS or \
+         smtps://… for implicit TLS. Add ?tls=none for a relay without TLS. Set it in the \
+         configuration file, because flags are visible to all local users";
+    "smtp-from" "ADDRESS" ["none"]
+        "Sender of the hub's e-mail, such as hub@example.org or Hubbub <hub@example.org>";
     "files" "BYTES" ["1GiB"]
         "Total size of attachments in the database. A user's oldest attachments are evicted \
          first; 0 disables attachments";

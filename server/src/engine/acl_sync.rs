@@ -96,12 +96,9 @@ impl AclSync {
                 };
                 let cache = access.cache();
                 cache.revoke_orphans(&mut changes);
+                let notified_admins = acl::notify_admins(sql, &cache, &changes)?;
                 let version = acl::write(sql, &cache, &changes)?;
-                Ok(Ok((
-                    version,
-                    acl::notify_admins(sql, &cache, &changes)?,
-                    changes,
-                )))
+                Ok(Ok((version, notified_admins, changes)))
             },
             |output| {
                 output

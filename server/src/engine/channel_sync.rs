@@ -115,18 +115,42 @@ impl ChannelSync {
             engine.store.request_cleanup();
         }
 
+        self.propagate(&engine, affects_messages).await?;
+        Ok(previous)
+    }
+
+    /// Waits until this server has applied a committed change, and each peer has done so or timed
+    /// out. If the change `affects_messages`, unreachable peers are also given time to apply it.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `storage` if the change cannot be read.
+    pub async fn propagate(
+        self: &Arc<Self>,
+        engine: &Engine,
+        affects_messages: bool,
+    ) -> Result<(), ProtocolError> {
         let deadline = Instant::now() + SYNC_TIMEOUT;
         let barrier = self
             .barrier
             .get()
             .expect("ChannelSync::start was called at startup");
-        futures::join!(self.refresh(&engine), barrier.wait(SYNC_TIMEOUT)).0?;
-        // An unreachable peer sees the change only when it polls the database, so give it time to
-        // do so.
+        futures::join!(self.refresh(engine), barrier.wait(SYNC_TIMEOUT)).0?;
+
+        // An unreachable peer sees the change only when it polls the database.
         if affects_messages && !self.cluster.all_targets().missing.is_empty() {
             rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
         }
-        Ok(previous)
+        Ok(())
+    }
+
+    /// Applies a channel's settings that a publish has just committed, and asks the peers to do the
+    /// same without waiting for them.
+    pub fn announce(&self, channel: StoredChannel) {
+        self.apply(channel);
+        if let Some(barrier) = self.barrier.get().cloned() {
+            rt::spawn(async move { barrier.wait(SYNC_TIMEOUT).await });
+        }
     }
 
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.

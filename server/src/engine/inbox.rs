@@ -183,6 +183,7 @@ async fn claim(
             client.tenant().id,
             move |sql| inbox::find(sql, &name, serial),
             claim,
+            false,
         )
         .await
 }

@@ -18,6 +18,7 @@ pub use barrier::{Barrier, Rpc};
 pub use channel_sync::{ChannelChange, ChannelSync};
 pub use history::{HistoryEntry, Page, Seek};
 pub use inbox::Inboxes;
+pub(crate) use poller::SYNC_TIMEOUT;
 pub use poller::{Poller, RefreshTrigger};
 pub use queue::group_job::{Envelope, Failure, GroupJob};
 pub use queue::timer::Timer;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum time to wait for peers to refresh a cache. After two poll intervals, even a server that
 /// cannot be reached has polled the database.
-pub(super) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
+pub(crate) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 
 /// The event that triggered a cache refresh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Poller {
 impl Barrier {
     /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs whenever a
     /// peer requests it, and once per [`POLL_INTERVAL`].
-    pub(super) fn start_for_cache<
+    pub(crate) fn start_for_cache<
         F: Future<Output = Result<(), ProtocolError>> + Send + 'static,
     >(
         name: &'static str,

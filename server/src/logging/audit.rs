@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// Each rate limiter below accumulates unused capacity for up to this many seconds.
+/// The length of the window in which each rate limiter below counts log lines, in seconds.
 const BURST_SECS: u32 = 60;
 
 /// The rate limiters for logging failed logins, keyed by login method and by whether the attempt

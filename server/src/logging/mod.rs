@@ -78,7 +78,9 @@ pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
         })?;
 
     rustix::stdio::dup2_stdout(&write_end)?;
-    femme::with_level(level);
+    // Only libraries log at trace level, and the HTTP client then includes URLs and credentials.
+    // Release builds do not contain that level at all.
+    femme::with_level(level.min(LevelFilter::Debug));
     std::panic::set_hook(Box::new(log_panic));
     *WRITER_DONE.lock() = Some(done_rx);
     Ok(())

@@ -9,6 +9,7 @@ mod broker_compat;
 mod channels;
 mod clients;
 mod context;
+mod delivery;
 mod groups;
 mod mqtt;
 mod publish;
@@ -27,9 +28,13 @@ pub use context::{
     Call, Caller, Continuation, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
     validate_short_text,
 };
+pub use delivery::links::{LinkedAlert, acknowledge_link};
+pub use delivery::pings::publish_ping;
+pub(crate) use delivery::timers::TimerMessage;
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 pub use publish::durable::PublishAck;
+pub use publish::effects::EffectContext;
 pub use publish::incoming::PublishIncoming;
 pub use publish::{Messages, PublishFuture, PublishGrant, publish_one};
 pub use replay::latest::replay_latest;
@@ -39,6 +44,7 @@ pub use schedules::{
 };
 pub use server::DEFAULT_DRAIN_TIMEOUT;
 
+pub(crate) use crate::delivery::metrics::register as register_delivery_metrics;
 pub use crate::services::NewRequest;
 
 use hubbub_shared::Op;
@@ -106,6 +112,16 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Schedule => schedules::schedule,
         Op::Schedules => schedules::schedules,
         Op::Cancel => schedules::cancel,
+        Op::Route => delivery::routes::route,
+        Op::Routes => delivery::routes::routes,
+        Op::PushKey => delivery::routes::push_key,
+        Op::Alert => delivery::alerts::alert,
+        Op::Alerts => delivery::alerts::alerts,
+        Op::Silence => delivery::silences::silence,
+        Op::Silences => delivery::silences::silences,
+        Op::Heartbeat => delivery::heartbeats::heartbeat,
+        Op::Heartbeats => delivery::heartbeats::heartbeats,
+
         Op::Request => services::request,
         Op::Serve => services::serve,
         Op::Unserve => services::unserve,
@@ -167,6 +183,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     let has_content = match command.spec.op {
         Op::Login => return Ok(()),
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
+        Op::Route | Op::Alert | Op::Silence | Op::Heartbeat => true,
         Op::Topic => command.value("topic").is_some(),
         Op::Welcome => command.value("text").is_some(),
         Op::Name => command.value("name").is_some(),

@@ -9,13 +9,14 @@
 //! In the schema, `who` is the grantee of a rule, `whom` is the target of a ban, and `can` holds
 //! the restrictions of a token.
 
+use crate::alerts::monitor::new_ping_key;
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
 use crate::auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::fold_case;
-use hubbub_store::repository::{self, channels, inbox, lock_hub, queue};
+use hubbub_store::repository::{self, channels, inbox, lock_hub, monitors, queue, routes};
 use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,8 +29,8 @@ const LOG_LENGTH: i64 = 1_000;
 /// cache's lock for a few milliseconds.
 const MAX_KEYS: usize = 2_500;
 
-/// The maximum number of channel names listed in one notification to admins.
-const MAX_LISTED_CHANNELS: usize = 20;
+/// The maximum number of names per list in a notification to admins.
+const MAX_LISTED_NAMES: usize = 20;
 
 /// The primary keys of the rows modified by a change.
 #[derive(Default, Serialize, Deserialize)]
@@ -97,7 +98,8 @@ pub(crate) fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 
 /// Writes `changes` and returns the new version. Requires the hub lock and an up-to-date `cache`.
 ///
-/// Deleting an account also deletes its inbox and the jobs that it owns.
+/// Deleting an account also deletes its inbox, the jobs that it owns, and the routes from and to it.
+/// Its other routes and its monitors pass to the operator.
 pub(crate) fn write(
     sql: &mut dyn Sql,
     cache: &AclCache,
@@ -105,6 +107,7 @@ pub(crate) fn write(
 ) -> Result<Version, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
+    delete_logged_out_devices(sql, cache, changes)?;
     write_rules_and_bans(sql, changes)?;
     if changes.affects_acl() || changes.welcome.is_some() {
         write_state(
@@ -150,28 +153,55 @@ pub(crate) fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
 
-/// If `changes` delete an account that owns channels, reports that to every admin in a stored
-/// direct message. Returns the recipients.
+/// If `changes` delete an account that owns channels, routes or monitors, reports that to every
+/// remaining admin in a stored direct message. Returns the recipients.
+///
+/// Must be called before [`write`], which transfers the routes and monitors.
 pub(crate) fn notify_admins(
     sql: &mut dyn Sql,
     cache: &AclCache,
     changes: &Changes,
 ) -> Result<Vec<String>, Error> {
     let mut recipients = Vec::new();
-    for account in deleted(&changes.accounts).filter_map(|key| cache.account(key)) {
-        let mut names = channels::owned_by(sql, &channel_owner(&account.password_principal()))?;
-        if names.is_empty() {
-            continue;
+    for (key, account) in
+        deleted(&changes.accounts).filter_map(|key| Some((key, cache.account(key)?)))
+    {
+        let owner = stored_owner(account);
+        let route_ids = routes::transferable(sql, key, &owner)?;
+        let owned = [
+            (
+                "channels",
+                channels::owned_by(sql, &channel_owner(&account.password_principal()))?,
+            ),
+            (
+                "routes",
+                route_ids.iter().map(ToString::to_string).collect(),
+            ),
+            (
+                "heartbeat monitors, with new ping URLs,",
+                monitors::owned_by(sql, &owner)?,
+            ),
+        ];
+
+        let mut clauses = Vec::new();
+        for (kind, mut names) in owned.into_iter().filter(|(_, names)| !names.is_empty()) {
+            if names.len() > MAX_LISTED_NAMES {
+                let omitted = names.split_off(MAX_LISTED_NAMES).len();
+                names.push(format!("and {omitted} more"));
+            }
+            clauses.push(format!(
+                "its {kind} now belong to the admins: {}",
+                names.join(" ")
+            ));
         }
-        if names.len() > MAX_LISTED_CHANNELS {
-            let omitted = names.split_off(MAX_LISTED_CHANNELS).len();
-            names.push(format!("and {omitted} more"));
+        if clauses.is_empty() {
+            continue;
         }
 
         let text = format!(
-            "the account {} was deleted, and its channels now belong to the admins: {}",
+            "the account {} was deleted, and {}",
             account.name,
-            names.join(" ")
+            clauses.join("; ")
         );
         let envelope = inbox::Envelope {
             from: "$hub".to_owned(),
@@ -469,6 +499,18 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
         };
         queue::delete_by_owner(sql, &account.password_principal().namespace())?;
         inbox::delete(sql, key)?;
+        let (owner, operator) = (stored_owner(account), Principal::Operator.to_json());
+        let is_banned = cache
+            .check_not_banned(key, repository::now_ms(sql)?)
+            .is_err();
+        let was_admin = account.role == Role::Admin && !is_banned;
+        routes::remove_account(sql, key, &owner, &operator, was_admin)?;
+        for channel in monitors::owned_by(sql, &owner)? {
+            // The former owner knows the old ping key.
+            let ping_key =
+                new_ping_key().map_err(|error| Error::new(ErrorKind::Other, error.message))?;
+            monitors::transfer(sql, &channel, &operator, &ping_key)?;
+        }
         sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
     }
 
@@ -491,6 +533,38 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
         ]
     });
     execute_all(sql, upsert, rows)
+}
+
+/// Returns the value that is stored as the owner of an account's routes and monitors.
+fn stored_owner(account: &Account) -> String {
+    account.password_principal().without_credential().to_json()
+}
+
+/// Deletes the devices whose login `changes` end, by a logout, a revocation or a new password. The
+/// expiry of a token does not affect its devices.
+fn delete_logged_out_devices(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &Changes,
+) -> Result<(), Error> {
+    let ended: Vec<String> = changes
+        .tokens
+        .iter()
+        .filter(|(_, token)| token.as_ref().is_none_or(|token| token.logged_out))
+        .map(|(id, _)| id.clone())
+        .filter(|id| !changes.pruned_tokens.contains(id))
+        .collect();
+    if !ended.is_empty() {
+        routes::delete_devices_of_tokens(sql, &ended)?;
+    }
+
+    for (key, account) in upserted(&changes.accounts) {
+        let previous = cache.account(key);
+        if previous.is_some_and(|previous| previous.password_version != account.password_version) {
+            routes::delete_devices_without_token(sql, key)?;
+        }
+    }
+    Ok(())
 }
 
 fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {

@@ -6,6 +6,8 @@
 
 import { Connection } from "./connection.js";
 import { DashboardController } from "./controllers/dashboard.js";
+import { DeliveryController } from "./controllers/delivery.js";
+import { DeviceController } from "./controllers/device.js";
 import { MessageController } from "./controllers/messages.js";
 import { NavigationController } from "./controllers/navigation.js";
 import { SessionController } from "./controllers/session.js";
@@ -28,6 +30,8 @@ import { Store } from "./store.js";
  *   "setDraft" | "send" | "schedule" | "cancelScheduled" | "sendFiles" | "requireOnline">} messages
  * @property {Pick<SlashCommandController, "run">} commands
  * @property {Omit<DashboardController, "refresh">} dashboard
+ * @property {Omit<DeliveryController, "refresh" | `handle${string}`>} delivery
+ * @property {Pick<DeviceController, "enable" | "disable" | "sendTest">} device
  */
 /** @typedef {DeepReadonly<State>} ReadonlyState */
 /**
@@ -50,10 +54,13 @@ export function createApp(isScrolledToEnd) {
       if (store.state.page === "dashboard") dashboard.refresh();
       subscriptions.refreshDetails();
       subscriptions.refreshNames();
+      delivery.handleReady();
+      device.renew();
     },
     onEvent(event, size) {
       messages.handleEvent(event, size);
       session.handleEvent(event);
+      delivery.handleEvent(event);
       store.notify();
     },
     onStatusChange: () => store.notify(),
@@ -64,7 +71,13 @@ export function createApp(isScrolledToEnd) {
   const dashboard = new DashboardController(store, connection);
   const subscriptions = new SubscriptionController(store, connection);
   const navigation = new NavigationController(store, connection, subscriptions, isScrolledToEnd);
-  const session = new SessionController(store, connection, subscriptions, navigation);
+  /** @type {SessionController} */
+  const session = new SessionController(store, connection, subscriptions, navigation, {
+    beforeLogOut: () => device.disable(),
+    afterPasswordChange: () => device.renew({ mayRecreate: true }),
+  });
+  const delivery = new DeliveryController(store, connection);
+  const device = new DeviceController(store, connection, { session, navigation, delivery });
   const messages = new MessageController(store, connection, subscriptions, navigation);
   const commands = new SlashCommandController(store, connection, {
     session,
@@ -76,20 +89,34 @@ export function createApp(isScrolledToEnd) {
   function start() {
     store.on("route", () => {
       if (store.state.page === "dashboard") dashboard.refresh();
+      delivery.handleRoute();
     });
     addEventListener("popstate", () => navigation.route());
     addEventListener("focus", () => navigation.markReadIfViewing());
     addEventListener("pagehide", () => store.save());
-    document.addEventListener("visibilitychange", () => navigation.markReadIfViewing());
+    document.addEventListener("visibilitychange", () => {
+      navigation.markReadIfViewing();
+      delivery.refresh();
+    });
     setInterval(() => {
       if (!document.hidden) subscriptions.refreshDetails();
     }, DETAILS_POLL_INTERVAL_MS);
 
     for (const message of snapshot.unsent) messages.resend(message);
     navigation.route();
+    device.start();
     connection.connect();
   }
 
-  const actions = { session, navigation, subscriptions, messages, commands, dashboard };
+  const actions = {
+    session,
+    navigation,
+    subscriptions,
+    messages,
+    commands,
+    dashboard,
+    delivery,
+    device,
+  };
   return { context: { state: store.state, actions, on: store.on }, start };
 }

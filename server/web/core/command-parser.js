@@ -41,7 +41,15 @@ const OPTIONS = [
   "for",
   "key",
 ];
-const NUMERIC_ARGUMENTS = ["limit", "in_flight", "attempts", "deadline_ms"];
+/** Replaces {@link OPTIONS} for commands whose options are positional arguments elsewhere. */
+const OPTIONS_BY_COMMAND = new Map([
+  ["alert", ["key", "for", "title", "priority"]],
+  ["alerts", ["state", "alert_id"]],
+  ["heartbeat", ["every", "cron", "tz", "grace", "priority"]],
+  ["route", ["priority", "hours", "tz", "after", "repeat", "until"]],
+  ["silence", []],
+]);
+const NUMERIC_ARGUMENTS = ["alert_id", "limit", "in_flight", "attempts", "deadline_ms"];
 /** Commands that apply to the current channel unless the user names another one with `#`. */
 const CHANNEL_COMMANDS = ["who", "topic", "history"];
 
@@ -90,6 +98,9 @@ export const placeholders = (usage) =>
 export const findSpec = (specs, word) =>
   specs.find(({ name, aliases }) => name === word || aliases.includes(word));
 
+/** @param {Spec} spec */
+const optionsOf = (spec) => OPTIONS_BY_COMMAND.get(spec.name) ?? OPTIONS;
+
 /**
  * Returns the JSON keys of a command's positional arguments. `limit` can be either an option or
  * positional, as in `history ops 20`.
@@ -97,7 +108,7 @@ export const findSpec = (specs, word) =>
  */
 const positionalNames = (spec) =>
   spec.arguments
-    .filter((name) => name === "limit" || !OPTIONS.includes(name))
+    .filter((name) => name === "limit" || !optionsOf(spec).includes(name))
     .slice(0, placeholders(spec.usage).length);
 
 /** @param {Spec} spec */
@@ -136,7 +147,7 @@ function parseArguments(text, spec) {
   /** @param {string} word */
   const tryOption = (word) => {
     const [, name = "", value = ""] = /^([a-z_]+)=(.*)$/.exec(word) ?? [];
-    const isOption = OPTIONS.includes(name) && spec.arguments.includes(name);
+    const isOption = optionsOf(spec).includes(name) && spec.arguments.includes(name);
     if (isOption) args[name] = parseValue(name, unquote(value));
     return isOption;
   };
@@ -156,7 +167,7 @@ function parseArguments(text, spec) {
     const isLast = index === expected.length - 1;
     if (isKeyword && !isLast && !placeholder.split("|").includes(word.toLowerCase())) continue;
 
-    const isRestOfLine = /…$|^PASSWORD$/.test(placeholder);
+    const isRestOfLine = /…|^PASSWORD$/.test(placeholder);
     args[name] = parseValue(name, isRestOfLine ? rest.trimEnd() : unquote(word));
     rest = isRestOfLine ? "" : rest.slice(word.length + 1);
   }

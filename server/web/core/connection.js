@@ -219,7 +219,7 @@ export class Connection {
     command.isQueued = false;
     // On a closing socket, the command is treated like one that was lost in flight.
     if (this.#socket?.readyState !== WebSocket.OPEN) return;
-    this.#socket.send(JSON.stringify({ op, once, ...args, repeat, id }));
+    this.#socket.send(JSON.stringify({ op, once, repeat, ...args, id }));
   }
 
   /** @param {Reply} reply */

@@ -11,6 +11,7 @@
 
 import { isObject, sanitize } from "../lib/sanitize.js";
 import { channelKey, isAnonymous, kindOf, nameOf } from "./names.js";
+import { isSilent } from "./notifications.js";
 
 /**
  * @typedef {object} Message
@@ -501,15 +502,15 @@ export class Conversations {
     if (message.id > conversation.lastReadId && message.from !== this.#user.name) {
       conversation.unreadCount++;
       if (this.isMention(conversation, message)) conversation.mentionCount++;
-      const { priority } = message.headers;
+      const priority = isSilent(message) ? 0 : message.headers.priority;
       conversation.maxUnreadPriority = Math.max(conversation.maxUnreadPriority, priority);
     }
     return true;
   }
 
   /**
-   * Removes the sender's earlier notification with the same sequence ID. Returns whether the new
-   * message should be displayed.
+   * Removes the sender's earlier notification with the same sequence ID, or anyone's earlier
+   * message about the same alert. Returns whether the new message should be displayed.
    * @param {Conversation} conversation
    * @param {Message} message
    */
@@ -517,7 +518,9 @@ export class Conversations {
     const { latestIdBySequence, items } = conversation;
     // All anonymous senders count as one sender, because each HTTP request gets a new name.
     const scope = isAnonymous(from) ? "" : from.toLowerCase();
-    const sequenceKey = `${channel} ${scope} ${headers.sequence}`;
+    const sequenceKey = headers.alert?.id
+      ? `${channel}\n${headers.alert.id}`
+      : `${channel} ${scope} ${headers.sequence}`;
     const previousId = latestIdBySequence.get(sequenceKey) ?? "";
     if (previousId >= id) return false;
     if (latestIdBySequence.size > MAX_TABLE_ENTRIES) latestIdBySequence.clear();

@@ -1,4 +1,4 @@
-// Conversation keys, their URLs, and conventions for client names.
+// Conversation keys, the URLs of conversations and pages, and conventions for client names.
 //
 // A conversation's key is a channel name, a pattern, or `@` followed by a user name. The empty key
 // identifies the start page.
@@ -62,6 +62,47 @@ export function keyFromUrl({ hash, pathname }) {
     return "";
   }
 }
+
+/** The titles of the pages that replace the conversation. */
+export const PAGE_TITLES = Object.freeze({
+  dashboard: "Dashboard",
+  alerts: "Alerts",
+  monitors: "Monitors",
+  routes: "Routes",
+});
+/** @typedef {"conversation" | "sidebar" | keyof typeof PAGE_TITLES} PageName */
+/** @typedef {{ id: number | null, showsResolved: boolean }} AlertsView `id` selects one alert. */
+
+/** @type {[parameter: string, page: PageName][]} */
+const PAGE_BY_PARAMETER = [
+  ["hub", "dashboard"],
+  ["list", "sidebar"],
+  ["alerts", "alerts"],
+  ["monitors", "monitors"],
+  ["routes", "routes"],
+];
+
+/**
+ * Returns the page that a URL's query selects.
+ * @param {string} search
+ * @returns {{ page: PageName, alertsView: AlertsView }}
+ */
+export function pageFromQuery(search) {
+  const query = new URLSearchParams(search);
+  const page = PAGE_BY_PARAMETER.find(([name]) => query.has(name))?.[1] ?? "conversation";
+  const id = /^\d{1,15}$/.test(query.get("alerts") ?? "") ? Number(query.get("alerts")) : null;
+  return { page, alertsView: { id, showsResolved: query.has("resolved") } };
+}
+
+/** @param {number} id */
+export const alertUrl = (id) => `/?alerts=${id}`;
+
+/** @param {PageName} page */
+export const showsConversation = (page) => page === "conversation" || page === "sidebar";
+
+/** @param {PageName} page */
+export const isDeliveryPage = (page) =>
+  page === "alerts" || page === "monitors" || page === "routes";
 
 /**
  * Whether the hub generated this client name.

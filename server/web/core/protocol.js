@@ -99,6 +99,77 @@
  * @property {Ban[]} [bans]
  */
 /** @typedef {{ allowed: boolean, why: string }} AccessDecision */
+/**
+ * @typedef {object} RouteInfo
+ * @property {number} id
+ * @property {string} source A channel, a pattern or `person:NAME`.
+ * @property {string} kind
+ * @property {string} target With its secret parts masked.
+ * @property {"ok" | "failing" | "ended"} state
+ * @property {number} waiting
+ * @property {string} [owner]
+ * @property {number} [priority]
+ * @property {string} [hours]
+ * @property {string} [tz]
+ * @property {number} [after_s] If present, the route sends only alerts.
+ * @property {number} [repeat_s]
+ * @property {number} [until_s]
+ * @property {string} [last_success_at]
+ * @property {string} [last_error]
+ * @property {string} [last_error_at]
+ */
+/**
+ * @typedef {{ route: RouteInfo, created: boolean, secret?: string, warning?: string }} RouteReply
+ */
+/** @typedef {{ target: string, accepted: boolean, response: string }} RouteTestResult */
+/**
+ * @typedef {object} AlertInfo
+ * @property {number} id
+ * @property {string} channel
+ * @property {string} key
+ * @property {"open" | "acked" | "resolved"} state
+ * @property {string} [title]
+ * @property {string} text
+ * @property {number} priority
+ * @property {number} count
+ * @property {string} opened_by
+ * @property {string} opened_at
+ * @property {string} [acked_by]
+ * @property {string} [acked_at]
+ * @property {string} [acked_until]
+ * @property {string} [resolved_by]
+ * @property {string} [resolved_at]
+ * @property {string} [silenced_until]
+ * @property {DeliveryInfo[]} [deliveries]
+ */
+/**
+ * @typedef {object} DeliveryInfo
+ * @property {number} route
+ * @property {string} kind
+ * @property {string} [person]
+ * @property {"opened" | "escalated" | "repeated" | "acked" | "resolved"} reason
+ * @property {"queued" | "retrying" | "accepted" | "failed" | "canceled"} state
+ * @property {string} queued_at
+ * @property {number} attempts
+ * @property {string} [error]
+ */
+/**
+ * @typedef {{ channel: string, by: string, reason: string, since: string, until: string }
+ * } SilenceInfo
+ */
+/**
+ * @typedef {object} HeartbeatInfo
+ * @property {string} channel
+ * @property {"new" | "up" | "running" | "late" | "down"} state
+ * @property {number} [every_s]
+ * @property {string} [cron]
+ * @property {string} [tz]
+ * @property {number} grace_s
+ * @property {string} [owner]
+ * @property {string} [last_success_at]
+ * @property {string} [deadline]
+ */
+/** @typedef {{ created: boolean, ping_url: string, targets: number }} HeartbeatReply */
 
 // Commands
 
@@ -113,6 +184,17 @@
 /** @typedef {{ name?: string, password?: string, role?: string, can?: string }} AccountArgs */
 /** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
 /** @typedef {{ who?: string, right?: string, subject?: string }} AccessArgs */
+/** @typedef {{ action: "ack" | "resolve", channel: string, alert_id: number }} AlertArgs */
+/**
+ * @typedef {{ channel?: string, every?: string, cron?: string, tz?: string, grace?: string }
+ * } HeartbeatArgs
+ */
+/**
+ * @typedef {{
+ *   source?: string, target?: string, priority?: string, hours?: string, tz?: string,
+ *   after?: string, repeat?: string
+ * }} RouteArgs
+ */
 /** @typedef {{ name: string, server: string, account?: string, servers: string[] }} HelloResult */
 /** @typedef {Record<string, never>} NoArgs */
 
@@ -126,11 +208,17 @@
  * @typedef {object} Commands
  * @property {Command<AccessArgs, Partial<AccessInfo & AccessDecision>>} access
  * @property {Command<AccountArgs & { action: "add" | "change" | "delete" }>} account
+ * @property {Command<AlertArgs & { for?: string }>} alert
+ * @property {Command<
+ *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
+ * >} alerts
  * @property {Command<Partial<Rule>>} allow
  * @property {Command<{ schedule_id: string }>} cancel
  * @property {Command<NoArgs, { channels: ChannelInfo[] }>} channels
  * @property {Command<{ state?: "closed", limit?: number }, { clients: ClientInfo[] }>} clients
  * @property {Command<NoArgs>} drain
+ * @property {Command<HeartbeatArgs & { action: "add" | "delete" }, HeartbeatReply>} heartbeat
+ * @property {Command<NoArgs, { heartbeats: HeartbeatInfo[], truncated?: boolean }>} heartbeats
  * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
  * @property {Command<NoArgs, { commands: CommandSpec[] }>} help
  * @property {Command<
@@ -143,10 +231,18 @@
  * @property {Command<{ password: string }>} password
  * @property {Command<NoArgs>} ping
  * @property {Command<Content & { channel: string }, { id?: string }>} publish
+ * @property {Command<NoArgs, { key: string }>} pushkey
+ * @property {Command<
+ *   RouteArgs & { action: "add" | "delete" | "test" | "retry", route_id?: number },
+ *   RouteReply & { results: RouteTestResult[] }
+ * >} route The result has `results` after `test`, and the other fields after `add`.
+ * @property {Command<NoArgs, { routes: RouteInfo[], truncated?: boolean }>} routes
  * @property {Command<Content & { channel: string, at: string }>} schedule
  * @property {Command<{ match: string }, { schedules: WireMessage[] }>} schedules
  * @property {Command<NoArgs, { servers: ServerInfo[] }>} servers
  * @property {Command<NoArgs, { services: { name: string }[] }>} services
+ * @property {Command<{ channel?: string, for?: string, reason?: string }>} silence
+ * @property {Command<NoArgs, { silences: SilenceInfo[], truncated?: boolean }>} silences
  * @property {Command<NoArgs, { messages_out: number }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
  * @property {Command<TokenArgs & { action: "create" | "delete" }, { token?: string }>} token

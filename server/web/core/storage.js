@@ -17,6 +17,7 @@
  * @typedef {object} SavedSession
  * @property {string} [name] The client name.
  * @property {string} [token] Present only if the user chose to stay logged in.
+ * @property {number} [expiresAt] When the token of a password login expires, in Unix milliseconds.
  * @property {string} [currentKey] The key of the open conversation.
  */
 /**
@@ -36,11 +37,18 @@
  * @property {string} [account]
  * @property {string} [name]
  * @property {string} [token]
+ * @property {number} [expires]
  * @property {string} [current]
  * @property {SavedConversation[]} [talks]
  * @property {UnsentMessage[]} [unsent]
  */
+/**
+ * This browser's registration for push notifications. It is stored apart from the snapshot, which
+ * every tab overwrites with its own.
+ * @typedef {{ account: string, routeId: number, endpoint: string }} SavedDevice
+ */
 
+const DEVICE_KEY = "hubbub-device";
 const SNAPSHOT_KEY = "hubbub";
 const TAB_TOKEN_KEY = "token";
 
@@ -56,7 +64,12 @@ export function loadSnapshot() {
       stayLoggedIn: stored.stay ?? false,
       lastAccount: stored.account ?? "",
     },
-    session: { name: stored.name, token: stored.token, currentKey: stored.current },
+    session: {
+      name: stored.name,
+      token: stored.token,
+      expiresAt: stored.expires,
+      currentKey: stored.current,
+    },
     conversations: stored.talks ?? [],
     unsent: stored.unsent ?? [],
   };
@@ -73,6 +86,7 @@ export function saveSnapshot({ preferences, session, conversations, unsent }) {
     account: preferences.lastAccount,
     name: session.name,
     token: session.token,
+    expires: session.expiresAt,
     current: session.currentKey,
     talks: conversations,
     unsent,
@@ -89,7 +103,27 @@ export function saveTabToken(token) {
   else sessionStorage.removeItem(TAB_TOKEN_KEY);
 }
 
+/** @returns {SavedDevice | null} */
+export const loadDevice = () => JSON.parse(localStorage.getItem(DEVICE_KEY) ?? "null");
+
+/** @param {SavedDevice | null} device */
+export function saveDevice(device) {
+  if (device) localStorage.setItem(DEVICE_KEY, JSON.stringify(device));
+  else localStorage.removeItem(DEVICE_KEY);
+}
+
+/**
+ * Calls `listener` when another tab changes the saved device.
+ * @param {() => void} listener
+ */
+export function onDeviceSaved(listener) {
+  addEventListener("storage", ({ key }) => {
+    if (key === DEVICE_KEY) listener();
+  });
+}
+
 export function clearStorage() {
+  saveDevice(null);
   localStorage.removeItem(SNAPSHOT_KEY);
   sessionStorage.clear();
 }

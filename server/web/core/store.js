@@ -4,12 +4,16 @@
 
 /** @import { Connection, ConnectionStatus } from "./connection.js" */
 /** @import { DashboardData } from "./controllers/dashboard.js" */
+/** @import { DeliveryData } from "./controllers/delivery.js" */
+/** @import { DeviceState } from "./controllers/device.js" */
 /** @import { Conversation, Message, User } from "./conversations.js" */
+/** @import { AlertsView, PageName } from "./names.js" */
 /** @import { ChannelInfo, ClientInfo, CommandSpec } from "./protocol.js" */
-/** @import { Credentials, WireMessage } from "./protocol.js" */
+/** @import { Credentials, RouteInfo, WireMessage } from "./protocol.js" */
 /** @import { Preferences, Snapshot } from "./storage.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 
+import { createDeliveryData } from "./controllers/delivery.js";
 import { Conversations, createConversation } from "./conversations.js";
 import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
 
@@ -19,10 +23,12 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {User} user
  * @property {boolean} isAdmin
  * @property {boolean} hasToken Whether the session is authenticated with a token.
+ * @property {number | null} loginExpiresAt When the token of a password login expires, in Unix
+ *   milliseconds.
  * @property {string[] | null} serverAddresses `null` until the first handshake.
  * @property {Preferences} preferences
- * @property {"conversation" | "sidebar" | "dashboard"} page On wide screens, "sidebar" looks the
- *   same as "conversation".
+ * @property {PageName} page On wide screens, "sidebar" looks the same as "conversation".
+ * @property {AlertsView} alertsView
  * @property {Map<string, Conversation>} conversations By key.
  * @property {Conversation} current The open conversation. Its key is empty on the start page.
  * @property {ClientInfo[]} members The clients in the current conversation.
@@ -35,6 +41,8 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  *   completion and in the switcher.
  * @property {ChannelInfo[] | null} availableChannels The channels listed on the start page.
  * @property {DashboardData | null} dashboard
+ * @property {DeliveryData} delivery
+ * @property {DeviceState} device
  */
 /** @typedef {"general" | "shortcuts" | "password"} SettingsPanel */
 /**
@@ -46,9 +54,10 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.
  * @property {[]} draftRestored Unsent text was returned to the current draft.
  * @property {[]} dashboardUpdated
+ * @property {[routes: RouteInfo[]]} routesLoaded The hub listed all routes that the user may see.
  * @property {[message: DeepReadonly<Message>]} message Another client sent a message to `current`.
  * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message mentions the
- *   user or has a high priority.
+ *   user, opens an alert or has a high priority.
  * @property {[text: string]} announce Text for screen readers.
  * @property {[error: string]} showLogin
  * @property {[]} hideLogin
@@ -91,9 +100,11 @@ export class Store {
       user,
       isAdmin: false,
       hasToken: false,
+      loginExpiresAt: session.expiresAt ?? null,
       serverAddresses: null,
       preferences,
       page: "conversation",
+      alertsView: { id: null, showsResolved: false },
       conversations: this.conversations.byKey,
       current: createConversation(""),
       members: [],
@@ -105,6 +116,8 @@ export class Store {
       knownNames: { channels: [], users: [], services: [] },
       availableChannels: null,
       dashboard: null,
+      delivery: createDeliveryData(),
+      device: { routeId: null, obstacle: null, isBusy: false, status: null },
     };
     this.credentials = { token: session.token ?? loadTabToken() };
   }

@@ -7,6 +7,7 @@ const DATE_PARTS = /** @type {const} */ ({ weekday: "long", day: "numeric", mont
 const DATE = new Intl.DateTimeFormat(LOCALE, DATE_PARTS);
 const DATE_WITH_YEAR = new Intl.DateTimeFormat(LOCALE, { ...DATE_PARTS, year: "numeric" });
 const TIME = new Intl.DateTimeFormat(LOCALE, { hour: "2-digit", minute: "2-digit" });
+const EXACT_TIME = new Intl.DateTimeFormat(LOCALE, { timeStyle: "medium" });
 const NUMBER = new Intl.NumberFormat(LOCALE, { maximumFractionDigits: 1 });
 
 const SECOND = { seconds: 1, symbol: "s", threshold: 0 };
@@ -22,6 +23,12 @@ const BYTE_UNITS = ["B", "kB", "MB", "GB", "TB"];
  * @param {Timestamp} timestamp
  */
 export const formatTime = (timestamp) => TIME.format(new Date(timestamp));
+
+/**
+ * Formats the time of day with seconds: "14:03:27".
+ * @param {Timestamp} timestamp
+ */
+export const formatExactTime = (timestamp) => EXACT_TIME.format(new Date(timestamp));
 
 /**
  * Formats a date: "Friday 20 November". The current year is omitted.
@@ -61,6 +68,30 @@ export const formatRounded = (value) => formatNumber(value < 10 ? value : Math.r
 export function formatDuration(seconds) {
   const unit = DURATION_UNITS.find(({ threshold }) => seconds >= threshold) ?? SECOND;
   return `${Math.round(seconds / unit.seconds)} ${unit.symbol}`;
+}
+
+/**
+ * Formats a duration without rounding: "1 h 30 min".
+ * @param {number} seconds
+ */
+export function formatInterval(seconds) {
+  const parts = [];
+  let rest = seconds;
+  for (const unit of [...DURATION_UNITS, SECOND]) {
+    if (rest >= unit.seconds) parts.push(`${Math.floor(rest / unit.seconds)} ${unit.symbol}`);
+    rest %= unit.seconds;
+  }
+  return parts.join(" ") || "0 s";
+}
+
+/**
+ * Formats a time relative to the present: "3 min ago", "just now" or "in 2 h".
+ * @param {Timestamp} timestamp
+ */
+export function formatRelative(timestamp, now = Date.now()) {
+  const seconds = (new Date(timestamp).getTime() - now) / 1000;
+  if (seconds >= 1) return `in ${formatDuration(seconds)}`;
+  return seconds > -5 ? "just now" : `${formatDuration(-seconds)} ago`;
 }
 
 /**

@@ -18,6 +18,16 @@ import { singleLine, truncate } from "./text.js";
  * @property {string} sequence The ntfy sequence ID. A later message with this ID replaces this one.
  * @property {boolean} isRemoval Whether the message deletes the earlier message with the same
  *   sequence ID. A removal is not displayed.
+ * @property {AlertHeader | null} alert
+ * @property {boolean} isHeartbeat Whether the message is a ping to a heartbeat monitor.
+ */
+/** @typedef {"open" | "acked" | "resolved"} AlertState */
+/**
+ * @typedef {object} AlertHeader
+ * @property {AlertState} state The state that the sender requested.
+ * @property {number} id The ID of the alert's occurrence, or 0 if the message matched none.
+ * @property {number} count How often the occurrence has been opened.
+ * @property {boolean} isDuplicate Whether the message left the alert's state unchanged.
  */
 /** @typedef {{ url: URL, name: string, isImage: boolean, size: number | null }} Attachment */
 /** @typedef {{ type: "copy", label: string, value: string }} CopyAction */
@@ -172,6 +182,24 @@ function parseAction(action) {
   return { type, label, url, method, headers, body: stringOrEmpty(action.body) };
 }
 
+/** @param {string} text */
+const countOrZero = (text) => (/^\d{1,15}$/.test(text) ? Number(text) : 0);
+
+/**
+ * @param {(name: string) => string} header
+ * @returns {AlertHeader | null}
+ */
+function parseAlert(header) {
+  const state = header("alert").toLowerCase();
+  if (state !== "open" && state !== "acked" && state !== "resolved") return null;
+  return {
+    state,
+    id: countOrZero(header("alert-id")),
+    count: countOrZero(header("alert-count")),
+    isDuplicate: header("alert-duplicate") === "true",
+  };
+}
+
 /**
  * Bounds the size and depth of a payload. Oversized JSON becomes truncated text.
  * @param {unknown} data
@@ -200,6 +228,7 @@ export function sanitize({ data, headers }) {
   const header = (name) => stringOrEmpty(headers?.[name]);
   const base64 = header("encoding") === "base64" ? stringOrEmpty(data) : "";
   const actions = parseJson(header("actions"));
+  const alert = parseAlert(header);
   return {
     data: base64 ? describeBinary(base64) : sanitizePayload(data),
     headers: {
@@ -216,7 +245,9 @@ export function sanitize({ data, headers }) {
         : [],
       isMarkdown: header("content-type").startsWith("text/markdown"),
       sequence: header("sequence").length <= MAX_SEQUENCE_LENGTH ? header("sequence") : "",
-      isRemoval: Boolean(header("event")),
+      isRemoval: Boolean(header("event")) && !alert,
+      alert,
+      isHeartbeat: Boolean(header("heartbeat")),
     },
   };
 }

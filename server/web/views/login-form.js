@@ -51,6 +51,7 @@ export class LoginForm {
     // The user can cancel only if there is a working connection to return to.
     $("#login-cancel").hidden = !this.#state.connection.isOnline;
     this.#name.value ||= this.#state.preferences.lastAccount;
+    query("#stay-logged-in", HTMLInputElement).checked ||= this.#state.preferences.stayLoggedIn;
     this.#setMethod(this.#usesToken);
   }
 

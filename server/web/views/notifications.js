@@ -1,8 +1,11 @@
 // Desktop notifications and screen reader announcements.
 
-/** @import { ViewContext } from "../core/app.js" */
+/** @import { ReadonlyState, ViewContext } from "../core/app.js" */
+/** @import { Message } from "../core/conversations.js" */
+/** @import { DeepReadonly } from "../lib/types.js" */
 
 import { kindOf, nameOf } from "../core/names.js";
+import { levelOf, personalRoutes, pushTag } from "../core/notifications.js";
 import { $ } from "../lib/dom.js";
 import { parseTags } from "../lib/emoji.js";
 import { singleLine } from "../lib/text.js";
@@ -19,6 +22,19 @@ const MAX_ANNOUNCED_MESSAGES = 3;
  */
 export function announce(text) {
   $("#announcer").textContent = text;
+}
+
+/**
+ * Whether the hub is known to push a message to this device.
+ * @param {ReadonlyState} state
+ * @param {DeepReadonly<Message>} message
+ */
+function isPushed({ device, delivery, user }, { channel, headers }) {
+  if (!device.routeId) return false;
+  if (!channel) return true;
+  const routes = personalRoutes(delivery.routes.items, channel, user.account ?? "");
+  const level = levelOf(routes.filter(({ priority, hours }) => !priority && !hours));
+  return level === "all" || (level === "alerts" && headers.alert !== null);
 }
 
 /** @param {ViewContext} context */
@@ -40,14 +56,19 @@ export function installNotifications({ state, actions, on }) {
     texts.push(`${from}: ${headers.title} ${singleLine(data, MAX_BODY_LENGTH)}`);
   });
 
-  on("alert", (key, { from, headers, data }) => {
+  on("alert", (key, message) => {
+    const { from, headers, data } = message;
     if (!state.preferences.notify || Notification.permission !== "granted") return;
+    if (isPushed(state, message)) return;
     // The sender comes first, so that a title cannot impersonate another sender.
     const sender = kindOf(key) === "direct" ? from : `${from} in ${nameOf(key)}`;
     const title =
       parseTags(headers.tags).emoji + [sender, headers.title].filter(Boolean).join(": ");
     const body = singleLine(data, MAX_BODY_LENGTH);
-    const notification = new Notification(title, { body, tag: key, icon: "/static/icon.svg" });
+    // If a push arrives after all, the shared tag merges the two. Without push, a conversation has
+    // one notification at a time.
+    const tag = state.device.routeId || headers.alert ? pushTag(message) : key;
+    const notification = new Notification(title, { body, tag, icon: "/static/icons/192.png" });
     notification.onclick = () => {
       window.focus();
       actions.navigation.open(key);

@@ -3,6 +3,7 @@
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
 
+import { showsConversation } from "../core/names.js";
 import { $, $$, query } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 
@@ -42,7 +43,7 @@ export class SearchBar {
 
   /** Opens the bar and loads the whole history, updating the results as it arrives. */
   async open(text = this.#input.value) {
-    if (this.#state.page === "dashboard") return;
+    if (!showsConversation(this.#state.page)) return;
     $("#conversation").classList.remove("members-overlay");
     this.#setOpen(true);
     this.#input.value = text;

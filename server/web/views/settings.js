@@ -7,6 +7,7 @@
 import { isAnonymous } from "../core/names.js";
 import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
+import { DeviceControl } from "./device-control.js";
 import { renderShortcutHelp } from "./shortcuts.js";
 
 const THEMES = [
@@ -19,16 +20,19 @@ export class SettingsDialog {
   #state;
   #session;
   #composer;
+  #device;
   #dialog = query("#settings", HTMLDialogElement);
 
   /**
    * @param {ViewContext} context
    * @param {Composer} composer
    */
-  constructor({ state, actions, on }, composer) {
+  constructor(context, composer) {
+    const { state, actions, on } = context;
     this.#state = state;
     this.#session = actions.session;
     this.#composer = composer;
+    this.#device = new DeviceControl(context, () => this.#dialog.close());
     closeOnBackdropClick(this.#dialog);
     on("showSettings", (panel) => this.open(panel));
     this.#applyTheme();
@@ -40,6 +44,11 @@ export class SettingsDialog {
     else if (panel === "password") this.#show("Password", this.#renderPasswordForm());
     else this.#show("Settings", this.#renderGeneralForm());
     if (!this.#dialog.open) this.#dialog.showModal();
+    this.render();
+  }
+
+  render() {
+    if (this.#dialog.open) this.#device.render();
   }
 
   /**
@@ -79,6 +88,8 @@ export class SettingsDialog {
       el("label", { for: "theme" }, "Theme"),
       this.#renderThemeSelect(),
       ...("Notification" in window ? this.#renderNotifyOption(error) : []),
+      el("span", { class: "device-label" }, "Push"),
+      this.#device.element,
       el("span", {}, "Account"),
       this.#renderAccountRow(),
       el("span"),

@@ -2,15 +2,17 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 
-import { kindOf, nameOf } from "../core/names.js";
+import { kindOf, nameOf, PAGE_TITLES, showsConversation } from "../core/names.js";
 import { $, query } from "../lib/dom.js";
 import { formatNumber, formatTime } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
 import { Composer } from "./composer/composer.js";
 import { DashboardPage } from "./dashboard/page.js";
+import { DeliveryPane } from "./delivery/pane.js";
 import { LoginForm } from "./login-form.js";
 import { MemberList } from "./member-list.js";
 import { MessageList } from "./messages/message-list.js";
+import { NotificationLevel } from "./notification-level.js";
 import { announce, installNotifications } from "./notifications.js";
 import { SearchBar } from "./search.js";
 import { SettingsDialog } from "./settings.js";
@@ -29,6 +31,8 @@ const OFFLINE_GRACE_MS = 300;
 export class Shell {
   #state;
   #sidebar;
+  #deliveryPane;
+  #notificationLevel;
   #isRenderScheduled = false;
   #wasOffline = false;
 
@@ -48,6 +52,8 @@ export class Shell {
     this.loginForm = new LoginForm(context, this.composer);
     this.memberList = new MemberList(context, this.search);
     this.dashboard = new DashboardPage(context, () => this.#scheduleRender());
+    this.#deliveryPane = new DeliveryPane(context);
+    this.#notificationLevel = new NotificationLevel(context);
     this.#sidebar = new Sidebar(context, this);
     installShortcuts(actions, this);
     installNotifications(context);
@@ -80,7 +86,7 @@ export class Shell {
   #showPage() {
     const { page } = this.#state;
     $(".app").classList.toggle("show-sidebar", page === "sidebar");
-    $("#conversation").hidden = page === "dashboard";
+    $("#conversation").hidden = !showsConversation(page);
     $("#dashboard").hidden = page !== "dashboard";
   }
 
@@ -98,11 +104,14 @@ export class Shell {
   #render() {
     this.#sidebar.render();
     this.memberList.render();
+    this.#notificationLevel.render();
     this.composer.render();
+    this.settings.render();
+    this.#deliveryPane.render();
     this.#renderHeader();
     this.#renderTitle();
     this.#renderBanner();
-    if (this.#state.page !== "dashboard") this.messageList.render();
+    if (showsConversation(this.#state.page)) this.messageList.render();
   }
 
   #renderHeader() {
@@ -131,7 +140,8 @@ export class Shell {
       unread += unreadCount;
     }
     const badge = mentions || unread ? `(${formatNumber(mentions || unread)}) ` : "";
-    document.title = `${badge}${page === "dashboard" ? "Dashboard" : nameOf(current.key)} · Hubbub`;
+    const name = showsConversation(page) ? nameOf(current.key) : PAGE_TITLES[page];
+    document.title = `${badge}${name} · Hubbub`;
   }
 
   /** Shows the connection status or the current error above the composer. */

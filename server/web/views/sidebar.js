@@ -1,16 +1,22 @@
-// The sidebar: the conversation list, or the dashboard's sections, and the connection status.
+// The sidebar: the conversation list, or the dashboard's sections, the links to other pages, and
+// the connection status.
 
 /** @import { ReadonlyState, ViewContext } from "../core/app.js" */
 /** @import { Shell } from "./shell.js" */
 
 import { sortConversations } from "../core/conversations.js";
-import { kindOf, nameOf, urlOf } from "../core/names.js";
+import { kindOf, nameOf, PAGE_TITLES, showsConversation, urlOf } from "../core/names.js";
 import { $, classNames, el, icon, morph } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
 import { PRIORITY_ICONS } from "./messages/message.js";
 
 const MAX_PREVIEW_LENGTH = 200;
+const PAGE_LINKS = /** @type {const} */ ([
+  { page: "alerts", iconName: "bell" },
+  { page: "monitors", iconName: "pulse" },
+  { page: "routes", iconName: "route" },
+]);
 
 export class Sidebar {
   #state;
@@ -34,6 +40,7 @@ export class Sidebar {
     const navigation =
       page === "dashboard" ? this.#views.dashboard.renderNavigation() : this.#renderConversations();
     morph($(".navigation"), navigation);
+    morph($(".page-links"), this.#renderPageLinks());
 
     const { isOnline, lostAt, latencyMs } = connection;
     const latency = latencyMs === null ? "" : `, ${formatRounded(latencyMs)} ms`;
@@ -42,6 +49,27 @@ export class Sidebar {
     status.className = isOnline ? "online" : "offline";
     status.textContent = isOnline ? `${user.server}${latency}` : offlineText;
     $(".session b").textContent = user.name;
+  }
+
+  #renderPageLinks() {
+    const { items, isTruncated } = this.#state.delivery.unresolved;
+    const openCount = items.filter(({ state }) => state === "open").length;
+    const count = el(
+      "span",
+      { class: "count" },
+      `${formatNumber(openCount)}${isTruncated ? "+" : ""}`,
+      el("span", { class: "visually-hidden" }, " unacknowledged"),
+    );
+    return PAGE_LINKS.map(({ page, iconName }) => {
+      const link = el(
+        "a",
+        { href: `/?${page}`, "aria-current": page === this.#state.page && "page" },
+        icon(iconName),
+        el("span", {}, PAGE_TITLES[page]),
+        page === "alerts" && openCount > 0 && count,
+      );
+      return el("li", {}, link);
+    });
   }
 
   #renderConversations() {
@@ -80,7 +108,8 @@ export class Sidebar {
       {
         href: urlOf(key),
         class: classNames(isMuted && "muted", isUnread && "unread", isMentioned && "mentioned"),
-        "aria-current": conversation === this.#state.current && "page",
+        "aria-current":
+          conversation === this.#state.current && showsConversation(this.#state.page) && "page",
       },
       el("span", {}, prefix && el("i", {}, prefix), lastToken),
       priority && icon(priority.name, priority.label, priority.name),

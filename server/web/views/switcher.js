@@ -15,6 +15,11 @@ import { Listbox } from "./listbox.js";
  */
 
 const MAX_RESULTS = 12;
+const DELIVERY_PAGES = [
+  { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
+  { label: "Monitors", hint: "heartbeats of jobs", url: "/?monitors" },
+  { label: "Routes", hint: "devices, webhooks, e-mail", url: "/?routes" },
+];
 
 export class Switcher {
   #state;
@@ -106,6 +111,11 @@ export class Switcher {
         hint: "servers, clients, accounts",
         open: () => this.#actions.navigation.navigate("/?hub"),
       },
+      ...DELIVERY_PAGES.map(({ label, hint, url }) => ({
+        label,
+        hint,
+        open: () => this.#actions.navigation.navigate(url),
+      })),
       {
         label: "Settings",
         hint: "name, notifications, shortcuts",

@@ -244,6 +244,45 @@ commands! {
     Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]"
         "cancel a scheduled message by its id, or by its channel and your key"
         [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
+    Route "route" [] "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
+        "send the messages of a channel, a pattern or person:NAME to a target such as a webhook \
+         URL, mailto:ADDRESS or person:NAME; the options are priority=, hours=8-22, tz=, and for \
+         alerts after=, repeat= and until=; test sends a test notification, and retry sends the \
+         waiting ones now"
+        [req("action", Choice(&["add", "delete", "test", "retry"])), opt("source", Word),
+         opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
+         opt("after", Flag), opt("repeat", Flag), opt("until", Flag), opt("route_id", JsonOnly)]
+        AnyPermission;
+    Routes "routes" ["list routes"] "[PATTERN]"
+        "list routes with their backlog, last success and last error"
+        [opt("match", Word)] AnyPermission;
+    PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
+        [] AnyPermission;
+    Alert "alert" [] "open|ack|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
+        "open an alert with TEXT, or acknowledge or resolve the alert with KEY; for= ends an \
+         acknowledgment after that time; open also takes title= and priority="
+        [req("action", Choice(&["open", "ack", "resolve"])), req("channel", Word),
+         opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag),
+         opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
+        AnyPermission;
+    Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|resolved|all]"
+        "list unresolved alerts; with a channel and KEY, or alert_id=, show one alert and its \
+         deliveries"
+        [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
+        AnyPermission;
+    Silence "silence" [] "CHANNEL TIME|off [REASON…]"
+        "stop the routes of a channel or pattern for a time such as 2h; subscribers are not \
+         affected"
+        [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Write(Channel);
+    Silences "silences" ["list silences"] "" "list the silences in effect" [] AnyPermission;
+    Heartbeat "heartbeat" [] "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
+        "open an alert whenever a channel receives no message in time; put a cron expression in \
+         double quotes; add also takes tz= and priority="
+        [req("action", Choice(&["add", "delete"])), req("channel", Word), opt("every", Flag),
+         opt("cron", Flag), opt("tz", Flag), opt("grace", Flag), opt("priority", Flag)]
+        Write(Channel);
+    Heartbeats "heartbeats" ["list heartbeats"] "[PATTERN]" "list heartbeat monitors"
+        [opt("match", Word)] AnyPermission;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),

@@ -7,6 +7,10 @@ use crate::fingerprint::Fingerprint;
 use crate::message::headers::Headers;
 use crate::message::id::MessageId;
 use crate::protocol::access::{Access, Rule};
+use crate::protocol::delivery::{
+    AlertReply, AlertsReply, HeartbeatReply, HeartbeatsReply, PushKeyReply, RouteReply,
+    RouteTestReply, RoutesReply, SilencesReply,
+};
 use crate::protocol::event::Message;
 use crate::protocol::limits::Limits;
 use serde::{Deserialize, Serialize};
@@ -38,6 +42,15 @@ pub enum Reply {
     Services(ServicesReply),
     Groups(GroupsReply),
     Retry(RetryReply),
+    Route(Box<RouteReply>),
+    Routes(RoutesReply),
+    RouteTest(RouteTestReply),
+    PushKey(PushKeyReply),
+    Alert(Box<AlertReply>),
+    Alerts(AlertsReply),
+    Silences(SilencesReply),
+    Heartbeat(Box<HeartbeatReply>),
+    Heartbeats(HeartbeatsReply),
     Retained(RetainedReply),
     Sessions(SessionsReply),
     Access(Box<AccessReply>),

@@ -1,5 +1,6 @@
 //! The Prometheus endpoint, `/metrics`.
 
+use crate::alerts::as_operator;
 use hubbub_tests::{Encoding, Hub};
 
 #[test]
@@ -9,6 +10,13 @@ fn protocols_logins_queues_and_commits_are_counted() {
     operator.call("subscribe ops").ok();
     hub.http("POST /ops", &["Connection: close"], "now").ok();
     hub.http("POST /ops", &["In: 1h"], "later").ok();
+    for request_line in [
+        "POST /v1/alert?action=open&channel=db&text=full",
+        "POST /v1/heartbeat?action=add&channel=backups&every=1d",
+        "POST /v1/route?action=add&source=quiet&target=http://127.0.0.1:9/",
+    ] {
+        as_operator(&hub, request_line);
+    }
     let mut client = hub.client(Encoding::Frame);
     assert_eq!(client.call("login tk_wrong").code(), "not-allowed");
 
@@ -32,10 +40,17 @@ fn protocols_logins_queues_and_commits_are_counted() {
     });
     for (series, expected) in [
         (r#"protocol_clients{protocol="frame"}"#, 1.0),
-        (r#"logins_total{method="token",result="accepted"}"#, 1.0),
+        (r#"logins_total{method="token",result="accepted"}"#, 4.0),
         (r#"logins_total{method="token",result="refused"}"#, 1.0),
         (r#"queue_jobs{kind="schedule"}"#, 1.0),
         (r#"queue_jobs{kind="group"}"#, 0.0),
+        (r#"queue_jobs{kind="route"}"#, 0.0),
+        (r#"routes{state="ok"}"#, 1.0),
+        (r#"routes{state="failing"}"#, 0.0),
+        (r#"alerts{state="open"}"#, 1.0),
+        (r#"alerts{state="acked"}"#, 0.0),
+        (r#"monitors{state="up"}"#, 1.0),
+        (r#"monitors{state="down"}"#, 0.0),
         ("store_commit_failures_total", 0.0),
         ("store_writable", 1.0),
     ] {

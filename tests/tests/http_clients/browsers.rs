@@ -115,6 +115,16 @@ fn web_client_handles_login_and_revocation() {
 }
 
 #[test]
+fn web_client_manages_alerts_monitors_routes_and_devices() {
+    let hub = Hub::start();
+    let Some(mut chromium) = browser_script(&script("../web/alerts.py")) else {
+        return;
+    };
+    chromium.args([url(&hub, ""), hub.token()]);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
+}
+
+#[test]
 fn new_user_selects_channel_and_changes_password() {
     let (hub, _) = hub_with_accounts();
     hub.operator().call("create ops Release day").ok();

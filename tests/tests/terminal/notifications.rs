@@ -197,3 +197,24 @@ fn away_status_lasts_until_next_key() {
     });
     bob.wait_for_input("› b");
 }
+
+#[test]
+fn only_a_new_alert_rings_and_ack_applies_to_current_channel() {
+    let (hub, home) = (Hub::start(), home_with_config(""));
+    let bob = start_bob(&hub, &home);
+    let mut eve = text_client(&hub, "eve");
+    eve.call("alert open dev key=db1 priority=3 disk full").ok();
+    wait_for_bells(&bob, 1);
+    eve.call("alert open dev key=db1 priority=5 bob, the disk is full")
+        .ok();
+    wait_for_sidebar_entry(&bob, 3, "dev 2 1!");
+
+    bob.press("alt-3");
+    bob.wait_for_text("[alert db1 open] disk full");
+    bob.type_line("/ack");
+    bob.wait_for_text("[alert db1 acked]");
+    bob.type_line("/alerts");
+    bob.wait_for_text("acked_by=bob");
+    bob.type_line("/alert resolve db1");
+    bob.wait_for_text("[alert db1 resolved]");
+}

@@ -47,9 +47,10 @@ pub struct TurnContext {
     pub timestamp: Timestamp,
     /// Whether any receiver's outbox is more than half full, which calls for backpressure.
     pub congested: bool,
-    /// Number of consumer groups that matched the messages published in this turn. If a publish
-    /// increases this number, the caller must enqueue jobs for those groups.
-    pub matched_groups: usize,
+    /// Number of durable queues that take the batch being published. The caller sets it to the
+    /// number of routes, and the publish adds the consumer groups. Unless it is 0, the caller must
+    /// then enqueue jobs.
+    pub matched_queues: usize,
     /// Work done so far. One unit is roughly the time needed to write one byte of a reply.
     work: usize,
     /// The work budget.
@@ -73,7 +74,7 @@ impl TurnContext {
             now,
             timestamp: now.timestamp(),
             congested: false,
-            matched_groups: 0,
+            matched_queues: 0,
             work: 0,
             max_work: MAX_WORK,
             clock: None,

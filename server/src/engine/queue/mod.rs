@@ -11,6 +11,7 @@ use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::rt;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
 use std::time::{Duration, Instant};
@@ -41,12 +42,13 @@ impl Engine {
     }
 
     /// Leases the due jobs of the queue returned by `find`. Takes the write lock only if jobs are
-    /// due.
+    /// due. See [`Consumer::with_hub_lock`] for `locks_hub`.
     pub(super) async fn try_claim(
         &self,
         tenant: u64,
         find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
         claim: ClaimLimits,
+        locks_hub: bool,
     ) -> Result<ClaimOutcome, ProtocolError> {
         let next_due = self.store.query(tenant, move |sql| {
             let Some(id) = find(sql)? else {
@@ -63,7 +65,12 @@ impl Engine {
 
         let jobs = self
             .store
-            .transact_without_fsync(move |sql| queue::claim(sql, id, claim))
+            .transact_without_fsync(move |sql| {
+                if locks_hub {
+                    lock_hub(sql)?;
+                }
+                queue::claim(sql, id, claim)
+            })
             .await?;
         Ok(if jobs.is_empty() {
             ClaimOutcome::NotDue(CONTENTION_PAUSE)
@@ -128,6 +135,7 @@ impl Queue {
             queue: self.clone(),
             wakeups,
             pauses_on_clock_jump: false,
+            locks_hub: false,
         }
     }
 
@@ -150,9 +158,19 @@ pub struct Consumer {
     queue: Queue,
     wakeups: HintSubscription,
     pauses_on_clock_jump: bool,
+    locks_hub: bool,
 }
 
 impl Consumer {
+    /// Makes claims take the hub lock first. This prevents deadlocks on PostgreSQL if other
+    /// transactions change the queue's jobs while they hold that lock.
+    pub fn with_hub_lock(self) -> Consumer {
+        Consumer {
+            locks_hub: true,
+            ..self
+        }
+    }
+
     /// Waits until jobs are due, and leases at least one. Retries while the database is
     /// unavailable.
     ///
@@ -179,6 +197,7 @@ impl Consumer {
                 Tenant::default().id,
                 move |sql| queue::find(sql, name),
                 claim,
+                self.locks_hub,
             )
             .await
     }

@@ -452,9 +452,11 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
             return Err(memory::exhausted_error());
         }
         let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
-        let pruned = prunable.into_iter().take(excess).map(|id| (id, None));
+        let pruned = &prunable[..excess];
+        let deletions = pruned.iter().map(|id| (id.clone(), None));
         Ok(Changes {
-            tokens: pruned.chain([(id.clone(), Some(token))]).collect(),
+            tokens: deletions.chain([(id.clone(), Some(token))]).collect(),
+            pruned_tokens: pruned.iter().cloned().collect(),
             ..Changes::default()
         })
     };

@@ -21,6 +21,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{Reply, TopicReply};
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
+use hubbub_store::repository::monitors;
 use hubbub_store::{Error, Sql};
 use std::future::Future;
 
@@ -142,7 +143,8 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
         // The deletion cascades to rows that other users may own.
         if !privileges.is_trusted && channels::has_pending_work(sql, name)? {
             let message = format!(
-                "{name} has schedules, jobs or a retained message, so only an admin can delete it"
+                "{name} has schedules, jobs, a monitor or a retained message, so only an admin can \
+                 delete it"
             );
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
@@ -250,6 +252,16 @@ impl UpdatePlan {
         stored: &StoredChannel,
     ) -> std::result::Result<Result<ChannelChange>, Error> {
         let metadata = self.updated_metadata(stored);
+        if metadata.as_ref().is_ok_and(|new| new.retention.is_none())
+            && stored.metadata.retention.is_some()
+            && monitors::get(sql, &stored.name)?.is_some()
+        {
+            let message = format!(
+                "{} must stay durable while it has a heartbeat monitor; delete the monitor first",
+                stored.name
+            );
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
         if metadata.is_err() || stored.metadata.is_permanent {
             return Ok(metadata.map(ChannelChange::Put));
         }

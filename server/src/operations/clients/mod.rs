@@ -4,17 +4,20 @@ pub(crate) mod offline;
 
 use super::auth::set_server_welcome;
 use super::context::{
-    Call, Caller, Outcome, Result, Server, gather_list, payload, scatter_gather,
-    scatter_gather_then, validate_short_text,
+    Call, Caller, Outcome, RequestContext, Result, Server, gather_list, payload, scatter_gather,
+    scatter_gather_then, spawn_then, validate_short_text,
 };
 
+use crate::auth::digest;
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use crate::cluster::rpc::{self, DirectReceipt, ForwardedDirect, Kick, PeerRequest};
 use crate::cluster::view::into_remote_servers;
+use crate::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use crate::logging::audit;
+use crate::rt;
 use crate::services::{GatherTargets, GatheredResponses};
 use hubbub_hub::{Client, Timestamp, TurnContext, check_size, seconds};
-use hubbub_shared::encoding::{DirectRef, Outgoing};
+use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
 use hubbub_shared::names::{ClientName, fold_case, is_system_channel, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -160,8 +163,8 @@ fn not_connected(name: &str) -> ProtocolError {
 ///
 /// `bob@alpha` is the user named `bob` on the server `alpha`. A bare `bob` is the user on this
 /// server if there is one, and must otherwise be unique in the cluster.
-fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
-    let (hub, cluster) = (&call.server.hub, &call.server.cluster);
+fn resolve_name(local_server: &Server, name: &str) -> Result<Connections> {
+    let Server { hub, cluster, .. } = local_server;
     let (bare_name, server) = match name.split_once('@') {
         Some((bare_name, server)) => (bare_name, Some(server)),
         None => (name, None),
@@ -175,7 +178,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         (_, Some(owner)) if is_local => owner.clone(),
         (Some(_), _) if is_local => return Err(not_connected(bare_name)),
         (Some(server), _) => {
-            let targets = peer_by_name(call.server, server)?;
+            let targets = peer_by_name(local_server, server)?;
             match remote
                 .iter()
                 .find(|location| location.server.eq_ignore_ascii_case(server))
@@ -276,7 +279,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
         name,
         local,
         remote,
-    } = resolve_name(&call, &qualified_name)?;
+    } = resolve_name(call.server, &qualified_name)?;
     let server = qualified_name
         .split_once('@')
         .map(|(_, server)| server.to_owned());
@@ -337,7 +340,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         Some(server_name) => (Vec::new(), peer_by_name(server, server_name)?),
         None if kick.is_account => (kick.find(&server.hub), server.cluster.all_targets()),
         None => {
-            let Connections { local, remote, .. } = resolve_name(&call, name)?;
+            let Connections { local, remote, .. } = resolve_name(call.server, name)?;
             let missing = server.cluster.all_targets().missing;
             (local, GatherTargets { missing, ..remote })
         }
@@ -406,6 +409,9 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
+    /// How long a message to a connected person waits for the commit of its deliveries.
+    const MAX_ENQUEUE_WAIT: std::time::Duration = std::time::Duration::from_millis(500);
+
     let to = call.command.required("to")?;
     let payload =
         payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
@@ -418,7 +424,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
             remote.is_empty() && !local.iter().any(|client| client.accepts_direct())
         }
     };
-    let connections = resolve_name(&call, &to);
+    let connections = resolve_name(call.server, &to);
     // Accounts are cluster-wide, so the server suffix is irrelevant to offline delivery.
     let account = to.split('@').next().unwrap_or_default();
     // `once` is the protocol's name for the idempotency key.
@@ -427,23 +433,94 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         &fold_case(account),
         call.command.text("once")?,
     )?;
-    let is_offline_everywhere = || account == to || is_offline(&resolve_name(&call, account));
+    let is_offline_everywhere = || account == to || is_offline(&resolve_name(call.server, account));
+    let routed = routed_copy(&call, account, payload, idempotency_key.as_deref());
     if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere()
     {
-        return offline::store(call.into_context(), account, payload, idempotency_key);
+        return offline::store(
+            call.into_context(),
+            account,
+            payload,
+            idempotency_key,
+            routed,
+        );
     }
 
+    let connections = connections?;
+    let engine = call.server.engine().ok();
+    let engine = engine.filter(|engine| engine.store.has_capacity(payload.len()));
+    let Some((routed, engine)) = routed.zip(engine) else {
+        return send_to_connections(call.into_context(), connections, payload, idempotency_key);
+    };
+    let routes = call.server.routes.clone();
+    let enqueue = engine.store.transact(move |sql| {
+        let mut wakeups = Wakeups::default();
+        enqueue_direct(sql, &routes.table(), &routed, None, &mut wakeups).map(|()| wakeups)
+    });
+    let (routes, payload) = (call.server.routes.clone(), payload.to_buf());
+    // If the wait ends first, the transaction still runs, and a poll finds its jobs.
+    let enqueued = rt::timeout_at(call.turn.now.instant + MAX_ENQUEUE_WAIT, async move {
+        enqueue.await.map(|wakeups| routes.wake(wakeups))
+    });
+    let (to, account) = (to.to_string(), account.to_owned());
+    // A connected recipient receives the message even if the database is unavailable.
+    spawn_then(call.into_context(), enqueued, move |ctx, _| {
+        match resolve_name(ctx.server, &to) {
+            Ok(connections) => {
+                send_to_connections(ctx, connections, payload.get(), idempotency_key)
+            }
+            // The recipient has disconnected during the commit.
+            Err(_) => offline::store(ctx, &account, payload.get(), idempotency_key, None),
+        }
+    })
+}
+
+/// Returns the copy of a direct message for the recipient's routes, such as their devices. Returns
+/// `None` if there are none, or if the message is a duplicate.
+fn routed_copy(
+    call: &Call<'_>,
+    account: &str,
+    payload: Payload<'_>,
+    idempotency_key: Option<&str>,
+) -> Option<DirectMessage> {
+    let (hub, to, now) = (&call.server.hub, fold_case(account), call.turn.now);
+    if call.server.routes.table().routes_of(&to).is_empty()
+        || idempotency_key.is_some_and(|key| hub.has_direct_key(key, now.instant))
+    {
+        return None;
+    }
+
+    let id = match idempotency_key {
+        Some(key) => digest(&[key]),
+        None => hub.channels.history.next_id(now.unix_ms, 1).to_string(),
+    };
+    Some(DirectMessage {
+        to,
+        from: call.caller.name.to_string(),
+        notification_id: format!("msg_{id}"),
+        at_ms: now.unix_ms,
+        payload: payload.to_buf(),
+    })
+}
+
+/// Delivers a direct message to its recipient's connections on all servers.
+fn send_to_connections(
+    ctx: RequestContext<'_>,
+    connections: Connections,
+    payload: Payload<'_>,
+    idempotency_key: Option<String>,
+) -> Result<Outcome> {
     let Connections {
         name,
         local,
         remote,
-    } = connections?;
-    let (hub, client) = (&call.server.hub, call.caller.client()?.clone());
+    } = connections;
+    let (hub, client) = (&ctx.server.hub, ctx.caller.client()?.clone());
     hub.counters.messages_in.add(1);
     client.messages_in.fetch_add(1, Ordering::Relaxed);
-    let from = call.caller.name.as_str();
+    let from = ctx.caller.name.as_str();
     let local = (!local.is_empty()).then(|| {
-        let timestamp = call.turn.timestamp;
+        let timestamp = ctx.turn.timestamp;
         let direct = DirectRef {
             from,
             origin: &hub.origin,
@@ -456,7 +533,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
             idempotency_key.as_deref(),
             |to| client.record_recipient(to.key),
             hub,
-            call.turn,
+            ctx.turn,
         )
     });
     if remote.is_empty() {
@@ -464,34 +541,32 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
             hub,
             responses: Vec::new(),
             missing: Vec::new(),
-            turn: call.turn,
+            turn: ctx.turn,
         };
         return direct_reply(local, &mut no_responses, &client).map(Outcome::Reply);
     }
 
-    let offline_fallback = call.server.access.is_account(account).then(|| {
-        (
-            account.to_owned(),
-            payload.to_buf(),
-            idempotency_key.clone(),
-        )
-    });
+    let offline_fallback = ctx
+        .server
+        .access
+        .is_account(&name)
+        .then(|| (name.clone(), payload.to_buf(), idempotency_key.clone()));
     let request = PeerRequest::Direct(ForwardedDirect {
         to: name,
         from: from.to_owned(),
         from_id: client.id.to_string(),
-        at_ms: call.turn.now.unix_ms,
+        at_ms: ctx.turn.now.unix_ms,
         payload: payload.to_buf(),
         idempotency_key,
     });
     let collect =
         move |mut gathered: GatheredResponses<'_>| direct_reply(local, &mut gathered, &client);
     let Some((account, payload, idempotency_key)) = offline_fallback else {
-        return scatter_gather(call.into_context(), &request, remote, collect);
+        return scatter_gather(ctx, &request, remote, collect);
     };
-    let timeout = request.timeout(call.server.cluster.peer_timeout);
+    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
     scatter_gather_then(
-        call.into_context(),
+        ctx,
         &request,
         remote,
         timeout,
@@ -500,7 +575,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
             // The account's connections on peers have closed, or none of them accepts direct
             // messages.
             Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
-                offline::store(ctx, &account, payload.get(), idempotency_key)
+                offline::store(ctx, &account, payload.get(), idempotency_key, None)
             }
             result => result.map(Outcome::Reply),
         },

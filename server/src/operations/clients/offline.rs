@@ -2,6 +2,7 @@
 //! next login.
 
 use crate::cluster::peers::hints::Hint;
+use crate::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_hub::Item;
 use hubbub_hub::quota::Tenant;
@@ -27,12 +28,14 @@ const MAX_MESSAGES: usize = 25_000;
 /// The stored payloads may total at most `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 16;
 
-/// Commits a message to the inbox of the account `to`, and then replies.
+/// Commits a message to the inbox of the account `to`, and then replies. `routed` is its copy for
+/// the account's routes, which is committed with it.
 pub(crate) fn store(
     ctx: RequestContext<'_>,
     to: &str,
     payload: Payload<'_>,
     idempotency_key: Option<String>,
+    routed: Option<DirectMessage>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
     let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), ctx.turn.now);
@@ -68,7 +71,10 @@ pub(crate) fn store(
         Item::new(payload).to_message(),
     );
     let (name, key, bytes) = (to.to_owned(), idempotency_key.clone(), payload.len());
+    let routes = server.routes.clone();
+    let table = routes.table();
     let transaction = engine.store.transact(move |sql| {
+        let mut wakeups = Wakeups::default();
         lock_hub(sql)?;
         let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else {
             return Ok(Err(account_deleted(&name)));
@@ -82,19 +88,23 @@ pub(crate) fn store(
             .flatten()
             .is_some()
         {
-            return Ok(Ok(()));
+            return Ok(Ok(wakeups));
         }
         if !is_within_quota(inbox::usage(sql, id, sender.id)?, sender, bytes, capacity) {
             return Ok(Err(over_quota(&name)));
         }
-        inbox::push(sql, id, sender.id, key.as_deref(), &message).map(Ok)
+        inbox::push(sql, id, sender.id, key.as_deref(), &message)?;
+        if let Some(routed) = &routed {
+            enqueue_direct(sql, &table, routed, None, &mut wakeups)?;
+        }
+        Ok(Ok(wakeups))
     });
 
     // After the commit, send a hint (a best-effort notification) to all servers, in case the
     // recipient has logged in meanwhile.
     let hint = Hint::Inbox(fold_case(to).into());
     let stored = async move {
-        transaction.await??;
+        routes.wake(transaction.await??);
         if let Some(key) = idempotency_key {
             hub.record_direct_key(&key, Instant::now());
         }

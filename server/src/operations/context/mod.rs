@@ -8,10 +8,12 @@ pub(crate) mod task;
 
 use self::task::ClientTask;
 use super::auth::passwords::PasswordVerifier;
+use super::publish::effects::EffectContext;
 use crate::auth::{AccessControl, Visibility};
 use crate::cluster::ClusterView;
 use crate::cluster::rpc::PeerRequest;
 use crate::cluster::rpc::lists::{self, Listing, Merge};
+use crate::delivery::Routes;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
 use crate::services::pool::{Priority, WorkerPool};
@@ -31,7 +33,7 @@ use hubbub_shared::names::{ClientName, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{Limits, MAX_TOKENS_PER_DAY};
+use hubbub_shared::protocol::limits::{Limits, MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -60,6 +62,12 @@ pub struct Server {
     pub acl: Arc<AclSync>,
     /// Commits changes to channel metadata, and applies those made by peers.
     pub channel_sync: Arc<ChannelSync>,
+    /// The routes that take messages to targets outside the hub.
+    pub routes: Arc<Routes>,
+    /// The components that a durable publish updates in its transaction.
+    pub effects: Arc<EffectContext>,
+    /// Limits the number of `route test` commands that each non-admin account runs per hour.
+    pub(super) route_test_quota: WindowQuota,
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
@@ -96,6 +104,12 @@ impl Server {
         );
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
+        let channel_sync = Arc::new(ChannelSync::new(
+            hub.clone(),
+            cluster.clone(),
+            quotas.clone(),
+        ));
+        let routes = Arc::new(Routes::new(cluster.clone()));
         Server {
             pre_login_limits: Limits {
                 max_line,
@@ -103,7 +117,16 @@ impl Server {
                 max_packet: max_frame,
                 ..hub.limits.clone()
             },
-            channel_sync: ChannelSync::new(hub.clone(), cluster.clone(), quotas.clone()).into(),
+            effects: Arc::new(EffectContext {
+                routes: routes.clone(),
+                channel_sync: channel_sync.clone(),
+            }),
+            routes,
+            route_test_quota: WindowQuota::new(
+                MAX_ROUTE_TESTS_PER_HOUR,
+                Duration::from_secs(3_600),
+            ),
+            channel_sync,
             quotas,
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             acl: AclSync::new(cluster.clone()).into(),

@@ -7,7 +7,9 @@
 use crate::engine::{Envelope, Failure};
 use crate::operations::context::{Result, Server};
 use crate::operations::publish::PublishFuture;
+use crate::operations::publish::effects::AlertAuthor;
 use hubbub_hub::groups::ConsumerGroup;
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Principal, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -149,6 +151,14 @@ impl Server {
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
         turn.consume_budget(job.payload.len());
         turn.record_command();
-        self.publish_authorized(&channel, &from, message.item(), Some(job.lease), turn)
+        let author = AlertAuthor::publisher(Tenant::default());
+        self.publish_authorized(
+            &channel,
+            &from,
+            message.item(),
+            author,
+            Some(job.lease),
+            turn,
+        )
     }
 }

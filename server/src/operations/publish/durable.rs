@@ -4,8 +4,9 @@
 //! fails, no subscriber receives it.
 
 use super::deliver;
+use super::effects::{Admission, AlertAuthor, EffectContext, Effects, alert_state};
 use super::enqueue::matching_groups;
-use crate::engine::GroupJob;
+use crate::engine::{Envelope, GroupJob};
 use crate::operations::context::Server;
 use crate::store::{WriteOp, to_stored_record, to_stored_retention};
 use hubbub_hub::channel::tail::LocalPublisher;
@@ -55,6 +56,9 @@ pub(crate) struct DurableBatch {
     segments: Vec<Segment>,
     /// The consumer groups for which the transaction has enqueued jobs.
     groups: Vec<GroupId>,
+    effects: Effects,
+    /// Set if the transaction has rejected the batch without writing it.
+    rejection: Option<ProtocolError>,
     /// The lease (time-limited claim) on a queue job that this publish completes. The job is
     /// acknowledged in the same transaction. If the lease is no longer valid, nothing is published.
     job: Option<Lease>,
@@ -83,6 +87,7 @@ struct Segment {
 impl DurableBatch {
     /// Copies `items` into a new batch.
     pub(crate) fn new(
+        context: &Arc<EffectContext>,
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
         from: &ClientName,
@@ -91,13 +96,16 @@ impl DurableBatch {
         at: Timestamp,
     ) -> DurableBatch {
         let first_id = MessageId::default();
+        let messages = RecordBuffer::pack(publisher.name, items, first_id, at.unix_ms());
         DurableBatch {
             channel: channel.clone(),
             from: from.clone(),
             client: publisher.client.cloned(),
             pending: publisher.pending_command(),
             echo: publisher.echo,
-            messages: RecordBuffer::pack(publisher.name, items, first_id, at.unix_ms()),
+            effects: Effects::new(context, channel, items, &messages),
+            rejection: None,
+            messages,
             keys: publisher
                 .idempotency_keys
                 .iter()
@@ -125,6 +133,15 @@ impl DurableBatch {
             pipeline_receipt,
             ..self
         }
+    }
+
+    /// Sets on whose behalf the batch changes alerts, if it does.
+    pub(crate) fn with_alert_author(
+        mut self,
+        author: impl FnOnce() -> AlertAuthor,
+    ) -> DurableBatch {
+        self.effects.set_author(author);
+        self
     }
 
     /// Commits changes to the publisher's MQTT session together with the batch.
@@ -173,7 +190,7 @@ impl DurableBatch {
             .filter(|_| server.hub.channels.tail.origin().is_some())
         else {
             let message = format!(
-                "{} is a durable channel, but this server has no database",
+                "durable messages and alerts require a shared database, so {} cannot accept them",
                 self.channel.name
             );
             return Err(ProtocolError::new(Code::Storage, message));
@@ -187,6 +204,9 @@ impl DurableBatch {
 
     /// Delivers the new messages, and acknowledges both new and duplicate ones.
     fn deliver(&self, hub: &Hub, turn: &mut TurnContext) -> Result<(), ProtocolError> {
+        if let Some(error) = &self.rejection {
+            return Err(error.clone());
+        }
         if self.session.is_some() && self.segments.is_empty() {
             return Err(ProtocolError::new(
                 Code::NameTaken,
@@ -195,6 +215,9 @@ impl DurableBatch {
         }
 
         hub.groups.notify_new_jobs(&self.groups);
+        if !self.segments.is_empty() {
+            self.effects.finish();
+        }
         let items: Vec<Item<'_>> = self
             .messages
             .iter()
@@ -236,13 +259,13 @@ impl DurableBatch {
                     receivers: 0,
                 }
             } else {
-                deliver(
-                    hub,
-                    &self.channel,
-                    &publisher,
-                    &items[messages.clone()],
-                    turn,
-                )?
+                let items = &items[messages.clone()];
+                let mut published = deliver(hub, &self.channel, &publisher, items, turn)?;
+                // The `alert` command, which has no connection here, reports routes separately.
+                if self.client.is_some() {
+                    published.receivers += self.effects.route_count();
+                }
+                published
             };
 
             if !keys.is_empty() {
@@ -349,7 +372,7 @@ impl DurableBatch {
 
 impl WriteOp for DurableBatch {
     fn bytes(&self) -> usize {
-        self.messages.memory()
+        self.messages.memory() + self.effects.weight()
     }
 
     fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
@@ -371,6 +394,15 @@ impl WriteOp for DurableBatch {
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
         self.segments.clear();
+        self.rejection = None;
+        match self.effects.admit(transaction, hub, &self.channel.name)? {
+            Admission::Publish => {}
+            Admission::Skip => return Ok(()),
+            Admission::Reject(error) => {
+                self.rejection = Some(error);
+                return Ok(());
+            }
+        }
         if let Some(lease) = self.job
             && queue::ack(transaction, &[lease])? != [true]
         {
@@ -386,7 +418,8 @@ impl WriteOp for DurableBatch {
         }
 
         let name = &self.channel.name;
-        if !transaction.channel_state(name)?.is_durable {
+        let state = transaction.channel_state(name)?;
+        if !state.is_durable {
             // The channel is durable only because of a retention rule on this server. Store that
             // retention in the database. Otherwise a server without the rule would treat the
             // channel as non-durable and trim its history.
@@ -413,11 +446,21 @@ impl WriteOp for DurableBatch {
         // their sequence numbers.
         let min_seq = self.channel.durable_seq();
 
-        let mut duplicates = self.find_duplicates(transaction)?.into_iter().peekable();
+        let duplicates = self.find_duplicates(transaction)?;
+        let is_duplicate = |index| duplicates.iter().any(|(range, _)| range.contains(&index));
+        if let Some(messages) =
+            self.effects
+                .change_alerts(transaction, name, self.first_id, is_duplicate)?
+        {
+            self.messages = messages;
+        }
+
+        let mut duplicates = duplicates.into_iter().peekable();
         let mut segments: Vec<Segment> = Vec::new();
         let mut duplicates_end = 0;
         self.groups = matching_groups(transaction, hub, name)?;
-        let mut jobs = Vec::new();
+        let (mut jobs, mut forwarded) = (Vec::new(), Vec::new());
+        let should_forward = state.is_monitored || self.effects.is_routed();
         for (index, (_, record)) in self.messages.iter().enumerate() {
             if let Some((messages, stored)) =
                 duplicates.next_if(|(messages, _)| messages.start == index)
@@ -441,17 +484,20 @@ impl WriteOp for DurableBatch {
             }
 
             let position = self.first_id.offset_by(index).hlc;
-            let record = store::Record {
+            let stored = store::Record {
                 hlc: position,
                 server: Some(MessageId::DURABLE),
                 ..to_stored_record(0, origin(hub), &record)
             };
-            let seq = transaction.append(name, min_seq, &record)?;
+            let seq = transaction.append(name, min_seq, &stored)?;
+            let stored = store::Record { seq, ..stored };
             if !self.groups.is_empty() {
-                jobs.push(GroupJob::new(
-                    name,
-                    &store::Record { seq, ..record },
-                    self.first_id.server,
+                jobs.push(GroupJob::new(name, &stored, self.first_id.server));
+            }
+            if should_forward && alert_state(name, &record.item).is_none() {
+                forwarded.push((
+                    Envelope::new(&stored, self.first_id.server),
+                    record.item.clone(),
                 ));
             }
             match segments.last_mut().filter(|last| !last.is_duplicate) {
@@ -471,6 +517,8 @@ impl WriteOp for DurableBatch {
         }
 
         GroupJob::enqueue(transaction, &self.groups, &jobs)?;
+        self.effects
+            .forward(transaction, name, state.is_monitored, &forwarded)?;
         for segment in segments.iter().filter(|segment| !segment.is_duplicate) {
             for keys in self
                 .keys

@@ -1,11 +1,12 @@
-//! Enqueues consumer group jobs for published messages.
+//! Enqueues the jobs of consumer groups and routes for published messages.
 //!
 //! On a durable channel, the jobs are committed in the same transaction as the messages. On a
 //! non-durable channel, the messages are delivered first, and the publisher then waits for
 //! [`EnqueueJobs`].
 
 use super::durable::PublishAck;
-use crate::engine::GroupJob;
+use crate::delivery::{Routes, Wakeups, enqueue_messages};
+use crate::engine::{Envelope, GroupJob};
 use crate::operations::context::{Result, Server};
 use crate::store::{WriteOp, to_stored_record};
 use futures::channel::oneshot;
@@ -43,7 +44,7 @@ pub(crate) fn matching_groups(
         .collect())
 }
 
-/// A database operation that enqueues the consumer group jobs for a batch. The batch has already
+/// A database operation that enqueues the jobs for a batch. The batch has already
 /// been delivered on a non-durable channel.
 pub(crate) struct EnqueueJobs {
     channel: Arc<str>,
@@ -65,24 +66,27 @@ pub(crate) struct EnqueueJobs {
     job: Option<Lease>,
     result_tx: Option<oneshot::Sender<Result<()>>>,
     groups: Vec<GroupId>,
+    /// Set on submission if the hub has routes.
+    routes: Option<Arc<Routes>>,
+    wakeups: Wakeups,
 }
 
 impl EnqueueJobs {
-    /// Copies a batch that was published with `receipt` and matched `group_count` groups.
+    /// Copies a batch that was published with `receipt` and matched `queue_count` groups and routes.
     pub(crate) fn new(
         channel: &Arc<str>,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
         receipt: PublishReceipt,
         acks: Vec<PublishAck>,
-        group_count: usize,
+        queue_count: usize,
         turn: &TurnContext,
     ) -> EnqueueJobs {
         let at_ms = turn.now.unix_ms;
         let messages = RecordBuffer::pack(publisher.name, items, receipt.published.first_id, at_ms);
         EnqueueJobs {
             channel: channel.clone(),
-            bytes: messages.memory() + JOB_OVERHEAD * items.len() * group_count,
+            bytes: messages.memory() + JOB_OVERHEAD * items.len() * queue_count,
             messages,
             first_id: receipt.published.first_id,
             receipt,
@@ -97,6 +101,8 @@ impl EnqueueJobs {
             job: None,
             result_tx: None,
             groups: Vec::new(),
+            routes: None,
+            wakeups: Wakeups::default(),
         }
     }
 
@@ -120,7 +126,8 @@ impl EnqueueJobs {
         if !store.has_capacity(self.bytes) {
             return Err(memory::exhausted_error());
         }
-        store.write(Box::new(self));
+        let routes = Some(server.routes.clone()).filter(|routes| !routes.table().is_empty());
+        store.write(Box::new(EnqueueJobs { routes, ..self }));
         Ok(())
     }
 
@@ -212,7 +219,7 @@ impl EnqueueJobs {
                 origin: self.receipt.origin.as_deref().unwrap_or(&hub.origin),
                 seq: published.first_seq,
                 id: published.first_id,
-                subscribers: published.receivers,
+                subscribers: published.receivers + self.wakeups.route_count(),
             };
             hub.send(
                 client,
@@ -265,18 +272,42 @@ impl WriteOp for EnqueueJobs {
             .iter()
             .enumerate()
             .filter(|(index, _)| !is_duplicate[*index]);
-        let jobs = new_messages.map(|(index, (_, record))| {
-            let record = to_stored_record(first.first_seq + index as u64, origin, &record);
-            let MessageId { hlc, server } = self.first_id.offset_by(index);
-            GroupJob::new(&self.channel, &store::Record { hlc, ..record }, server)
-        });
-        GroupJob::enqueue(transaction, &self.groups, &jobs.collect::<Vec<_>>())
+        let messages: Vec<_> = new_messages
+            .map(|(index, (_, record))| {
+                let stored = to_stored_record(first.first_seq + index as u64, origin, &record);
+                let MessageId { hlc, server } = self.first_id.offset_by(index);
+                let envelope = Envelope::new(&store::Record { hlc, ..stored }, server);
+                (envelope, record.item)
+            })
+            .collect();
+
+        self.wakeups = Wakeups::default();
+        if let Some(routes) = &self.routes {
+            enqueue_messages(
+                transaction,
+                routes,
+                &self.channel,
+                &messages,
+                &mut self.wakeups,
+            )?;
+        }
+        if self.groups.is_empty() {
+            return Ok(());
+        }
+        let jobs: Vec<_> = messages
+            .into_iter()
+            .map(|(envelope, item)| GroupJob::encode(&self.channel, &envelope, item))
+            .collect();
+        GroupJob::enqueue(transaction, &self.groups, &jobs)
     }
 
     fn finish(self: Box<Self>, result: Result<()>, hub: &Hub, turn: &mut TurnContext) {
         let result = result.map_err(|_| enqueue_error());
         if result.is_ok() {
             hub.groups.notify_new_jobs(&self.groups);
+            if let Some(routes) = &self.routes {
+                routes.wake(self.wakeups.clone());
+            }
         }
         if let Some(pending) = &self.publisher {
             self.reply(pending, &result, hub, turn);
@@ -292,7 +323,7 @@ impl WriteOp for EnqueueJobs {
 
 fn enqueue_error() -> ProtocolError {
     let message = "the message was delivered to live subscribers, but the database did not \
-                   confirm its jobs for groups with ack=on; try again later with the same \
+                   confirm its jobs for routes or groups with ack=on; try again later with the same \
                    idempotency key to avoid a duplicate";
     ProtocolError::new(Code::Storage, message)
 }

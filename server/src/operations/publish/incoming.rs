@@ -7,6 +7,7 @@
 //! application's privileges.
 
 use super::durable::{DurableBatch, InDoubtCommit};
+use super::effects::EffectContext;
 use crate::store::WriteOp;
 use hubbub_hub::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Now, Publisher, Timestamp, TurnContext,
@@ -24,6 +25,7 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// A database operation that moves messages from the `incoming` table into the history.
 pub struct PublishIncoming {
+    context: Arc<EffectContext>,
     channels: Vec<Arc<Channel>>,
     batches: Vec<DurableBatch>,
     committed_tx: Sender<bool>,
@@ -35,8 +37,13 @@ impl PublishIncoming {
 
     /// Creates an operation for the messages of `channels`. `committed_tx` receives `true` if the
     /// transaction was committed, and `false` otherwise.
-    pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> PublishIncoming {
+    pub fn new(
+        context: Arc<EffectContext>,
+        channels: Vec<Arc<Channel>>,
+        committed_tx: Sender<bool>,
+    ) -> PublishIncoming {
         PublishIncoming {
+            context,
             channels,
             batches: Vec::new(),
             committed_tx,
@@ -61,7 +68,10 @@ impl WriteOp for PublishIncoming {
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
         let PublishIncoming {
-            channels, batches, ..
+            context,
+            channels,
+            batches,
+            ..
         } = self;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Timestamp::from_unix_ms(Now::read().unix_ms);
@@ -75,6 +85,7 @@ impl WriteOp for PublishIncoming {
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
             let items = [to_item(&record)];
             batches.push(DurableBatch::new(
+                context,
                 channel,
                 &publisher,
                 &from,

@@ -5,11 +5,13 @@
 //! the caller is authorized again.
 
 pub(crate) mod durable;
+pub(crate) mod effects;
 pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
 
 use self::durable::{DurableBatch, PublishAck};
+use self::effects::{AlertAuthor, alert_state};
 use self::enqueue::EnqueueJobs;
 use self::idempotency::scope_keys;
 use super::context::{Caller, Outcome, RequestContext, Server, payload, scatter_gather};
@@ -108,8 +110,7 @@ pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>, Proto
 enum PublishState {
     /// The batch was delivered.
     Delivered(PublishOutcome),
-    /// The batch was delivered, and will be acknowledged once its consumer group jobs are
-    /// committed.
+    /// The batch was delivered, and will be acknowledged once its jobs are committed.
     Enqueuing(PublishOutcome),
     /// The batch will be delivered and acknowledged once it is committed.
     Committing,
@@ -185,14 +186,21 @@ impl Server {
         /// Upper bound on the bytes that an encoding adds to a payload for metadata such as the
         /// channel, sender, id and time.
         const MAX_ENVELOPE_BYTES: usize = 512;
+        /// The number of deliveries that a batch may create, which takes roughly 10 ms.
+        const MAX_ROUTE_JOBS: usize = 1_000;
         // A batch is added to an outbox all at once, so limit it to a quarter of the outbox. The
         // size of the input is no guide, because it can expand greatly: an MQTT publish with a
         // topic alias is only eight bytes.
         let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
+        let route_limit = match self.routes.target_count(&grant.channel) {
+            0 => usize::MAX,
+            targets => MAX_ROUTE_JOBS.div_ceil(targets),
+        };
         self.hub
             .channels
             .max_batch_len(&grant.channel)
             .min(outbox_limit)
+            .min(route_limit)
             .min(grant.max_batch_len)
     }
 
@@ -239,12 +247,13 @@ impl Server {
             };
             if let Some(receipt) = segment.receipt {
                 let channel = &grant.channel;
-                let group_count = if channel.is_durable() {
+                let queue_count = if channel.is_durable() {
                     0
                 } else {
                     self.hub.groups.matching(&channel.name).0.len()
+                        + self.routes.jobs_per_message(channel, messages.items)
                 };
-                if group_count == 0 {
+                if queue_count == 0 {
                     return (range, Ok(Some(receipt)));
                 }
 
@@ -272,7 +281,7 @@ impl Server {
                             messages.items,
                             receipt,
                             acks(&range),
-                            group_count,
+                            queue_count,
                             turn,
                         )
                         .with_new_ids(&self.hub)
@@ -394,7 +403,7 @@ impl Server {
 
     /// Publishes a batch of messages.
     ///
-    /// Returns `None` if the channel is durable or has a consumer group. The replies in `acks` are
+    /// Returns `None` if the channel is durable or has a consumer group or a route. The replies in `acks` are
     /// then sent once the messages or their jobs are committed.
     pub fn publish(
         &self,
@@ -436,42 +445,48 @@ impl Server {
             message.item(),
         );
         check_size(item.payload, item.headers, &self.hub.limits)?;
-        self.publish_authorized(&grant.channel, &caller.name, item, job, turn)
+        let author = AlertAuthor::publisher(self.tenant_of(caller));
+        self.publish_authorized(&grant.channel, &caller.name, item, author, job, turn)
     }
 
     /// Like [`Server::publish_message`], for a message that the hub generated or that is already
-    /// authorized.
-    pub(super) fn publish_authorized(
+    /// authorized. If the message changes an alert, it does so on behalf of `author`.
+    pub(crate) fn publish_authorized(
         &self,
         channel: &Arc<Channel>,
         from: &ClientName,
         item: Item<'_>,
+        author: AlertAuthor,
         job: Option<Lease>,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture, ProtocolError> {
         let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
-        if channel.is_durable() {
+        let items = [item];
+        if channel.is_durable() || alert_state(&channel.name, &items[0]).is_some() {
             let batch = DurableBatch::new(
+                &self.effects,
                 channel,
                 &publisher,
                 from,
-                &[item],
+                &items,
                 Vec::new(),
                 turn.timestamp,
             );
-            return Ok(batch.submit_and_wait(job, self).boxed());
+            return Ok(batch
+                .with_alert_author(|| author)
+                .submit_and_wait(job, self)
+                .boxed());
         }
 
-        let items = [item];
-        turn.matched_groups = 0;
+        turn.matched_queues = self.routes.jobs_per_message(channel, &items);
         let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
-        if turn.matched_groups > 0 {
-            let (receipt, group_count) = (
+        if turn.matched_queues > 0 {
+            let (receipt, queue_count) = (
                 PublishReceipt {
                     origin: None,
                     published,
                 },
-                turn.matched_groups,
+                turn.matched_queues,
             );
             let jobs = EnqueueJobs::new(
                 &channel.name,
@@ -479,7 +494,7 @@ impl Server {
                 &items,
                 receipt,
                 Vec::new(),
-                group_count,
+                queue_count,
                 turn,
             );
             return Ok(jobs
@@ -536,9 +551,11 @@ impl Server {
             session,
             delivery_scope,
         } = messages;
-        items
-            .iter()
-            .try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
+        let mut has_alert = false;
+        for item in items {
+            check_size(item.payload, item.headers, &self.hub.limits)?;
+            has_alert |= alert_state(grant.name(), item).is_some();
+        }
         let size = |item: &Item<'_>| {
             item.payload.len()
                 + item.headers.map_or(0, str::len)
@@ -566,16 +583,22 @@ impl Server {
                 .store(count + items.len() as u64, Ordering::Relaxed);
         }
 
-        turn.matched_groups = 0;
-        let published = if grant.channel.needs_slow_path() {
+        let is_transient = delivery_scope == DeliveryScope::Transient;
+        turn.matched_queues = if is_transient {
+            0
+        } else {
+            self.routes.jobs_per_message(&grant.channel, items)
+        };
+        let published = if has_alert || grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
             let tenant = || self.tenant_of(caller);
             let channel =
                 self.hub
                     .channels
                     .open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
-            if channel.is_durable() && delivery_scope != DeliveryScope::Transient {
+            if has_alert || channel.is_durable() && !is_transient {
                 let batch = DurableBatch::new(
+                    &self.effects,
                     &channel,
                     &publisher,
                     &caller.name,
@@ -590,6 +613,7 @@ impl Server {
                 return batch
                     .with_pipeline_receipt(pipeline_receipt)
                     .with_session(session.cloned())
+                    .with_alert_author(|| AlertAuthor::publisher(tenant()))
                     .submit(self)
                     .map(|()| PublishState::Committing);
             }
@@ -597,16 +621,16 @@ impl Server {
         } else {
             deliver(&self.hub, &grant.channel, &publisher, items, turn)?
         };
-        if turn.matched_groups == 0 {
+        if turn.matched_queues == 0 {
             return Ok(PublishState::Delivered(published));
         }
 
-        let (receipt, group_count) = (
+        let (receipt, queue_count) = (
             PublishReceipt {
                 origin: None,
                 published,
             },
-            turn.matched_groups,
+            turn.matched_queues,
         );
         EnqueueJobs::new(
             &grant.channel.name,
@@ -614,7 +638,7 @@ impl Server {
             items,
             receipt,
             acks(),
-            group_count,
+            queue_count,
             turn,
         )
         .submit(self)?;

@@ -80,6 +80,14 @@ impl Body {
         }
     }
 
+    /// Reads and ignores the rest of the body, however long it is, without buffering it.
+    pub(super) async fn discard_rest(&mut self) {
+        self.has_started_reading = true;
+        while !self.is_fully_received && self.next_frame().await.is_ok() {
+            self.record_frame().await;
+        }
+    }
+
     /// Returns the next `length` bytes without consuming them, or fewer at the end of the body.
     pub(super) async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
@@ -116,14 +124,19 @@ impl Body {
                 buffer.reserve_exact(capacity - buffer.len());
             }
             buffer.extend_from_slice(&data);
-            self.activity.lock().last_progress = Instant::now();
-            self.frames_read += 1;
-            if self.frames_read.is_multiple_of(FRAMES_PER_YIELD) {
-                rt::acquire_time_slice().await;
-            }
+            self.record_frame().await;
         }
         self.buffer = buffer.into();
         Ok(())
+    }
+
+    /// Restarts the idle timeout, and regularly yields to other connections.
+    async fn record_frame(&mut self) {
+        self.activity.lock().last_progress = Instant::now();
+        self.frames_read += 1;
+        if self.frames_read.is_multiple_of(FRAMES_PER_YIELD) {
+            rt::acquire_time_slice().await;
+        }
     }
 
     /// Returns the data of the next frame, which is empty for trailers and at the end of the body.

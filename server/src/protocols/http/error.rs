@@ -2,11 +2,11 @@
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The body of an error response.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Error")]
 pub(crate) struct ErrorBody<'a> {
     /// The HTTP status followed by two digits, such as 40301, as in ntfy's API.
@@ -14,7 +14,7 @@ pub(crate) struct ErrorBody<'a> {
     /// The HTTP status.
     http: u32,
     /// A human-readable explanation.
-    error: &'a str,
+    error: Cow<'a, str>,
 }
 
 /// An error that is returned to the client as an HTTP response.
@@ -37,6 +37,14 @@ impl HttpError {
         }
     }
 
+    /// Parses the output of [`HttpError::to_json`]. Anything else becomes an internal error.
+    pub(crate) fn from_json(body: &[u8]) -> HttpError {
+        match serde_json::from_slice::<ErrorBody<'_>>(body) {
+            Ok(body) => HttpError::new(body.code, body.error.into_owned()),
+            Err(_) => HttpError::new(50001, "the command failed"),
+        }
+    }
+
     /// Returns the HTTP status code.
     pub(crate) fn status(&self) -> u32 {
         self.code / 100
@@ -47,7 +55,7 @@ impl HttpError {
         let body = ErrorBody {
             code: self.code,
             http: self.status(),
-            error: &self.message,
+            error: Cow::Borrowed(&self.message),
         };
         let mut out = serde_json::to_vec(&body).expect("plain fields serialize to JSON");
         out.push(b'\n');

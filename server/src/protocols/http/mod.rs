@@ -7,6 +7,7 @@
 mod body;
 mod connection;
 mod detect;
+mod endpoint;
 pub(super) mod error;
 pub(super) mod request;
 mod response;

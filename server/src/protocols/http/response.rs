@@ -97,11 +97,27 @@ pub(super) fn stream(
 
 /// Returns an error response.
 pub(super) fn error(error: &HttpError) -> Response {
-    with_status_and_headers(
-        ok(JSON, error.to_json()),
-        error.status() as u16,
-        error.retry_after_s,
-    )
+    error_with_body(error, ok(JSON, error.to_json()))
+}
+
+/// Gives `response` the status and headers of `error`, for endpoints with their own error format.
+pub(super) fn error_with_body(error: &HttpError, response: Response) -> Response {
+    with_status_and_headers(response, error.status() as u16, error.retry_after_s)
+}
+
+/// Converts a command's reply back to an [`HttpError`] if the command has failed.
+pub(super) async fn into_result(reply: Response) -> Result<Response, HttpError> {
+    if reply.status().is_success() {
+        return Ok(reply);
+    }
+
+    let (head, body) = reply.into_parts();
+    let body = body.collect().await.unwrap_or_default().to_bytes();
+    let retry_after = head.headers.get(header::RETRY_AFTER);
+    Err(HttpError {
+        retry_after_s: retry_after.and_then(|value| value.to_str().ok()?.parse().ok()),
+        ..HttpError::from_json(&body)
+    })
 }
 
 /// Sets the status and the headers that accompany it, such as `Allow` or `Retry-After`.

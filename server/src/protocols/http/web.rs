@@ -12,8 +12,8 @@ use std::sync::{LazyLock, OnceLock};
 
 /// Blocks all cross-origin resources except images in messages.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    connect-src 'self'; img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; \
-    form-action 'none'; frame-ancestors 'none'";
+    connect-src 'self'; img-src 'self' http: https:; manifest-src 'self'; worker-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
     ($($name:literal)*) => {
@@ -24,22 +24,30 @@ macro_rules! files {
 }
 
 files! {
-    "hubbub.css" "icon.svg" "index.html" "main.js" "manifest.json"
+    "hubbub.css" "icon.svg" "index.html" "main.js" "manifest.json" "service-worker.js"
     "core/app.js" "core/command-parser.js" "core/connection.js" "core/conversations.js"
-    "core/http.js" "core/names.js" "core/protocol.js" "core/storage.js" "core/store.js"
-    "core/controllers/dashboard.js" "core/controllers/messages.js" "core/controllers/navigation.js"
+    "core/http.js" "core/names.js" "core/notifications.js" "core/protocol.js" "core/push.js"
+    "core/storage.js" "core/store.js"
+    "core/controllers/dashboard.js" "core/controllers/delivery.js" "core/controllers/device.js"
+    "core/controllers/messages.js" "core/controllers/navigation.js"
     "core/controllers/session.js" "core/controllers/slash-commands.js"
     "core/controllers/subscriptions.js"
+    "icons/192.png" "icons/512.png" "icons/apple-touch.png" "icons/badge.png" "icons/maskable.png"
     "lib/dom.js" "lib/emoji.js" "lib/format.js" "lib/markdown.js" "lib/sanitize.js" "lib/text.js"
     "lib/types.js"
-    "views/listbox.js" "views/login-form.js" "views/member-list.js" "views/notifications.js"
+    "views/device-control.js" "views/listbox.js" "views/login-form.js" "views/member-list.js"
+    "views/notification-level.js" "views/notifications.js"
     "views/search.js" "views/settings.js" "views/shell.js" "views/shortcuts.js" "views/sidebar.js"
     "views/switcher.js"
     "views/composer/completion.js" "views/composer/composer.js" "views/composer/options.js"
     "views/dashboard/access-control.js" "views/dashboard/edit-form.js"
     "views/dashboard/monitoring.js" "views/dashboard/page.js" "views/dashboard/section.js"
     "views/dashboard/sparkline.js" "views/dashboard/table.js"
-    "views/messages/action-buttons.js" "views/messages/attachment.js"
+    "views/delivery/alerts.js" "views/delivery/descriptions.js" "views/delivery/monitors.js"
+    "views/delivery/pane.js" "views/delivery/parts.js" "views/delivery/record-list.js"
+    "views/delivery/routes.js"
+    "views/messages/action-buttons.js" "views/messages/alert-controls.js"
+    "views/messages/attachment.js"
     "views/messages/command-output.js" "views/messages/empty-state.js" "views/messages/layout.js"
     "views/messages/message-list.js" "views/messages/message.js" "views/messages/scheduled.js"
 }
@@ -63,6 +71,7 @@ pub(super) async fn respond(name: &str, request: &Request<'_>) -> Option<Respons
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
+        Some("png") => "image/png",
         Some("svg") => "image/svg+xml",
         _ => "application/manifest+json",
     };
@@ -87,6 +96,11 @@ pub(super) async fn respond(name: &str, request: &Request<'_>) -> Option<Respons
         .with_header(header::REFERRER_POLICY, "no-referrer")
         // DNS prefetching would let the sender of a link detect that the message was displayed.
         .with_header(header::X_DNS_PREFETCH_CONTROL, "off");
+    if name == "service-worker.js" {
+        // Without this header, the worker's scope would be limited to `/static/`.
+        let allowed = header::HeaderName::from_static("service-worker-allowed");
+        return Some(response.with_header(allowed, "/"));
+    }
     Some(response)
 }
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 /// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
 /// as U+FFFD.
-pub(super) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
+pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let text = replace_unpaired_surrogates(lossy::decode(bytes));
     Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
 }

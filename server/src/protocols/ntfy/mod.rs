@@ -3,8 +3,8 @@
 pub(crate) mod account;
 pub(crate) mod actions;
 mod filter;
-mod json;
+pub(crate) mod json;
 pub(crate) mod message;
 pub(crate) mod publication;
 pub(crate) mod stream;
-mod template;
+pub(crate) mod template;

@@ -9,6 +9,7 @@ use crate::protocols::http::request::{Request, check_json_size, is_truthy};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_hub::Now;
 use hubbub_shared::encoding::lossy;
+use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{self, Attachment};
 use hubbub_shared::message::{BASE64, Headers};
 use serde_json::Value;
@@ -71,6 +72,8 @@ names! {
     "template": "x-template" "template" "tpl";
     "sequence_id": "x-sequence-id" "sequence-id" "sid";
     "unifiedpush": "x-unifiedpush" "unifiedpush" "up";
+    "alert": "x-alert" "alert";
+    "alert_for": "x-alert-for" "alert-for" "alert_for";
 }
 
 /// Returns the header and query parameter names of a field.
@@ -121,6 +124,13 @@ impl<'r, 'a> Draft<'r, 'a> {
     pub(crate) fn set_body(&mut self, body: Option<&'a [u8]>) {
         self.body = body.unwrap_or_default().into();
         self.exceeds_max_text = body.is_none();
+    }
+
+    /// Sets the sequence id from the request's path. Fails with 400 if it is invalid.
+    pub(crate) fn set_sequence_id(&mut self, id: &str) -> Result<(), HttpError> {
+        self.overrides
+            .insert("sequence_id", check_sequence_id(id)?.to_owned());
+        Ok(())
     }
 
     /// Creates a draft from a JSON object, whose `message` field is treated as the body.
@@ -301,10 +311,7 @@ fn build<'a>(
         }
     }
     if let Some(text) = get("priority") {
-        let priority = notification::parse_priority(&text);
-        let priority = priority
-            .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))?;
-        set("priority", &priority.to_string());
+        set("priority", &parse_priority(&text)?.to_string());
     }
     if let Some(url) = get("click") {
         set("click", &url);
@@ -362,6 +369,29 @@ fn build<'a>(
     }
 
     publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));
+    let alert_state = get("alert")
+        .map(|text| text.parse::<AlertState>())
+        .transpose()?;
+    if let Some(state) = alert_state {
+        if publication.is_transient {
+            return Err(HttpError::new(
+                40000,
+                "an alert must be stored, so it cannot use Cache: no",
+            ));
+        }
+        set(alert::STATE, state.as_str());
+    }
+    if let Some(duration) = get("alert_for") {
+        if alert_state != Some(AlertState::Acked) {
+            return Err(HttpError::new(
+                40000,
+                "Alert-For limits an acknowledgment, so it requires Alert: acked",
+            ));
+        }
+        // The publish path validates the duration.
+        set(alert::ACK_FOR, &duration);
+    }
+
     if let Some(at) = get("delay") {
         if publication.is_transient {
             return Err(HttpError::new(
@@ -404,10 +434,29 @@ fn build<'a>(
         (Some(text), _) => text.into(),
         (None, Some("")) => "You received a file".into(),
         (None, Some(name)) => format!("You received a file: {name}").into(),
-        // ntfy's default text for an empty message.
-        (None, None) => "triggered".into(),
+        // `triggered` is ntfy's default text. An alert without a key is identified by its text, so
+        // all of its messages must get the same default.
+        (None, None) => alert_state
+            .zip(get("sequence_id"))
+            .and_then(|(state, key)| default_alert_text(state, &key))
+            .map_or("triggered".into(), Cow::Owned),
     };
     Ok(publication)
+}
+
+/// Returns the text of a message that acknowledges or resolves an alert and has no text of its own.
+pub(crate) fn default_alert_text(state: AlertState, key: &str) -> Option<String> {
+    match state {
+        AlertState::Open => None,
+        AlertState::Acked => Some(format!("acknowledged {key}")),
+        AlertState::Resolved => Some(format!("resolved {key}")),
+    }
+}
+
+/// Parses a priority's number or name. Fails with 400 if it is neither.
+pub(crate) fn parse_priority(text: &str) -> Result<u8, HttpError> {
+    notification::parse_priority(text)
+        .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
 }
 
 /// Returns the decoded last segment of a URL's path.

@@ -13,6 +13,7 @@ import { singleLine } from "../../lib/text.js";
 import { escapeCommand } from "../command-parser.js";
 import { uploadFile } from "../http.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
+import { isSilent } from "../notifications.js";
 
 /** How many characters of a service request's payload are displayed. */
 const MAX_REQUEST_LENGTH = 4000;
@@ -227,7 +228,9 @@ export class MessageController {
 
     if (conversation === state.current) store.emit("message", message);
     if (isViewing || conversation.isMuted || message.id <= conversation.lastReadId) return;
+    if (isSilent(message)) return;
     if (
+      message.headers.alert ||
       message.headers.priority >= Priority.HIGH ||
       conversations.isMention(conversation, message)
     ) {

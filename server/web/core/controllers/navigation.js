@@ -2,19 +2,17 @@
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
-/** @import { State, Store } from "../store.js" */
+/** @import { Store } from "../store.js" */
 /** @import { SubscriptionController } from "./subscriptions.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { createConversation, sortConversations } from "../conversations.js";
-import { keyFromUrl, urlOf } from "../names.js";
+import { keyFromUrl, pageFromQuery, showsConversation, urlOf } from "../names.js";
 
 /** The channel to open if the hub has no channels yet. */
 const DEFAULT_CHANNEL = "hello";
-/** @type {Record<string, State["page"]>} */
-const PAGE_BY_QUERY = { "?hub": "dashboard", "?list": "sidebar" };
 
 export class NavigationController {
   #store;
@@ -38,16 +36,21 @@ export class NavigationController {
 
   /**
    * Displays the page for the current URL: a channel (`/ops`), a direct conversation (`/#@bob`),
-   * the dashboard (`/?hub`) or the sidebar (`/?list`).
+   * the sidebar (`/?list`), or a page such as the dashboard (`/?hub`).
    */
   route() {
     const { state } = this.#store;
-    state.page = PAGE_BY_QUERY[location.search] ?? "conversation";
+    const wasCovered = !showsConversation(state.page);
+    Object.assign(state, pageFromQuery(location.search));
     this.#store.emit("route");
 
     const urlKey = keyFromUrl(location);
     const isNew = urlKey && !state.conversations.has(urlKey);
     this.#switchTo((location.search ? state.current.key : urlKey) || this.#fallbackKey());
+    if (wasCovered && state.page === "conversation") {
+      this.markReadIfViewing();
+      this.#subscriptions.refreshDetails();
+    }
     if (!state.connection.isOnline) return;
 
     // If the connection is lost, the next handshake repeats these requests.
@@ -141,7 +144,7 @@ export class NavigationController {
    */
   isViewing(conversation) {
     const { current, page, search } = this.#store.state;
-    const isDisplayed = conversation === current && page !== "dashboard" && !search;
+    const isDisplayed = conversation === current && showsConversation(page) && !search;
     return isDisplayed && document.hasFocus() && this.#isScrolledToEnd();
   }
 

@@ -15,23 +15,34 @@ import { DISCONNECTED, hasCode } from "../connection.js";
 import { CLIENT_NAME } from "../names.js";
 import { saveTabToken } from "../storage.js";
 
+/**
+ * @typedef {object} SessionHooks
+ * @property {() => Promise<void>} beforeLogOut Runs while the token is still valid.
+ * @property {() => void} afterPasswordChange Runs once the revoked token has been replaced.
+ */
+
+const DAY_MS = 86_400_000;
+
 export class SessionController {
   #store;
   #connection;
   #subscriptions;
   #navigation;
+  #hooks;
 
   /**
    * @param {Store} store
    * @param {Connection} connection
    * @param {SubscriptionController} subscriptions
    * @param {NavigationController} navigation
+   * @param {SessionHooks} hooks
    */
-  constructor(store, connection, subscriptions, navigation) {
+  constructor(store, connection, subscriptions, navigation, hooks) {
     this.#store = store;
     this.#connection = connection;
     this.#subscriptions = subscriptions;
     this.#navigation = navigation;
+    this.#hooks = hooks;
   }
 
   /**
@@ -105,12 +116,21 @@ export class SessionController {
   logIn(credentials) {
     this.#store.credentials = credentials;
     this.#store.savedSession.name = undefined;
+    this.#setExpiry(undefined);
     if (credentials.token) this.#saveToken(credentials.token);
     this.#connection.connect();
   }
 
+  /** Keeps the current token after the tab closes. This does not extend the token's lifetime. */
+  stayLoggedIn() {
+    this.#store.state.preferences.stayLoggedIn = true;
+    this.#saveToken(this.#store.credentials.token);
+    this.#store.save();
+  }
+
   /** Revokes the token, deletes all saved data and reloads the page. */
   async logOut() {
+    await this.#hooks.beforeLogOut();
     const { token } = this.#store.credentials;
     await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
     this.#connection.disconnect();
@@ -155,6 +175,7 @@ export class SessionController {
     });
     // Changing the password has revoked this session's token, so create a new one.
     await this.#exchangePassword(request);
+    this.#hooks.afterPasswordChange();
   }
 
   /** @param {Partial<Preferences>} changes */
@@ -218,14 +239,22 @@ export class SessionController {
   async #exchangePassword(request) {
     const { user, preferences } = this.#store.state;
     preferences.lastAccount = user.account ?? "";
+    const days = preferences.stayLoggedIn ? 90 : 1;
     const { token } = await request("token", {
       action: "create",
       of: user.account,
       label: "web client",
-      expires: preferences.stayLoggedIn ? "90d" : "1d",
+      expires: `${days}d`,
     });
     this.#store.credentials = { token };
+    this.#setExpiry(Date.now() + days * DAY_MS);
     this.#saveToken(token);
+  }
+
+  /** @param {number | undefined} expiresAt In Unix milliseconds. */
+  #setExpiry(expiresAt) {
+    this.#store.savedSession.expiresAt = expiresAt;
+    this.#store.state.loginExpiresAt = expiresAt ?? null;
   }
 
   /** @param {string | undefined} token */

@@ -7,7 +7,14 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
-import { channelArgument, isAnonymous, isBot, kindOf, nameOf } from "../names.js";
+import {
+  channelArgument,
+  isAnonymous,
+  isBot,
+  kindOf,
+  nameOf,
+  showsConversation,
+} from "../names.js";
 
 const INITIAL_HISTORY_LIMIT = 60;
 const HISTORY_GROWTH_FACTOR = 4;
@@ -90,7 +97,7 @@ export class SubscriptionController {
     const { key } = conversation;
     if (
       !state.connection.isOnline ||
-      state.page === "dashboard" ||
+      !showsConversation(state.page) ||
       !key ||
       kindOf(key) === "pattern"
     ) {

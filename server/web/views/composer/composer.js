@@ -16,8 +16,8 @@ import { MessageOptions } from "./options.js";
 const MAX_SUGGESTIONS = 8;
 /** The input grows to at most eight lines of text. */
 const MAX_HEIGHT_PX = 176;
-/** Commands that may contain a password and are therefore excluded from the input history. */
-const SENSITIVE_COMMAND = /^\/(login|password|account)\b/;
+/** Commands that may contain a secret and are therefore excluded from the input history. */
+const SENSITIVE_COMMAND = /^\/(login|password|account|route)\b/;
 
 export class Composer {
   #state;

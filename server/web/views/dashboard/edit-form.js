@@ -1,4 +1,4 @@
-// The inline form that creates or edits an account, token or rule.
+// The inline form that creates or edits a record, such as an account or a route.
 
 /** @import { Child } from "../../lib/dom.js" */
 
@@ -12,11 +12,13 @@ import { errorMessage } from "../../lib/format.js";
  * @property {string} [placeholder]
  * @property {boolean} [isRequired]
  * @property {boolean} [isPassword]
+ * @property {boolean} [isWide]
  * @property {Record<string, string>} [options] Labels by value. Makes the field a `<select>`.
  */
 /**
  * @typedef {object} FormSpec
  * @property {Field[]} fields
+ * @property {string} [hint] Displayed below the fields.
  * @property {Readonly<Record<string, string>>} [initial] The current values, when editing.
  * @property {(values: Record<string, string>) => Promise<Child> | Promise<void>} submit Receives
  *   the non-blank values. The form displays the result, or closes if there is none.
@@ -54,22 +56,31 @@ function renderInput({ name, placeholder, isRequired, isPassword, options }, val
  * @param {HTMLElement} container
  * @param {FormSpec} spec
  */
-export function openEditForm(container, { fields, initial, submit }) {
+export function openEditForm(container, { fields, hint, initial, submit }) {
   const close = () => container.replaceChildren();
   const status = el("output");
   const form = el(
     "form",
     { class: "row edit-form" },
     ...fields.map((field) =>
-      el("label", {}, field.label, renderInput(field, initial?.[field.name])),
+      el(
+        "label",
+        { class: field.isWide && "wide" },
+        field.label,
+        renderInput(field, initial?.[field.name]),
+      ),
     ),
     el("button", { class: "button primary" }, initial ? "Save" : "Create"),
     el("button", { type: "button", class: "row-button", onclick: close }, "Close"),
+    hint && el("p", { class: "hint" }, hint),
     status,
   );
 
   onEscape(form, close);
   onSubmit(form, async () => {
+    // A second submission would replace a secret that is shown only once.
+    if (form.ariaBusy) return;
+    form.ariaBusy = "true";
     const values = { ...initial };
     for (const [name, value] of new FormData(form)) {
       if (typeof value === "string" && value.trim()) values[name] = value;
@@ -79,8 +90,9 @@ export function openEditForm(container, { fields, initial, submit }) {
       if (result) status.replaceChildren(...toNodes([result]));
       else close();
     } catch (error) {
-      status.textContent = errorMessage(error);
+      status.replaceChildren(el("span", { class: "error" }, errorMessage(error)));
     }
+    form.ariaBusy = null;
   });
 
   container.replaceChildren(form);

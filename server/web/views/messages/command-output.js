@@ -3,7 +3,7 @@
 /** @import { CommandOutput } from "../../core/conversations.js" */
 
 import { el } from "../../lib/dom.js";
-import { formatDateTime } from "../../lib/format.js";
+import { formatDateTime, formatInterval } from "../../lib/format.js";
 import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
 
@@ -12,6 +12,15 @@ const MAX_COLUMNS = 16;
 const MAX_CELL_LENGTH = 500;
 /** Columns that are hidden to save width. Columns that contain only UUIDs are hidden too. */
 const HIDDEN_COLUMNS = ["port", "duration_s"];
+/** The columns of lists whose records have too many fields for one table. */
+const COLUMNS_BY_LIST = new Map([
+  ["alerts", ["id", "state", "channel", "key", "title", "text", "count", "opened_at", "acked_by"]],
+  ["heartbeats", ["channel", "state", "every", "cron", "grace", "last_success_at", "deadline"]],
+  ["routes", ["id", "state", "source", "target", "waiting", "last_success_at", "last_error"]],
+]);
+/** The keys under which a reply nests the record that the command changed. */
+const NESTED_RECORDS = ["alert", "heartbeat", "route"];
+const INTERVAL_KEY = /^(every|grace|after|repeat|until)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
 
@@ -38,18 +47,33 @@ function formatValue(untrusted, maxLength = MAX_CELL_LENGTH) {
 }
 
 /**
+ * Returns the label and the text of a field in a reply.
+ * @param {string} key
+ * @param {unknown} value
+ * @param {number} [maxLength]
+ * @returns {[label: string, text: string]}
+ */
+const formatField = (key, value, maxLength) =>
+  INTERVAL_KEY.test(key) && typeof value === "number"
+    ? [key.replace(/_s$/, ""), formatInterval(value)]
+    : [key, formatValue(value, maxLength)];
+
+/**
  * @param {unknown} value
  * @returns {value is Record<string, unknown>[]}
  */
 const isRecordList = (value) => Array.isArray(value) && value.length > 0 && value.every(isObject);
 
-/** @param {Record<string, unknown>[]} records */
-function renderTable(records) {
+/**
+ * @param {Record<string, unknown>[]} records
+ * @param {string[]} [keys] The columns. The default is every key.
+ */
+function renderTable(records, keys) {
   const rows = records.slice(0, MAX_ROWS).map((record) => {
     const entries = Object.entries(record).slice(0, 2 * MAX_COLUMNS);
-    return new Map(entries.map(([key, value]) => [key, formatValue(value)]));
+    return new Map(entries.map(([key, value]) => formatField(key, value)));
   });
-  const columns = [...new Set(rows.flatMap((row) => [...row.keys()]))]
+  const columns = (keys ?? [...new Set(rows.flatMap((row) => [...row.keys()]))])
     .filter((key) => !HIDDEN_COLUMNS.includes(key))
     .filter((key) => rows.some((row) => row.get(key) && !UUID.test(row.get(key) ?? "")))
     .slice(0, MAX_COLUMNS);
@@ -74,9 +98,19 @@ export function renderCommandOutput({ result, error }) {
   const tables = [];
   /** @type {[string, string][]} */
   const pairs = [];
-  for (const [key, value] of Object.entries(result ?? {})) {
-    if (isRecordList(value)) tables.push(renderTable(value));
-    else pairs.push([key, formatValue(value, MAX_PAYLOAD_LENGTH)]);
+  const entries = Object.entries(result ?? {}).flatMap(([key, value]) =>
+    NESTED_RECORDS.includes(key) && isObject(value) ? Object.entries(value) : [[key, value]],
+  );
+  for (const [key, value] of entries) {
+    if (!isRecordList(value)) {
+      pairs.push(formatField(key, value, MAX_PAYLOAD_LENGTH));
+      continue;
+    }
+    // The reply to `alert` is a confirmation. `alerts` shows the deliveries.
+    if (key === "deliveries") continue;
+    tables.push(renderTable(value, COLUMNS_BY_LIST.get(key)));
+    const deliveries = key === "alerts" && value[0]?.deliveries;
+    if (isRecordList(deliveries)) tables.push(renderTable(deliveries));
   }
   if (!tables.length && !pairs.length) return el("p", { class: "remark" }, "Done");
   return el("div", {}, ...tables, pairs.length > 0 && renderKeyValues(pairs));

@@ -12,6 +12,7 @@
 
 import { upperBound } from "../../core/conversations.js";
 import { nameOf } from "../../core/names.js";
+import { currentAlertState } from "../../core/notifications.js";
 import { $, $$, el, setChildren } from "../../lib/dom.js";
 import { pluralize } from "../../lib/format.js";
 import { renderEmptyState } from "./empty-state.js";
@@ -192,8 +193,15 @@ export class MessageList {
       item.isPending ? connection.isOnline : null,
       bots.has(item.from),
       user.name,
+      this.#alertStateOf(item),
     ];
     return JSON.stringify([showsTime, showsSender, hasSameColumns, messageState]);
+  }
+
+  /** @param {ItemRow["item"]} item */
+  #alertStateOf(item) {
+    const alert = item.type === "message" ? item.headers.alert : null;
+    return alert?.id ? currentAlertState(alert, this.#state.delivery.unresolved) : null;
   }
 
   /** @param {ItemRow["item"]} item */
@@ -222,6 +230,8 @@ export class MessageList {
     try {
       return renderItem(row, this.#state, {
         isExpanded: this.#isExpanded(item),
+        alertState: this.#alertStateOf(item),
+        delivery: this.#actions.delivery,
         onToggleExpanded: () => {
           if (!this.#toggledItems.delete(item)) this.#toggledItems.add(item);
           this.render();

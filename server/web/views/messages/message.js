@@ -1,12 +1,13 @@
 // Renders one row of the message list: the sender, a status icon, the content and the time.
 
-/** @import { ReadonlyState } from "../../core/app.js" */
+/** @import { Actions, ReadonlyState } from "../../core/app.js" */
 /** @import { Message } from "../../core/conversations.js" */
 /** @import { Child } from "../../lib/dom.js" */
+/** @import { AlertState } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { ItemRow } from "./layout.js" */
 
-import { isAnonymous, kindOf } from "../../core/names.js";
+import { isAnonymous, kindOf, nameOf } from "../../core/names.js";
 import { classNames, el, icon, linkButton } from "../../lib/dom.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDateTime, formatTime } from "../../lib/format.js";
@@ -21,6 +22,7 @@ import {
 import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
 import { renderActionButtons } from "./action-buttons.js";
+import { renderAlertControls } from "./alert-controls.js";
 import { renderAttachment } from "./attachment.js";
 import { renderCommandOutput, renderKeyValues } from "./command-output.js";
 import { columnsOf } from "./layout.js";
@@ -28,6 +30,8 @@ import { columnsOf } from "./layout.js";
 /**
  * @typedef {object} RowOptions
  * @property {boolean} isExpanded
+ * @property {AlertState | null} alertState The current state of the message's alert, if any.
+ * @property {Actions["delivery"]} delivery
  * @property {() => void} onToggleExpanded
  * @property {(update: () => void) => void} preserveScroll Runs an update that changes the height.
  */
@@ -105,8 +109,8 @@ function renderBody({ data, headers }, isExpanded, highlightPattern) {
  */
 function renderContent(message, { current, search, user }, options) {
   const { from, channel, delivery, headers } = message;
-  const { title, click, attachment, actions, priority } = headers;
-  const { isExpanded } = options;
+  const { title, click, attachment, actions, priority, alert } = headers;
+  const { isExpanded, alertState } = options;
   const highlightPattern = search ? substringPattern(search.query) : wordPattern(user.name);
   const { blocks, isExpandable } = renderBody(message, isExpanded, highlightPattern);
   // At the lowest priority, a message with a title collapses to that title.
@@ -141,6 +145,12 @@ function renderContent(message, { current, search, user }, options) {
     showsBody && renderActionButtons(actions, from),
     (isExpandable || isCollapsible) &&
       linkButton(isExpanded ? "Show less" : "Show more", options.onToggleExpanded),
+    alert &&
+      alertState &&
+      renderAlertControls(
+        { ...alert, channel: channel ?? nameOf(current.key), state: alertState },
+        options.delivery,
+      ),
   ];
 }
 
@@ -164,7 +174,9 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
   }
 
   const { from, isPending, headers } = item;
-  const priority = PRIORITY_ICONS.get(headers.priority);
+  // An alert stands out only until somebody has acknowledged it.
+  const isHandled = options.alertState !== null && options.alertState !== "open";
+  const priority = isHandled ? undefined : PRIORITY_ICONS.get(headers.priority);
   const isBot = state.bots.has(from) || isAnonymous(from);
   const isQueued = isPending && !state.connection.isOnline;
   const rowClass = classNames(

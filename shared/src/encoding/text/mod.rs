@@ -4,6 +4,12 @@
 //! that line and are indented by two spaces. Because the prefix of a line identifies its kind,
 //! client-supplied text is always escaped and never starts a line.
 
+pub mod delivery;
+mod rows;
+
+pub use self::rows::quoted;
+
+use self::rows::{RowWriter, pluralize, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};
 use super::{DirectRef, MessageRef, Payload, json};
 use crate::message::headers::Headers;
@@ -160,16 +166,6 @@ pub fn split_arguments(mut text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Wraps `name` in double quotes if it contains a space, for use as a command argument.
-#[inline]
-pub fn quoted(name: &str) -> Cow<'_, str> {
-    if name.as_bytes().contains(&b' ') {
-        format!("\"{name}\"").into()
-    } else {
-        name.into()
-    }
-}
-
 /// Joins names with spaces, applying [`quoted`] to each.
 pub fn quoted_list(names: &[impl AsRef<str>]) -> String {
     names
@@ -305,7 +301,7 @@ pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_title_and_attachment(message.headers, out);
 }
 
-/// Appends a message's title and attachment URL, if present.
+/// Appends a message's alert key and state, title and attachment URL, if present.
 #[inline]
 pub fn push_title_and_attachment(headers: Option<&str>, out: &mut Vec<u8>) {
     if let Some(headers) = headers {
@@ -317,6 +313,9 @@ pub fn push_title_and_attachment(headers: Option<&str>, out: &mut Vec<u8>) {
 fn push_title_and_attachment_cold(headers: &str, out: &mut Vec<u8>) {
     let headers = Headers::trusted(Some(headers));
     let notification = Notification::from_headers(&headers);
+    if let Some(label) = delivery::alert_label(&headers) {
+        push_escaped(&label, out);
+    }
     if let Some(title) = notification.title {
         push_escaped(&title, out);
         out.extend_from_slice(b": ");
@@ -527,6 +526,15 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             "retried {}",
             pluralize(retry.retried as usize, "dead letter")
         ),
+        Reply::Route(reply) => delivery::route(reply, &mut rows),
+        Reply::Routes(list) => delivery::routes(list, &mut rows),
+        Reply::RouteTest(reply) => delivery::route_test(reply, &mut rows),
+        Reply::PushKey(reply) => format!("pushkey {}", reply.key),
+        Reply::Alert(reply) => delivery::alert(reply, &mut rows),
+        Reply::Alerts(list) => delivery::alerts(list, &mut rows),
+        Reply::Silences(list) => delivery::silences(list, &mut rows),
+        Reply::Heartbeat(reply) => delivery::heartbeat(reply, &mut rows),
+        Reply::Heartbeats(list) => delivery::heartbeats(list, &mut rows),
         Reply::Import(import) => {
             format!("imported {}", pluralize(import.added as usize, "message"))
         }
@@ -676,20 +684,6 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-fn pluralize(n: usize, noun: &str) -> String {
-    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
-}
-
-fn with_omission_notes(mut summary: String, truncated: bool, missing: &[String]) -> String {
-    if truncated {
-        summary.push_str(" (truncated); use a PATTERN to narrow the list");
-    }
-    if !missing.is_empty() {
-        summary.push_str(&format!("; no response from {}", missing.join(", ")));
-    }
-    summary
-}
-
 /// Wraps `text` at word boundaries into lines of at most `width` characters. Longer words are not
 /// split.
 pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
@@ -706,11 +700,6 @@ pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
     }
     lines.push(text[start..].trim_end());
     lines
-}
-
-/// Writes the indented rows that precede an `ok` line.
-struct RowWriter<'a> {
-    out: &'a mut Vec<u8>,
 }
 
 impl RowWriter<'_> {
@@ -758,12 +747,6 @@ impl RowWriter<'_> {
                 .unwrap_or_default();
             self.row(&format!("ban {}{until} {}", ban.whom, ban.reason));
         }
-    }
-
-    fn row(&mut self, text: &str) {
-        self.out.extend_from_slice(b"  ");
-        push_escaped(text, self.out);
-        self.out.push(b'\n');
     }
 
     /// Writes a command's usage and description side by side, within 80 columns. If the usage is

@@ -65,6 +65,7 @@ impl App {
         let own = message.own;
         let urgency = match message.priority {
             _ if message.mention => Urgency::Mention,
+            _ if message.notifies == Some(false) => Urgency::Low,
             ..DEFAULT_PRIORITY => Urgency::Low,
             _ => Urgency::Normal,
         };
@@ -89,7 +90,7 @@ impl App {
         };
         ChatMessage {
             own,
-            mention: !own && is_mention(&message),
+            mention: !own && message.notifies.unwrap_or_else(|| is_mention(&message)),
             ..message
         }
     }

@@ -1,9 +1,11 @@
 //! Scrollback entries: messages, notices, errors, command output and gaps.
 
+use crate::alerts;
 use crate::full::text::json::{self, HighlightedText};
 use hubbub_client::Message;
 use hubbub_console::render;
 use hubbub_shared::encoding::json as wire;
+use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use serde_json::value::{RawValue, to_raw_value};
@@ -63,11 +65,13 @@ pub(crate) struct ChatMessage {
     pub origin_seq: Option<(Box<str>, u64)>,
     /// Whether the user sent it.
     pub own: bool,
-    /// Whether the message mentions the user or has a high priority.
+    /// Whether the message mentions the user, has a high priority or opens an alert.
     pub mention: bool,
+    /// For an alert's message or a heartbeat ping, whether it should notify the user.
+    pub notifies: Option<bool>,
     /// The notification priority, from 1 to 5.
     pub priority: u8,
-    /// The title, displayed before the payload.
+    /// The alert's label and the title, displayed before the payload.
     pub prefix: Box<str>,
     /// Tags and links, displayed after the payload.
     pub suffix: Box<str>,
@@ -128,6 +132,7 @@ impl ChatMessage {
             origin_seq: None,
             own: false,
             mention: false,
+            notifies: None,
             priority: DEFAULT_PRIORITY,
             prefix: "".into(),
             suffix: "".into(),
@@ -138,10 +143,11 @@ impl ChatMessage {
     /// Converts a channel message, extracting its title, tags and links.
     pub(crate) fn from_message(message: Message) -> ChatMessage {
         let notification = message.notification();
-        let prefix = notification
-            .title
-            .map(|title| format!("{}: ", truncate_affix(&title)))
-            .unwrap_or_default();
+        let label = alert_label(&message.headers).unwrap_or_default();
+        let mut prefix = truncate_affix(&label).to_owned();
+        if let Some(title) = &notification.title {
+            prefix += &format!("{}: ", truncate_affix(title));
+        }
         let tags = notification.tags.iter().map(|tag| format!(" #{tag}"));
         let file = notification
             .attachment
@@ -154,6 +160,7 @@ impl ChatMessage {
         let summary = render::binary_summary(&message).and_then(|text| to_raw_value(&text).ok());
         ChatMessage {
             priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
+            notifies: alerts::notifies(&message.headers),
             prefix: prefix.into(),
             suffix: truncate_affix(&suffix).into(),
             origin_seq: (message.seq != TRANSIENT_SEQ)

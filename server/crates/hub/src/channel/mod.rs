@@ -64,6 +64,9 @@ pub struct Channel {
     /// The channel's key in the eviction queue of channels with spilled history, or 0 if it is not
     /// queued.
     pub spill_ticket: AtomicU64,
+    /// A cache of what the server's routes need from this channel. Its format is up to the server,
+    /// and it is 0 in a new channel.
+    pub route_summary: AtomicU64,
     /// Whether the channel is waiting for the history writer to save it to the database.
     pub is_dirty: AtomicBool,
     /// Whether the channel was evicted because of the channel limit, which also deletes its stored
@@ -157,6 +160,7 @@ impl Channel {
             eviction_key: 0,
             idle_ticket: AtomicU64::new(0),
             spill_ticket: AtomicU64::new(0),
+            route_summary: AtomicU64::new(0),
             is_dirty: AtomicBool::new(false),
             is_discarded: AtomicBool::new(false),
             is_durable: AtomicBool::new(false),

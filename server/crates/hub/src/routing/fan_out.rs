@@ -591,7 +591,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if selected_groups.is_none() && self.publisher.scope != DeliveryScope::Transient {
                     self.receivers += 1;
                     self.per_message_load += 1;
-                    self.turn.matched_groups += 1;
+                    self.turn.matched_queues += 1;
                 }
             } else if selected_groups.is_none_or(|names| names.contains(&&*group.name)) {
                 by_name.entry(&group.name).or_default().push(group);

@@ -2,11 +2,12 @@
 //! cardinality is bounded.
 
 use crate::logging::audit;
-use crate::operations::Server;
+use crate::operations::{self, Server};
 use crate::rt;
 use hubbub_hub::{Hub, Traffic};
 use hubbub_shared::protocol::reply::StatsReply;
-use hubbub_store::repository::{queue, schedule};
+use hubbub_store::repository::{alerts, monitors, queue, routes, schedule};
+use hubbub_store::{Error, Sql};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -21,11 +22,12 @@ use std::time::{Duration, Instant};
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The kinds of durable queues, each with an SQL `LIKE` pattern for its queue names.
-const QUEUES: [(&str, &str); 4] = [
+const QUEUES: [(&str, &str); 5] = [
     ("group", "group/%"),
     ("schedule", schedule::QUEUE),
     ("inbox", "inbox/%"),
     ("mqtt", "mqtt/session/%"),
+    ("route", "route/%"),
 ];
 /// The maximum number of jobs to count for each kind of queue. Counting this many is estimated to
 /// occupy a database connection for 10 ms.
@@ -185,6 +187,7 @@ impl Metrics {
             registry.sub_registry_with_prefix("protocol"),
         )
         .await;
+        operations::register_delivery_metrics(&mut registry);
         register_store(server, tenant, &mut registry).await;
 
         let mut encoded = String::new();
@@ -271,21 +274,55 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
         in_flight,
     );
 
-    let depths = store.query(tenant, |sql| {
+    let counts = store.query(tenant, |sql| StoredCounts::read(sql));
+    // The series are omitted while the database is unavailable.
+    let counts = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, counts)
+        .await
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
+    registry.register("queue_jobs", help, gauges("kind", counts.jobs));
+    for (name, help, values) in [
+        ("routes", "Routes in the cluster", counts.routes),
+        ("alerts", "Unresolved alerts in the cluster", counts.alerts),
+        (
+            "monitors",
+            "Heartbeat monitors in the cluster",
+            counts.monitors,
+        ),
+    ] {
+        registry.register(name, help, gauges("state", values));
+    }
+}
+
+/// The gauges that are read from the database, each as a list of label values and counts.
+#[derive(Default)]
+struct StoredCounts {
+    jobs: Vec<(&'static str, i64)>,
+    routes: Vec<(&'static str, i64)>,
+    alerts: Vec<(&'static str, i64)>,
+    monitors: Vec<(&'static str, i64)>,
+}
+
+impl StoredCounts {
+    fn read(sql: &mut dyn Sql) -> Result<StoredCounts, Error> {
         let depth =
             |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
-        QUEUES.into_iter().map(depth).collect::<Result<Vec<_>, _>>()
-    });
-    // The series are omitted while the database is unavailable.
-    let depths = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, depths)
-        .await
-        .and_then(Result::ok);
-    let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
-    registry.register(
-        "queue_jobs",
-        help,
-        gauges("kind", depths.unwrap_or_default()),
-    );
+        let jobs = QUEUES
+            .into_iter()
+            .map(depth)
+            .collect::<Result<_, Error>>()?;
+
+        let [ok, failing, ended] = routes::count_by_state(sql)?.map(|count| count as i64);
+        let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
+        let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
+        Ok(StoredCounts {
+            jobs,
+            routes: vec![("ok", ok), ("failing", failing), ("ended", ended)],
+            alerts: vec![("open", open), ("acked", acked)],
+            monitors: vec![("up", up), ("down", down)],
+        })
+    }
 }
 
 /// Builds a family of gauges, with one gauge for each value of `label`.

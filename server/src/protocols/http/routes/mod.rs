@@ -3,19 +3,25 @@
 //! In the ntfy-compatible routes, a *topic* is a channel. A *sequence id* is a name that a
 //! publisher gives a notification in order to replace or delete it later.
 
+mod ack;
 pub(crate) mod attachments;
 pub(crate) mod commands;
+mod inbound;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
+mod ping;
 pub(crate) mod websocket;
 
 use self::attachments::NewFile;
 use self::commands::Arguments;
+use self::inbound::pagerduty;
 use self::websocket::{WebSocketTunnel, handshake_response};
 use super::body::Body;
+use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
 use super::error::HttpError;
 use super::request::{MAX_HEAD, Request};
 use super::response::{self, JSON, REPLY_FORMAT, Response, ResponseExt, TEXT};
+use super::session::credentials::Credentials;
 use super::session::{HttpContext, Session};
 use super::web;
 use crate::engine::attachments::RETENTION_MS;
@@ -30,7 +36,7 @@ use futures::{StreamExt, TryStreamExt};
 use hubbub_hub::{DeliveryScope, Now, TurnContext};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::Headers;
+use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{COMMANDS, Command, CommandSpec, MAX_ARGS, Value};
@@ -44,6 +50,9 @@ use serde_json::json;
 /// or more.
 const LARGE_BODY_BYTES: usize = 32 << 10;
 
+/// A function that converts an error to a response.
+type ErrorFormat = fn(&HttpError) -> Response;
+
 impl Session {
     /// Handles one request.
     pub(crate) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
@@ -51,10 +60,19 @@ impl Session {
         self.has_large_body = false;
         let mut body = Body::new(incoming, &self.client, &self.activity);
         let mut should_close = true;
+        let mut error_response: ErrorFormat = response::error;
         let result = async {
             let request = Request::new(&parts)?;
-            self.admit(&request).await?;
-            let result = self.dispatch(&request, &mut body).await;
+            let result = if let Some(endpoint) = Endpoint::parse(&request) {
+                error_response = error_format(endpoint);
+                let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
+                self.admit(&request, credentials).await?;
+                Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
+            } else {
+                self.admit(&request, Credentials::from_request(&request))
+                    .await?;
+                self.dispatch(&request, &mut body).await
+            };
             if result.is_err() && request.header("expect").is_none() {
                 // Consume a short body so that the connection can be reused.
                 body.discard_if_unread(MAX_HEAD.min(self.max_body())).await;
@@ -67,7 +85,7 @@ impl Session {
 
         let mut response = result.unwrap_or_else(|error| {
             self.shared.server.hub.counters.errors.add(1);
-            response::error(&error)
+            error_response(&error)
         });
 
         // A handler that changed the output format without setting a completion has started an
@@ -84,6 +102,26 @@ impl Session {
         response
             .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+    }
+
+    /// Handles an inbound webhook, a ping or an acknowledgment link.
+    async fn dispatch_endpoint(
+        &mut self,
+        endpoint: Endpoint<'_>,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        match endpoint {
+            Endpoint::Webhook {
+                format, channel, ..
+            } => self.receive_webhook(format, channel, request, body).await,
+            Endpoint::Ping {
+                credential,
+                channel,
+                signal,
+            } => self.ping(credential, channel, signal, request, body).await,
+            Endpoint::Ack { token } => self.open_ack_link(token, request, body).await,
+        }
     }
 
     /// Authorizes and handles a request. Routes whose body may be a file are handled here, and all
@@ -117,12 +155,10 @@ impl Session {
             Some(self.read_body(body).await?)
         };
         draft.set_body(bytes.as_deref());
-        let mut publication = self.finish_draft(draft).await?;
         if let Some(sequence_id) = sequence_id {
-            publication
-                .headers
-                .set("sequence", publication::check_sequence_id(sequence_id)?);
+            draft.set_sequence_id(sequence_id)?;
         }
+        let publication = self.finish_draft(draft).await?;
         self.publish(publication, request, body).await
     }
 
@@ -490,15 +526,21 @@ impl Session {
                 validate_channel_name(&draft.channel)?,
                 &server.access,
             )?;
-            let rendering =
-                BlockingTask::start(&server.template_pool, &self.client, move || job.render())?;
-            wait_until(&self.client, || !self.client.is_waiting()).await;
-            let rendered = rendering
-                .take()
-                .ok_or_else(|| HttpError::new(50001, "template rendering failed"))?;
-            draft.set_rendered(rendered?);
+            draft.set_rendered(self.render(move || job.render()).await?);
         }
         draft.finish()
+    }
+
+    /// Runs `work` on the thread that renders templates.
+    async fn render<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, HttpError> + Send + 'static,
+    ) -> Result<T, HttpError> {
+        let rendering = BlockingTask::start(&self.shared.server.template_pool, &self.client, work)?;
+        wait_until(&self.client, || !self.client.is_waiting()).await;
+        rendering
+            .take()
+            .ok_or_else(|| HttpError::new(50001, "template rendering failed"))?
     }
 
     /// Publishes or schedules a message, and echoes it in the response. If the publication has an
@@ -518,6 +560,7 @@ impl Session {
             filename,
             reply,
         } = publication;
+        request.copy_hops(&mut headers)?;
         let scope = if is_transient {
             DeliveryScope::Transient
         } else {
@@ -566,13 +609,13 @@ impl Session {
                 ("data", Some(Value::Text(&text))),
                 ("headers", headers.as_json().map(Value::Json)),
             ];
-            let command = ntfy_command(
+            let command = build_command(
                 if due.is_some() {
                     Op::Schedule
                 } else {
                     Op::Publish
                 },
-                &response_fields,
+                Some(&response_fields),
                 &arguments,
             );
             if file.is_some() {
@@ -625,7 +668,7 @@ impl Session {
                 ("data", Some(Value::Text(&text))),
                 ("headers", headers.as_json().map(Value::Json)),
             ];
-            let command = ntfy_command(Op::Publish, context.id.unwrap_or_default(), &arguments);
+            let command = build_command(Op::Publish, context.id, &arguments);
             operations::publish_one(
                 context.server,
                 context.caller,
@@ -674,7 +717,21 @@ impl Session {
         body: &[u8],
     ) -> Result<Response, HttpError> {
         let arguments = Arguments::parse(spec, request, body)?;
-        let command = &arguments.to_command(spec)?;
+        let mut command = arguments.to_command(spec)?;
+        let mut headers = Headers::default();
+        if request.header(alert::HOPS_HTTP_HEADER).is_some()
+            && let Some(index) = spec.args.iter().position(|arg| arg.name == "headers")
+        {
+            if let Some(Value::Text(raw) | Value::Json(raw)) = command.values[index]
+                && raw != "null"
+            {
+                headers = Headers::parse(raw)?;
+            }
+            request.copy_hops(&mut headers)?;
+            command.values[index] = headers.as_json().map(Value::Json);
+        }
+
+        let command = &command;
         self.execute(None, |server, caller, turn| match spec.op {
             Op::Publish => {
                 operations::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
@@ -696,6 +753,44 @@ const PLAIN_TEXT_INDEX: &str = "This is a Hubbub hub.\n\n  \
     curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
     curl HOST/v1/channels             run a command; see /openapi.json\n\nName: ";
 
+/// Returns the credentials of a request to `endpoint`. Like those in a header, they apply to this
+/// request only.
+async fn credentials_for(
+    endpoint: Endpoint<'_>,
+    request: &Request<'_>,
+    body: &mut Body,
+) -> Result<Option<Credentials>, HttpError> {
+    Ok(match endpoint {
+        Endpoint::Webhook {
+            token: Some(token), ..
+        }
+        | Endpoint::Ping {
+            credential: PingCredential::Token(token),
+            ..
+        } => Some(Credentials::token(token)),
+        Endpoint::Webhook { format, .. } => match Credentials::from_request(request) {
+            None if format == WebhookFormat::PagerDuty => pagerduty::peek_routing_key(body)
+                .await?
+                .map(Credentials::token),
+            credentials => credentials,
+        },
+        Endpoint::Ping { .. } | Endpoint::Ack { .. } => None,
+    })
+}
+
+/// Returns the error format that the users of `endpoint` expect.
+fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
+    match endpoint {
+        Endpoint::Webhook {
+            format: WebhookFormat::PagerDuty,
+            ..
+        } => pagerduty::error_response,
+        Endpoint::Webhook { .. } => response::error,
+        Endpoint::Ping { .. } => ping::error_response,
+        Endpoint::Ack { .. } => ack::error_response,
+    }
+}
+
 fn command_spec(op: Op) -> &'static CommandSpec {
     COMMANDS
         .iter()
@@ -705,16 +800,16 @@ fn command_spec(op: Op) -> &'static CommandSpec {
 
 /// Builds the command `op`, ignoring any `arguments` that this command does not accept.
 ///
-/// `response_fields` comes from [`encode_response_fields`]. It is passed as the command's id, from
-/// which [`REPLY_FORMAT`] builds the ntfy-style response.
-fn ntfy_command<'a>(
+/// `response_fields` comes from [`encode_response_fields`]. If present, it is passed as the
+/// command's id, from which [`REPLY_FORMAT`] builds an ntfy-style response.
+fn build_command<'a>(
     op: Op,
-    response_fields: &'a str,
+    response_fields: Option<&'a str>,
     arguments: &[(&str, Option<Value<'a>>)],
 ) -> Command<'a> {
     let mut command = Command {
         spec: command_spec(op),
-        id: Some(response_fields),
+        id: response_fields,
         values: [None; MAX_ARGS],
     };
     for (name, value) in arguments {

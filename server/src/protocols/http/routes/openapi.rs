@@ -5,6 +5,7 @@
 
 use super::attachments::UploadResponse;
 use super::commands::{is_read_only, supported_commands};
+use super::inbound::pagerduty;
 use crate::protocols::http::error::ErrorBody;
 use crate::protocols::http::response::JSON;
 use crate::protocols::ntfy::account::{Account, Authorized, Health, Stats, Version};
@@ -13,7 +14,7 @@ use crate::protocols::ntfy::stream::{self, STREAM_KINDS};
 use crate::rt;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec};
-use hubbub_shared::protocol::reply;
+use hubbub_shared::protocol::{delivery, reply};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -42,6 +43,9 @@ fn generate() -> Value {
     api.add_server_info();
     api.add_publishing();
     api.add_files();
+    api.add_webhooks();
+    api.add_pings();
+    api.add_ack_links();
     for kind in &STREAM_KINDS {
         api.add_stream(kind);
     }
@@ -100,7 +104,9 @@ impl Builder {
         };
         self.paths[path]["parameters"] = names.map(path_parameter).collect();
 
-        responses["default"] = json!({"$ref": "#/components/responses/Error"});
+        if responses.get("default").is_none() {
+            responses["default"] = json!({"$ref": "#/components/responses/Error"});
+        }
         let operation = &mut self.paths[path][method.to_lowercase()];
         *operation = json!({"operationId": id, "summary": summary, "responses": responses});
         operation
@@ -162,10 +168,14 @@ impl Builder {
     fn reply_schema(&mut self, op: Op) -> Value {
         match op {
             Op::Access => self.any_of::<reply::AccessReply, reply::DecisionReply>(),
+            Op::Alert => self.schema::<delivery::AlertReply>(),
+            Op::Alerts => self.schema::<delivery::AlertsReply>(),
             Op::Channels => self.schema::<reply::ChannelsReply>(),
             Op::Clients | Op::Who => self.schema::<reply::ClientsReply>(),
             Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
             Op::Groups => self.schema::<reply::GroupsReply>(),
+            Op::Heartbeat => self.any_of::<delivery::HeartbeatReply, reply::Done>(),
+            Op::Heartbeats => self.schema::<delivery::HeartbeatsReply>(),
             Op::Help => self.schema::<reply::HelpReply>(),
             Op::History => self.schema::<reply::HistoryReply>(),
             Op::Import => self.schema::<reply::ImportReply>(),
@@ -173,14 +183,23 @@ impl Builder {
             Op::Msg => self.schema::<reply::MsgReply>(),
             Op::Ping => self.schema::<reply::PongReply>(),
             Op::Publish => self.schema::<reply::PublishedReply>(),
+            Op::PushKey => self.schema::<delivery::PushKeyReply>(),
             Op::Request => self.schema::<reply::RequestReply>(),
             Op::Retained => self.schema::<reply::RetainedReply>(),
             Op::Reverse | Op::Welcome => self.schema::<reply::TextReply>(),
+            Op::Route => json!({"anyOf": [
+                self.schema::<delivery::RouteReply>(),
+                self.schema::<delivery::RouteTestReply>(),
+                self.schema::<reply::Done>(),
+            ]}),
+            Op::Routes => self.schema::<delivery::RoutesReply>(),
             Op::Schedule => self.schema::<reply::ScheduleReply>(),
             Op::Schedules => self.schema::<reply::SchedulesReply>(),
             Op::Servers => self.schema::<reply::ServersReply>(),
             Op::Services => self.schema::<reply::ServicesReply>(),
             Op::Sessions => self.schema::<reply::SessionsReply>(),
+            Op::Silence => self.any_of::<delivery::SilencesReply, reply::Done>(),
+            Op::Silences => self.schema::<delivery::SilencesReply>(),
             Op::Stats => self.schema::<reply::StatsReply>(),
             Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
             Op::Topic => self.schema::<reply::TopicReply>(),
@@ -229,6 +248,16 @@ impl Builder {
                 "header",
                 "At",
                 "When to publish the message: a time, or a delay."
+            ),
+            parameter(
+                "header",
+                "Alert",
+                "The alert's new state: open, acked or resolved."
+            ),
+            parameter(
+                "header",
+                "Alert-For",
+                "How long an acknowledgment lasts, such as 2h."
             ),
         ]);
         for (route, id, summary) in [
@@ -301,6 +330,105 @@ impl Builder {
         );
     }
 
+    fn add_webhooks(&mut self) {
+        let message = success(self.any_of::<JsonEvent<'_>, reply::Done>());
+        let event = json!({
+            "202": {
+                "description": "The event was committed.",
+                "content": {JSON: {"schema": self.schema::<pagerduty::Accepted<'_>>()}},
+            },
+            "default": {
+                "description": "The request failed.",
+                "content": {JSON: {"schema": self.schema::<pagerduty::Rejected<'_>>()}},
+            },
+        });
+        let ok = json!({"200": text_response("text/plain", "The text `ok`.")});
+
+        for (path, id, sender, responses) in [
+            (
+                "alertmanager/{channel}",
+                "alertmanager",
+                "Alertmanager",
+                &message,
+            ),
+            ("grafana/{channel}", "grafana", "Grafana", &message),
+            ("pagerduty/{channel}", "pagerduty", "PagerDuty", &event),
+            (
+                "pagerduty/{channel}/v2/enqueue",
+                "pagerduty_enqueue",
+                "PagerDuty",
+                &event,
+            ),
+            ("slack/{channel}", "slack", "Slack", &ok),
+            ("slack/{channel}/{token}", "slack_token", "Slack", &ok),
+        ] {
+            let summary = format!("publish a webhook in the format of {sender}");
+            let operation = self.add(&format!("POST /v1/{path}"), id, &summary, responses.clone());
+            operation["requestBody"] = json_request_body(&format!("As defined by {sender}."));
+            operation["parameters"] = json!([parameter(
+                "query",
+                "priority",
+                "Overrides the sender's severity."
+            )]);
+        }
+    }
+
+    fn add_pings(&mut self) {
+        let responses = json!({
+            "200": text_response("text/plain", "The text `OK`."),
+            "201": text_response("text/plain", "The text `OK`. The monitor was created."),
+        });
+        let create = parameter("query", "create", "Set to 1 to create a missing monitor.");
+
+        for (suffix, id, summary) in [
+            (
+                "",
+                "heartbeat_ping",
+                "report a success to a heartbeat monitor",
+            ),
+            (
+                "/{signal}",
+                "heartbeat_signal",
+                "report start, fail, log or an exit status to a heartbeat monitor",
+            ),
+        ] {
+            let path = format!("/v1/ping/{{token}}/{{channel}}{suffix}");
+            let get = self.add(
+                &format!("GET {path}"),
+                &format!("{id}_get"),
+                summary,
+                responses.clone(),
+            );
+            get["parameters"] = json!([create]);
+
+            let post = self.add(&format!("POST {path}"), id, summary, responses.clone());
+            post["parameters"] = json!([create]);
+            post["requestBody"] =
+                json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+        }
+    }
+
+    fn add_ack_links(&mut self) {
+        let responses = json!({
+            "200": text_response("text/html", "A page that shows the alert."),
+            "default": text_response("text/html", "A page that explains the error."),
+        });
+        for (route, id, summary) in [
+            (
+                "GET /v1/ack/{token}",
+                "ack_link_get",
+                "show a notification's alert",
+            ),
+            (
+                "POST /v1/ack/{token}",
+                "ack_link",
+                "acknowledge a notification's alert",
+            ),
+        ] {
+            self.add(route, id, summary, responses.clone())["security"] = json!([]);
+        }
+    }
+
     /// Adds a subscription endpoint. OpenAPI 3.1 cannot describe streams, so the schema describes a
     /// single event.
     fn add_stream(&mut self, kind: &stream::StreamKind) {
@@ -359,6 +487,10 @@ impl Builder {
 
 fn success(schema: Value) -> Value {
     json!({"200": {"description": "The request succeeded.", "content": {JSON: {"schema": schema}}}})
+}
+
+fn text_response(media_type: &str, description: &str) -> Value {
+    json!({"description": description, "content": {media_type: {"schema": {"type": "string"}}}})
 }
 
 fn parameter(location: &str, name: &str, description: &str) -> Value {

@@ -13,6 +13,14 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
+    /// Creates the credentials for a token.
+    pub(crate) fn token(secret: impl Into<String>) -> Credentials {
+        Credentials {
+            name: None,
+            secret: secret.into(),
+        }
+    }
+
     /// Extracts the credentials of a request.
     ///
     /// The query parameter exists because browsers cannot set headers on every kind of request.
@@ -28,10 +36,7 @@ impl Credentials {
         let text = from_query.or_else(|| request.header("authorization").map(str::to_owned))?;
         let (scheme, value) = text.trim().split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
-            return Some(Credentials {
-                name: None,
-                secret: value.trim().to_owned(),
-            });
+            return Some(Credentials::token(value.trim()));
         }
         if !scheme.eq_ignore_ascii_case("basic") {
             return None;

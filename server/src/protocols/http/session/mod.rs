@@ -263,14 +263,17 @@ impl Session {
             .inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
     }
 
-    /// Authenticates a request and checks the sender's quota. Also rejects cross-site requests from
-    /// browsers.
-    pub(super) async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
+    /// Logs in with a request's `credentials`, or logs out if it has none, and checks the sender's
+    /// quota. Also rejects cross-site requests from browsers.
+    pub(super) async fn admit(
+        &mut self,
+        request: &Request<'_>,
+        credentials: Option<Credentials>,
+    ) -> Result<(), HttpError> {
         let shared = self.shared.clone();
         let HttpContext { server, web, .. } = &*shared;
         let forwarded = proxy::forwarded_for(&web.trusted_proxies, request, self.client.addr.ip());
         self.is_forwarded |= forwarded.is_some();
-        let credentials = Credentials::from_request(request);
         let login = if self.is_forwarded || self.is_named || !self.is_logged_in_with(&credentials) {
             let login = self.run_turn(|session, turn| {
                 session.apply_forwarded_addr(forwarded, server, turn)?;
@@ -304,15 +307,17 @@ impl Session {
             self.caller.refresh();
         }
         server.require_admitted(Some(&self.client))?;
-        let is_authenticated = self
-            .caller
-            .login
-            .as_ref()
-            .is_some_and(|login| login.is_authenticated());
+        let is_authenticated = self.is_authenticated();
         if !is_authenticated && !origin::is_public(request) {
             origin::check(web, request, server.access.has_any_permission(None, None))?;
         }
         origin::check_get_publish(request, is_authenticated)
+    }
+
+    /// Returns `true` if the current request has logged in.
+    pub(super) fn is_authenticated(&self) -> bool {
+        let login = self.caller.login.as_ref();
+        login.is_some_and(|login| login.is_authenticated())
     }
 
     /// Releases the quota that the finished request held. A connection from a proxy also stops

@@ -5,6 +5,7 @@
 //! client.
 
 use crate::config::WebConfig;
+use crate::protocols::http::endpoint::Endpoint;
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
 use std::net::IpAddr;
@@ -42,7 +43,9 @@ pub(crate) fn check(
         (None, Some("cross-site" | "same-site")) => "another site",
         // On plain HTTP, browsers omit the `Sec-Fetch-*` headers, and a GET has no `Origin` either.
         // Any page could therefore have sent this request to publish.
-        (None, None) if is_publish_path(request) && is_browser(request) => {
+        (None, None)
+            if (is_publish_path(request) || is_token_ping(request)) && is_browser(request) =>
+        {
             "an unidentified web page"
         }
         _ => return Ok(()),
@@ -63,7 +66,9 @@ pub(crate) fn check_get_publish(
     request: &Request<'_>,
     is_authenticated: bool,
 ) -> Result<(), HttpError> {
-    if request.method != "GET" || request.path.len() != 2 || !is_publish_path(request) {
+    let is_publish = request.path.len() == 2 && is_publish_path(request)
+        || !is_authenticated && is_token_ping(request);
+    if request.method != "GET" || !is_publish {
         return Ok(());
     }
 
@@ -102,10 +107,11 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
 }
 
 /// Returns `true` if the request is exempt from origin checks because it neither reveals nor
-/// modifies protected data.
+/// modifies protected data, or because its URL contains a secret that another site cannot know.
 pub(crate) fn is_public(request: &Request<'_>) -> bool {
     let is_plain_get = request.method == "GET" && !request.is_websocket_upgrade();
     request.method == "OPTIONS"
+        || Endpoint::parse(request).is_some_and(Endpoint::is_capability_url)
         || is_plain_get
             && match &request.path[..] {
                 [] => true,
@@ -142,6 +148,14 @@ fn is_publish_path(request: &Request<'_>) -> bool {
         request.path.last().map(|last| &**last),
         Some("publish" | "send" | "trigger")
     )
+}
+
+/// Returns `true` for a heartbeat ping without the monitor's key. A hub without accounts accepts
+/// any token in its place, so any page could send such a ping.
+fn is_token_ping(request: &Request<'_>) -> bool {
+    Endpoint::parse(request).is_some_and(|endpoint| {
+        matches!(endpoint, Endpoint::Ping { .. }) && !endpoint.is_capability_url()
+    })
 }
 
 /// Returns `true` if the request may come from a browser.

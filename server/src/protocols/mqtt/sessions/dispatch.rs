@@ -331,9 +331,9 @@ impl Mqtt {
         let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
 
         // The publisher's QoS 2 packet IDs can be stored together with the queued copies only if
-        // the batch causes no other write. Durable history and consumer group jobs are written in
-        // separate transactions.
-        let is_only_write = batch.first_id.position().is_none() && turn.matched_groups == 0;
+        // the batch causes no other write. Durable history and the jobs of groups and routes are
+        // written in separate transactions.
+        let is_only_write = batch.first_id.position().is_none() && turn.matched_queues == 0;
         let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
         let mut connected = Vec::new();
 

@@ -6,7 +6,7 @@ mod dates;
 mod functions;
 mod regex;
 mod sandbox;
-mod webhooks;
+pub(crate) mod webhooks;
 
 use super::json;
 use crate::protocols::http::error::HttpError;
@@ -21,7 +21,7 @@ pub(super) const FIELDS: [&str; 10] = [
 ];
 
 /// The values of a message's fields, keyed by their names in ntfy's JSON API.
-pub(super) type Fields = BTreeMap<&'static str, String>;
+pub(crate) type Fields = BTreeMap<&'static str, String>;
 
 /// The input for rendering one message.
 pub(crate) struct RenderJob {

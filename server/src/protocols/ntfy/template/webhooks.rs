@@ -29,7 +29,7 @@ const SUBJECTS: [(&str, &str); 9] = [
 ];
 
 /// Formats a Prometheus Alertmanager notification.
-pub(super) fn alertmanager(json: &Value) -> Fields {
+pub(crate) fn alertmanager(json: &Value) -> Fields {
     let alerts = list(&json["alerts"]);
     let mut names: Vec<&str> = alerts
         .iter()
@@ -55,7 +55,7 @@ pub(super) fn alertmanager(json: &Value) -> Fields {
 }
 
 /// Formats a Grafana notification from unified or legacy alerting.
-pub(super) fn grafana(json: &Value) -> Fields {
+pub(crate) fn grafana(json: &Value) -> Fields {
     let emoji = if is_resolved(json) || json["state"] == "ok" {
         "✅"
     } else {
@@ -290,7 +290,7 @@ fn build_fields(title: &str, message: &str, click: &str) -> Fields {
 }
 
 /// Truncates `text` to at most `max` bytes, including a note on how much was omitted.
-fn truncate(text: &str, max: usize) -> String {
+pub(crate) fn truncate(text: &str, max: usize) -> String {
     if text.len() <= max {
         return text.to_owned();
     }
@@ -298,7 +298,8 @@ fn truncate(text: &str, max: usize) -> String {
     format!("{head}… ({} more characters)", omitted.chars().count())
 }
 
-fn pluralize(number: usize, noun: &str) -> String {
+/// Formats a count, such as `1 alert` or `2 alerts`.
+pub(crate) fn pluralize(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
@@ -324,19 +325,23 @@ fn truncated_alerts(json: &Value) -> usize {
         .unwrap_or(0)
 }
 
-fn is_resolved(json: &Value) -> bool {
+/// Returns `true` if an alert, or a whole alert group, is resolved.
+pub(crate) fn is_resolved(json: &Value) -> bool {
     json["status"] == "resolved"
 }
 
-fn text(value: &Value) -> &str {
+/// Returns a JSON string, or `""` for any other value.
+pub(crate) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn list(value: &Value) -> &[Value] {
+/// Returns the elements of a JSON array, or none for any other value.
+pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-fn first_non_empty<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
+/// Returns the first value that is a non-empty string, or `""` if there is none.
+pub(crate) fn first_non_empty<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
     values
         .into_iter()
         .map(text)

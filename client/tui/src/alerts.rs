@@ -1,0 +1,98 @@
+//! Shorthands for the alert commands, and the rule for which alert messages notify the user.
+
+use hubbub_shared::duration;
+use hubbub_shared::encoding::text::{quoted, split_arguments};
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::protocol::command::Op;
+
+/// Returns whether an alert message or a heartbeat ping should notify the user, regardless of its
+/// priority and text. Returns `None` for any other message.
+pub(crate) fn notifies(headers: &Headers<'_>) -> Option<bool> {
+    match AlertState::from_headers(headers.as_json()) {
+        Some(AlertState::Open) => Some(headers.get(alert::DUPLICATE).as_deref() != Some("true")),
+        Some(_) => Some(false),
+        None => headers.get(alert::HEARTBEAT).map(|_| false),
+    }
+}
+
+/// Expands `/ack [KEY]`, `/alert ack|resolve [KEY]` and `/silence TIME` to commands for `channel`,
+/// the current channel. `args` is the text after the name of the command `op`.
+///
+/// A single argument is a channel instead of a key if it starts with `#` or is one of `joined`.
+/// `/ack` is free for this purpose, because the terminal client never receives jobs.
+pub(crate) fn expand(op: Op, args: &str, channel: &str, joined: &[String]) -> Option<String> {
+    let mut words = split_arguments(args);
+    let action = match op {
+        Op::Ack => "ack",
+        Op::Alert => words.next()?,
+        Op::Silence => {
+            let is_time = |word: &str| word == "off" || duration::parse(word).is_ok();
+            let time = words.next()?;
+            return (is_time(time) && !words.next().is_some_and(is_time))
+                .then(|| format!("silence {} {}", quoted(channel), args.trim()));
+        }
+        _ => return None,
+    };
+    if !matches!(action.to_ascii_lowercase().as_str(), "ack" | "resolve") {
+        return None;
+    }
+
+    let (flags, names): (Vec<&str>, Vec<&str>) =
+        words.partition(|word| word.starts_with("for=") || word.starts_with("key="));
+    let is_channel = |word: &str| word.starts_with('#') || joined.iter().any(|name| name == word);
+    let has_key_flag = flags.iter().any(|flag| flag.starts_with("key="));
+    let (channel, key) = match names[..] {
+        [] => (channel, None),
+        [name] if has_key_flag || is_channel(name) => (name, None),
+        [key] => (channel, Some(key)),
+        [channel, key] => (channel, Some(key)),
+        _ => return None,
+    };
+    let key = key.map(|key| format!(" key={}", quoted(key)));
+    Some(format!(
+        "alert {action} {} {}{}",
+        quoted(channel),
+        flags.join(" "),
+        key.unwrap_or_default()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_newly_opened_alert_notifies() {
+        for (json, expected) in [
+            (r#"{"alert":"open","priority":"1"}"#, Some(true)),
+            (r#"{"alert":"open","alert-duplicate":"true"}"#, Some(false)),
+            (r#"{"alert":"acked","priority":"5"}"#, Some(false)),
+            (r#"{"alert":"resolved"}"#, Some(false)),
+            (r#"{"heartbeat":"success"}"#, Some(false)),
+            (r#"{"priority":"5"}"#, None),
+        ] {
+            assert_eq!(notifies(&Headers::trusted(Some(json))), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn shorthands_apply_to_the_current_channel() {
+        for (op, args, expected) in [
+            (Op::Ack, "", Some("alert ack ops")),
+            (Op::Ack, "db for=2h", Some("alert ack ops for=2h key=db")),
+            (Op::Ack, "dev", Some("alert ack dev")),
+            (Op::Ack, "web key=db", Some("alert ack web key=db")),
+            (Op::Alert, "resolve #web", Some("alert resolve #web")),
+            (Op::Alert, "ack web db", Some("alert ack web key=db")),
+            (Op::Alert, "open web disk", None),
+            (Op::Silence, "2h upgrade", Some("silence ops 2h upgrade")),
+            (Op::Silence, "web 2h", None),
+            (Op::Silence, "3d off", None),
+        ] {
+            let line = expand(op, args, "ops", &["dev".to_owned()]);
+            let line = line.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+            assert_eq!(line.as_deref(), expected, "{op:?} {args}");
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The state machine of an alert: open, acknowledged, resolved.
+
+use super::escalation::Pager;
+use super::monitor;
+use crate::auth::digest;
+use crate::delivery::job;
+use hubbub_hub::Item;
+use hubbub_hub::quota::Tenant;
+use hubbub_shared::duration;
+use hubbub_shared::encoding::{Payload, PayloadKind};
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PRIORITY};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::notification::parse_priority;
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_ALERT_TIME, MAX_ALERTS, MAX_ALERTS_PER_TENANT, MAX_RESOLVED_ALERTS_PER_TENANT,
+    MAX_SHORT_TEXT_BYTES,
+};
+use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::{Error, Sql};
+use std::borrow::Cow;
+use std::collections::HashSet;
+
+/// The longest key that is used as it is, in bytes. It equals the limit of ntfy's sequence ids.
+const MAX_KEY_BYTES: usize = 64;
+/// The longest payload, and the longest headers, that an alert's row stores. The message in the
+/// channel is complete.
+const MAX_STORED_BYTES: usize = 4 << 10;
+/// The longest list of group members that an alert's row stores.
+const MAX_MEMBERS_BYTES: usize = 16 << 10;
+/// The value that is stored as the tenant of alerts that the hub opens itself. The quota of
+/// monitors bounds them.
+const HUB_TENANT: &str = "hub";
+
+/// A message with the `alert` header.
+pub(crate) struct AlertMessage<'a> {
+    pub channel: &'a str,
+    pub id: MessageId,
+    /// The name that the alert records as the author of the change.
+    pub author: &'a str,
+    /// The publisher's tenant, or `None` if the hub itself is the publisher.
+    pub tenant: Option<Tenant>,
+    pub state: AlertState,
+    pub item: &'a Item<'a>,
+}
+
+/// Returns the form in which a key is stored: the key itself if it is one short word, and otherwise
+/// its hash.
+pub(crate) fn normalize_key(key: &str) -> Cow<'_, str> {
+    let is_word = !key.contains(|c: char| c.is_whitespace() || c.is_control());
+    if is_word && key.len() <= MAX_KEY_BYTES {
+        key.into()
+    } else {
+        digest(&[key]).into()
+    }
+}
+
+/// Returns the key of the alert that a message is about.
+pub(crate) fn key_of(item: &Item<'_>) -> String {
+    let headers = Headers::trusted(item.headers);
+    match headers
+        .get(header::KEY)
+        .filter(|key| !key.trim().is_empty())
+    {
+        Some(key) => normalize_key(&key).into_owned(),
+        None => {
+            let title = headers.get("title").unwrap_or_default();
+            digest(&[&title, &item.payload.to_text()])[..12].to_owned()
+        }
+    }
+}
+
+/// Checks that the alerts that `items` open fit the quota of `tenant`. Requires the hub lock.
+pub(crate) fn check_quota<'a>(
+    sql: &mut dyn Sql,
+    channel: &str,
+    items: impl Iterator<Item = Item<'a>>,
+    tenant: Tenant,
+) -> Result<Result<(), ProtocolError>, Error> {
+    let keys: HashSet<String> = items
+        .filter(|item| AlertState::from_headers(item.headers) == Some(AlertState::Open))
+        .map(|item| key_of(&item))
+        .collect();
+    let mut new = 0;
+    for key in &keys {
+        new += usize::from(unresolved(sql, channel, key)?.is_none());
+    }
+    if new == 0 {
+        return Ok(Ok(()));
+    }
+
+    let [total, own] = alerts::usage(sql, &tenant.to_string(), HUB_TENANT)?;
+    let message = if total + new > MAX_ALERTS {
+        format!(
+            "the hub has reached its limit of {MAX_ALERTS} unresolved alerts; resolve some first"
+        )
+    } else if tenant.is_limited() && own + new > MAX_ALERTS_PER_TENANT
+        || !tenant.may_hold(own + new, total, MAX_ALERTS)
+    {
+        format!("you have {own} unresolved alerts, and may not open more; resolve some first")
+    } else {
+        return Ok(Ok(()));
+    };
+    Ok(Err(ProtocolError::new(Code::TooMany, message)))
+}
+
+/// Applies a message to its alert. Returns the headers with which the message is published.
+pub(crate) fn apply(
+    pager: &mut Pager<'_>,
+    message: &AlertMessage<'_>,
+) -> Result<Headers<'static>, Error> {
+    let mut headers = Headers::trusted(message.item.headers).into_owned();
+    let members = headers.remove(header::MEMBERS);
+    for name in [header::ID, header::COUNT, header::DUPLICATE] {
+        headers.remove(name);
+    }
+    let key = key_of(message.item);
+    headers.set(header::STATE, message.state.as_str());
+    headers.set(header::KEY, &key);
+
+    let existing = unresolved(pager.sql, message.channel, &key)?;
+    let (alert, has_changed) = match (message.state, existing) {
+        (AlertState::Open, existing) => {
+            let mut alert = existing.unwrap_or_else(|| new_alert(message, key, pager.now_ms));
+            let has_changed = open(pager, &mut alert, message, &mut headers, members.as_deref())?;
+            (Some(alert), has_changed)
+        }
+        (AlertState::Acked, Some(mut alert)) => {
+            let has_changed = acknowledge(pager, &mut alert, message, &headers)?;
+            (Some(alert), has_changed)
+        }
+        (AlertState::Resolved, Some(mut alert)) => {
+            resolve(pager, &mut alert, message)?;
+            (Some(alert), true)
+        }
+        (_, None) => (None, false),
+    };
+
+    if let Some(alert) = alert {
+        // In clients, the message replaces the one that opened the alert.
+        let title = Headers::trusted(alert.headers.as_deref()).remove("title");
+        if let Some(title) = title.filter(|_| headers.get("title").is_none()) {
+            headers.set("title", &title);
+        }
+        headers.set(header::ID, &alert.id.to_string());
+        headers.set(header::COUNT, &alert.open_count.to_string());
+    }
+    if !has_changed {
+        headers.set(header::DUPLICATE, "true");
+    }
+    Ok(headers)
+}
+
+/// Returns the payload that an alert's row stores.
+pub(crate) fn payload(alert: &Alert) -> Payload<'_> {
+    if alert.is_json {
+        Payload::Json(&alert.payload)
+    } else {
+        Payload::Text(&alert.payload)
+    }
+}
+
+/// Returns `true` if an alert is acknowledged, but the acknowledgment has expired.
+pub(crate) fn is_ack_expired(alert: &Alert, now_ms: i64) -> bool {
+    alert.state() == AlertState::Acked && alert.acked_until_ms.is_some_and(|at_ms| at_ms <= now_ms)
+}
+
+fn unresolved(sql: &mut dyn Sql, channel: &str, key: &str) -> Result<Option<Alert>, Error> {
+    Ok(alerts::latest(sql, channel, key)?.filter(|alert| alert.resolved_ms.is_none()))
+}
+
+fn new_alert(message: &AlertMessage<'_>, key: String, now_ms: i64) -> Alert {
+    Alert {
+        channel: message.channel.to_owned(),
+        key,
+        tenant: message
+            .tenant
+            .map_or_else(|| HUB_TENANT.to_owned(), |tenant| tenant.to_string()),
+        opened_by: message.author.to_owned(),
+        opened_ms: now_ms,
+        ..Alert::default()
+    }
+}
+
+/// Opens, reopens or updates an alert. Returns `false` for an update, which notifies only the routes
+/// that a higher priority now reaches.
+fn open(
+    pager: &mut Pager<'_>,
+    alert: &mut Alert,
+    message: &AlertMessage<'_>,
+    headers: &mut Headers<'static>,
+    members: Option<&str>,
+) -> Result<bool, Error> {
+    let is_new = alert.open_count == 0;
+    let is_expired = is_ack_expired(alert, pager.now_ms);
+    let has_new_member = members.is_some_and(|members| update_members(alert, members));
+    let is_reopened = is_expired || has_new_member && alert.state() == AlertState::Acked;
+
+    let priority = headers
+        .get("priority")
+        .and_then(|text| parse_priority(&text));
+    let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
+    headers.set("priority", &priority.to_string());
+    let is_more_urgent = priority > alert.priority;
+    alert.priority = priority;
+    // A copy that returns through a routing loop must not stop the escalation of the original.
+    if is_new || job::hops(headers) <= job::hops(&Headers::trusted(alert.headers.as_deref())) {
+        store_content(alert, message.item.payload, headers);
+    }
+    // The hub's own message about an expired acknowledgment is not another report of the problem.
+    alert.open_count += u64::from(!is_expired || message.tenant.is_some());
+
+    if is_reopened {
+        (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
+        pager.start_round(alert)?;
+    }
+    if is_new || is_reopened {
+        alert.message_id = message.id.to_string();
+    }
+    if is_new {
+        alerts::create(pager.sql, alert)?;
+    } else {
+        alerts::update(pager.sql, alert)?;
+    }
+
+    if is_new || is_reopened || is_more_urgent {
+        pager.advance(alert)?;
+    }
+    Ok(is_new || is_reopened)
+}
+
+/// Acknowledges an alert. Returns `false` if it was acknowledged already; only the expiry of that
+/// acknowledgment can then be changed.
+fn acknowledge(
+    pager: &mut Pager<'_>,
+    alert: &mut Alert,
+    message: &AlertMessage<'_>,
+    headers: &Headers<'_>,
+) -> Result<bool, Error> {
+    let was_open = alert.state() == AlertState::Open;
+    if was_open {
+        (alert.acked_by, alert.acked_ms) = (Some(message.author.to_owned()), Some(pager.now_ms));
+    }
+    if let Some(Ok(time)) = headers
+        .get(header::ACK_FOR)
+        .map(|text| duration::parse(&text))
+    {
+        alert.acked_until_ms = Some(pager.now_ms + time.min(MAX_ALERT_TIME).as_millis() as i64);
+    }
+    alerts::update(pager.sql, alert)?;
+
+    if was_open {
+        pager.follow_up(alert, DeliveryReason::Acked, message.id, message.author)?;
+    }
+    pager.advance(alert)?;
+    Ok(was_open)
+}
+
+fn resolve(
+    pager: &mut Pager<'_>,
+    alert: &mut Alert,
+    message: &AlertMessage<'_>,
+) -> Result<(), Error> {
+    (alert.resolved_by, alert.resolved_ms) = (Some(message.author.to_owned()), Some(pager.now_ms));
+    alert.acked_until_ms = None;
+    alerts::update(pager.sql, alert)?;
+
+    pager.follow_up(alert, DeliveryReason::Resolved, message.id, message.author)?;
+    pager.advance(alert)?;
+    if alert.key == header::HEARTBEAT_KEY {
+        monitor::rearm(pager.sql, &alert.channel, pager.now_ms, pager.wakeups)?;
+    }
+    alerts::trim_resolved(pager.sql, &alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
+}
+
+/// Stores the members of an alert group. Returns `true` if any of them is new.
+fn update_members(alert: &mut Alert, members: &str) -> bool {
+    let members = &members[..members.floor_char_boundary(MAX_MEMBERS_BYTES)];
+    let known: HashSet<&str> = alert.members.split(',').collect();
+    let has_new = members.split(',').any(|member| !known.contains(member));
+    alert.members = members.to_owned();
+    has_new
+}
+
+/// Stores what the alert's notifications display.
+fn store_content(alert: &mut Alert, payload: Payload<'_>, headers: &Headers<'_>) {
+    let is_whole_json = payload.kind() == PayloadKind::Json && payload.len() <= MAX_STORED_BYTES;
+    let text = if is_whole_json {
+        payload.to_str()
+    } else {
+        payload.to_text()
+    };
+    alert.payload = job::truncate(Payload::Text(&text), MAX_STORED_BYTES)
+        .to_str()
+        .into_owned();
+    alert.is_json = is_whole_json;
+
+    let is_small = headers.byte_len() <= MAX_STORED_BYTES;
+    let mut stored = Headers::default();
+    headers.for_each(|name, value| {
+        // A dead letter of a notification must not look like a change of the alert.
+        if name == header::STATE || name == header::ACK_FOR {
+            return;
+        }
+        if is_small {
+            stored.append(name, &value);
+        } else if ["title", "priority", header::KEY, header::HOPS].contains(&name) {
+            stored.append(
+                name,
+                &value[..value.floor_char_boundary(MAX_SHORT_TEXT_BYTES)],
+            );
+        }
+    });
+    alert.headers = stored.as_json().map(str::to_owned);
+}

@@ -1,0 +1,295 @@
+//! Claims a route's due jobs, and checks that each should still be sent.
+
+use super::collapse::Buckets;
+use super::recorder::{Attempt, Recorder};
+use crate::delivery::job::{self, AlertNotice, Delivery, Subject, alert_job_key};
+use crate::delivery::route::{Path, Route};
+use hubbub_notify::{Kind, Notification};
+use hubbub_shared::message::Message;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_store::Error;
+use hubbub_store::repository::queue::{self, ClaimLimits, Job};
+use hubbub_store::repository::{alerts, envelope};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the deliveries of a crashed server stay claimed.
+pub(super) const LEASE_DURATION: Duration = Duration::from_secs(10);
+/// The maximum size of the jobs in one claim. The first job may exceed it.
+const MAX_CLAIM_BYTES: usize = 256 << 10;
+/// The longest that a held job waits before it is checked again, because a silence may be lifted
+/// early.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a page waits for the resolution of the alert's previous occurrence to be sent.
+const MAX_ORDERING_DELAY_MS: i64 = 5_000;
+/// The interval at which such a page is checked.
+const ORDERING_POLL: Duration = Duration::from_millis(100);
+
+/// A job that is ready to be sent.
+pub(super) struct Claimed {
+    pub attempt: Attempt,
+    pub notification: Notification,
+}
+
+/// The result of [`claim`].
+pub(super) struct Claim {
+    pub jobs: Vec<Claimed>,
+    /// Whether the route may have more due jobs.
+    pub has_more: bool,
+}
+
+/// What to do with a claimed job.
+enum Decision {
+    Send,
+    /// Return it to the queue for this long, without counting an attempt.
+    Postpone(Duration),
+    /// Delete it, with the reason if that is an error.
+    Cancel(Option<String>),
+}
+
+/// Claims up to `max_jobs` of a route's jobs, and returns those that should be sent now.
+pub(super) fn claim(
+    recorder: &mut Recorder<'_>,
+    route: &Arc<Route>,
+    max_jobs: usize,
+    buckets: &mut Buckets,
+) -> Result<Claim, Error> {
+    let is_personal = route.person().is_some();
+    if is_personal && !buckets.collapse(recorder.sql, route.id, recorder.now_ms)? {
+        return Ok(Claim {
+            jobs: Vec::new(),
+            has_more: true,
+        });
+    }
+
+    let limits = ClaimLimits {
+        max_jobs,
+        max_bytes: MAX_CLAIM_BYTES,
+        lease_duration: LEASE_DURATION,
+    };
+    let due = queue::claim(recorder.sql, route.id, limits)?;
+    let mut jobs = Vec::new();
+    for job in &due {
+        let (delivery, message) = match envelope::decode::<Delivery>(job) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                recorder.fail(&Attempt::new(route, job, None), &error.message)?;
+                continue;
+            }
+        };
+        let attempt = Attempt::new(route, job, Some(&delivery));
+        if route.definition.is_ended {
+            recorder.fail(&attempt, "the route is disabled")?;
+            continue;
+        }
+
+        match decide(recorder, route, job, &delivery, &message)? {
+            Decision::Postpone(delay) => drop(queue::postpone(recorder.sql, &[job.lease], delay)?),
+            Decision::Cancel(reason) => recorder.cancel(&attempt, reason.as_deref())?,
+            Decision::Send => {
+                if is_personal && job.attempts == 1 {
+                    buckets.charge(&delivery.subject, recorder.now_ms);
+                }
+                let notification = to_notification(recorder, route, job, delivery, message);
+                jobs.push(Claimed {
+                    attempt,
+                    notification,
+                });
+            }
+        }
+    }
+    Ok(Claim {
+        jobs,
+        has_more: !due.is_empty(),
+    })
+}
+
+fn decide(
+    recorder: &mut Recorder<'_>,
+    route: &Route,
+    job: &Job,
+    delivery: &Delivery,
+    message: &Message<'_>,
+) -> Result<Decision, Error> {
+    let (table, channel, now_ms) = (recorder.table, job.channel.as_deref(), recorder.now_ms);
+    let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
+    // Whoever received a page also learns how the alert ended, even after a rotation.
+    let first = match follow_up {
+        Some(_) => Some(route),
+        None => table.get(delivery.via).map(|first| &**first),
+    };
+    let path = match find_path(recorder, first, route, job, delivery, message) {
+        Ok(path) => path,
+        Err(reason) => return Ok(Decision::Cancel(reason)),
+    };
+    if let Some((notice, channel)) = delivery.alert().zip(channel)
+        && let Some(decision) = order_occurrences(recorder, route, job, channel, notice)?
+    {
+        return Ok(decision);
+    }
+    if let Some(notice) = follow_up {
+        return decide_follow_up(recorder, route, notice);
+    }
+
+    let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now_ms));
+    let held_until = silenced_until.max(path.quiet_until(job::priority(&message.headers), now_ms));
+    if let Some(notice) = delivery.alert()
+        && alert_state(recorder, notice)? != AlertState::Open
+    {
+        // The first page is part of the record that a program keeps of the alert. A person gets it
+        // only if it is still timely.
+        let is_wanted = notice.reason == DeliveryReason::Opened
+            && held_until.is_none()
+            && (job.attempts == 1 || !is_private(route));
+        if !is_wanted {
+            return Ok(Decision::Cancel(None));
+        }
+    }
+
+    Ok(held_until.map_or(Decision::Send, |until_ms| {
+        let remaining = Duration::from_millis((until_ms - now_ms).max(1) as u64);
+        Decision::Postpone(remaining.min(RECHECK_INTERVAL))
+    }))
+}
+
+/// Returns an authorized path to `route`: the one through `first`, or else another that would have
+/// sent the same message. The error explains why `first` is not authorized, unless it was deleted.
+fn find_path<'a, 'b: 'a>(
+    recorder: &Recorder<'b>,
+    first: Option<&'a Route>,
+    route: &'a Route,
+    job: &Job,
+    delivery: &Delivery,
+    message: &Message<'_>,
+) -> Result<Path<'a>, Option<String>> {
+    let (channel, access, now_ms) = (job.channel.as_deref(), recorder.access, recorder.now_ms);
+    let path = first.map(|first| Path { first, last: route });
+    let reason = match path.map(|path| path.authorize(channel, access, now_ms).map(|()| path)) {
+        Some(Ok(path)) => return Ok(path),
+        result => result.and_then(Result::err),
+    };
+
+    let is_equivalent = |path: &Path<'_>| {
+        path.last.id == route.id
+            && job::priority(&message.headers) >= path.min_priority()
+            && match delivery.alert() {
+                Some(notice) => path.after_s() == 0 || notice.reason != DeliveryReason::Opened,
+                None => path.takes_ordinary_messages(),
+            }
+    };
+    channel
+        .into_iter()
+        .flat_map(|channel| recorder.table.authorized_paths(channel, access, now_ms))
+        .find(is_equivalent)
+        .ok_or(reason)
+}
+
+/// Keeps the notifications about an alert that has opened again in order, so that a late resolution
+/// does not appear to resolve the new occurrence. Returns `None` if the job is in order.
+fn order_occurrences(
+    recorder: &mut Recorder<'_>,
+    route: &Route,
+    job: &Job,
+    channel: &str,
+    notice: &AlertNotice,
+) -> Result<Option<Decision>, Error> {
+    let latest = alerts::latest(recorder.sql, channel, &notice.key)?;
+    if let Some(latest) = latest.filter(|alert| alert.id != notice.alert)
+        && latest.state() != AlertState::Resolved
+        && alerts::has_reached(recorder.sql, latest.id, route.id)?
+    {
+        return Ok(Some(Decision::Cancel(None)));
+    }
+
+    if notice.reason.is_page()
+        && recorder.now_ms - job.created_ms < MAX_ORDERING_DELAY_MS
+        && let Some(previous) = alerts::previous(recorder.sql, channel, &notice.key, notice.alert)?
+        && let key = alert_job_key(previous, DeliveryReason::Resolved)
+        && queue::get(recorder.sql, route.id, &key)?.is_some()
+    {
+        return Ok(Some(Decision::Postpone(ORDERING_POLL)));
+    }
+    Ok(None)
+}
+
+/// Decides on the notification of an acknowledgment or a resolution. It must not overtake the
+/// earlier notifications about its alert, but neither silences nor quiet hours hold it.
+fn decide_follow_up(
+    recorder: &mut Recorder<'_>,
+    route: &Route,
+    notice: &AlertNotice,
+) -> Result<Decision, Error> {
+    let predecessors: &[_] = if notice.reason == DeliveryReason::Resolved {
+        &[DeliveryReason::Opened, DeliveryReason::Acked]
+    } else if alert_state(recorder, notice)? == AlertState::Open {
+        return Ok(Decision::Cancel(None));
+    } else {
+        &[DeliveryReason::Opened]
+    };
+
+    for reason in predecessors {
+        let key = alert_job_key(notice.alert, *reason);
+        if queue::get(recorder.sql, route.id, &key)?.is_some() {
+            // The job is expedited when its predecessor completes.
+            return Ok(Decision::Postpone(RECHECK_INTERVAL));
+        }
+    }
+    Ok(Decision::Send)
+}
+
+fn alert_state(recorder: &mut Recorder<'_>, notice: &AlertNotice) -> Result<AlertState, Error> {
+    let alert = alerts::get(recorder.sql, notice.alert)?;
+    Ok(alert.map_or(AlertState::Resolved, |alert| alert.state()))
+}
+
+/// Returns `true` if one person reads what a route sends.
+fn is_private(route: &Route) -> bool {
+    route.person().is_some()
+        || route
+            .endpoint
+            .target()
+            .is_some_and(|target| target.is_private())
+}
+
+fn to_notification(
+    recorder: &Recorder<'_>,
+    route: &Route,
+    job: &Job,
+    delivery: Delivery,
+    message: Message<'_>,
+) -> Notification {
+    let kind = match delivery.subject {
+        Subject::Message => Kind::Message,
+        Subject::Mention => Kind::Mention,
+        Subject::Direct => Kind::Direct,
+        Subject::Alert(notice) => {
+            let link_key = recorder.table.link_key.as_ref().filter(|_| {
+                let target = route.endpoint.target();
+                notice.reason.is_page() && target.is_some_and(|target| target.is_private())
+            });
+            Kind::Alert(hubbub_notify::Alert {
+                id: notice.alert as u64,
+                key: notice.key,
+                reason: notice.reason,
+                count: notice.count,
+                by: notice.by,
+                ack_token: link_key.map(|key| key.sign(notice.alert, route.id)),
+            })
+        }
+    };
+    Notification {
+        id: delivery.notification_id,
+        message_id: job
+            .channel
+            .as_ref()
+            .map(|_| delivery.message.id.to_string()),
+        channel: job.channel.clone(),
+        from: delivery.message.from,
+        at_ms: delivery.message.at_ms,
+        hops: job::hops(&message.headers).saturating_add(1),
+        message: message.into_owned(),
+        kind,
+        more: delivery.more,
+    }
+}

@@ -1,0 +1,105 @@
+//! Collapses a flood of ordinary messages to a person into one notification: "and 40 more".
+//!
+//! Each route from a person has two token buckets. Channel traffic has its own, so that it cannot
+//! swallow a direct message or a mention.
+
+use crate::delivery::job::{Delivery, Subject, priority};
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::routes::RouteId;
+use hubbub_store::{Error, Sql};
+
+/// The number of notifications that a bucket allows in a burst.
+const BURST: i64 = 10;
+/// The interval at which a bucket regains one notification.
+const REFILL_MS: i64 = 10_000;
+/// The maximum number of jobs that one transaction examines per route.
+const MAX_JOBS: usize = 256;
+
+/// The token buckets of one route. Each is stored as the time at which it is full again, in
+/// milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Buckets([i64; 2]);
+
+impl Buckets {
+    /// Takes a token for the first attempt of a delivery.
+    pub(super) fn charge(&mut self, subject: &Subject, now_ms: i64) {
+        if let Some(index) = bucket_index(subject) {
+            self.0[index] = self.0[index].max(now_ms) + REFILL_MS;
+        }
+    }
+
+    /// Returns `true` if the buckets are the same as new ones.
+    pub(super) fn are_full(&self, now_ms: i64) -> bool {
+        self.0.iter().all(|full_ms| *full_ms <= now_ms)
+    }
+
+    /// Merges the jobs of a route that exceed the available tokens into one of them, which
+    /// then waits for the next token. Jobs that have already been attempted keep their identity.
+    ///
+    /// Returns `false` if the route may have more jobs to merge, and none should be claimed yet.
+    pub(super) fn collapse(
+        &self,
+        sql: &mut dyn Sql,
+        route: RouteId,
+        now_ms: i64,
+    ) -> Result<bool, Error> {
+        let jobs = queue::list_unattempted(sql, route, MAX_JOBS)?;
+        let mut fresh: [Vec<(&Job, Delivery)>; 2] = Default::default();
+        for job in &jobs {
+            if let Some(delivery) = Delivery::of(job)
+                && let Some(index) = bucket_index(&delivery.subject)
+            {
+                fresh[index].push((job, delivery));
+            }
+        }
+
+        let mut merged = 0;
+        for (full_ms, mut fresh) in self.0.into_iter().zip(fresh) {
+            let missing = ((full_ms - now_ms).max(0) as u64).div_ceil(REFILL_MS as u64);
+            let tokens = (BURST as u64).saturating_sub(missing) as usize;
+            if fresh.len() <= tokens {
+                continue;
+            }
+
+            fresh.sort_by_key(|(job, _)| job.lease.job);
+            let excess = fresh.split_off(tokens.saturating_sub(1));
+            merged += excess.len() - 1;
+            let due_ms = now_ms.max(full_ms - (BURST - 1) * REFILL_MS);
+            merge(sql, route, excess, due_ms)?;
+        }
+        Ok(jobs.len() < MAX_JOBS || merged == 0)
+    }
+}
+
+fn bucket_index(subject: &Subject) -> Option<usize> {
+    match subject {
+        Subject::Message => Some(0),
+        Subject::Mention | Subject::Direct => Some(1),
+        Subject::Alert(_) => None,
+    }
+}
+
+/// Replaces `jobs` with the last of those that have the highest priority. That job counts the
+/// others, and is due at `due_ms`.
+fn merge(
+    sql: &mut dyn Sql,
+    route: RouteId,
+    mut jobs: Vec<(&Job, Delivery)>,
+    due_ms: i64,
+) -> Result<(), Error> {
+    jobs.sort_by_cached_key(|(job, _)| {
+        envelope::decode::<Delivery>(job).map_or(0, |(_, message)| priority(&message.headers))
+    });
+    let Some((newest, mut delivery)) = jobs.pop() else {
+        return Ok(());
+    };
+    delivery.more += jobs.iter().map(|(_, other)| other.more + 1).sum::<u64>();
+    let leases: Vec<_> = jobs.iter().map(|(job, _)| job.lease).collect();
+    queue::ack(sql, &leases)?;
+
+    let (_, message) = envelope::decode::<Delivery>(newest)?;
+    let mut job = delivery.encode(newest.channel.as_deref(), message.item());
+    job.due_ms = Some(due_ms);
+    queue::enqueue(sql, route, &[job.to_row()])
+}

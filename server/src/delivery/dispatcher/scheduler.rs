@@ -1,0 +1,458 @@
+//! Decides which routes to claim jobs for, and which claimed jobs to send. Performs no I/O.
+//!
+//! Each send occupies a thread. The threads are partitioned into [`Pool`]s (bulkheads), so
+//! destinations that hang can exhaust only their own pool.
+
+use hubbub_store::repository::routes::RouteId;
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// A send that takes this long marks its destination as slow.
+const SLOW_SEND: Duration = Duration::from_secs(2);
+/// How long a destination stays slow, so that it cannot regain a responsive thread by alternating
+/// between fast and slow responses.
+const SLOW_PERIOD: Duration = Duration::from_secs(300);
+/// A destination receives concurrent sends only if a job has waited this long. As long as it keeps
+/// up, it therefore receives its jobs in order.
+pub(super) const PARALLEL_AFTER: Duration = Duration::from_millis(100);
+/// A claimed job that has waited this long returns to its queue, because the checks that were made
+/// when it was claimed may be out of date.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The maximum number of claimed jobs that wait for one destination.
+const MAX_PREFETCH: usize = 64;
+/// The maximum number of routes that one transaction claims jobs for.
+const MAX_CLAIMS: usize = 64;
+/// The number of threads by which alerts may exceed each pool.
+const URGENT_RESERVE: usize = 16;
+/// The number of threads of the slow pool that the routes of one non-admin account may occupy.
+const MAX_SLOW_SENDS_PER_OWNER: usize = 2;
+
+/// A share of the sending threads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pool {
+    /// One send to each destination that responds quickly.
+    Responsive,
+    /// Further, concurrent sends to those destinations.
+    Parallel,
+    /// The first send to a destination.
+    Untested,
+    /// Sends to destinations that have recently been slow.
+    Slow,
+}
+
+impl Pool {
+    /// Returns the number of threads. A hanging thread occupies about 0.6 MB.
+    fn size(self, is_urgent: bool) -> usize {
+        let size = match self {
+            Pool::Responsive | Pool::Untested => 96,
+            Pool::Parallel | Pool::Slow => 32,
+        };
+        size + if is_urgent { URGENT_RESERVE } else { 0 }
+    }
+}
+
+/// What is known about a destination before the first send.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Profile {
+    pub max_concurrency: usize,
+    /// Whether the destination has been working, before this server started or on other servers.
+    pub was_working: bool,
+    /// The serial number of the account that owns the route, unless that is an admin.
+    pub limited_owner: Option<u64>,
+}
+
+/// A job that may be sent now. Pass its pool to [`Scheduler::finish`] afterwards.
+pub(super) struct Start<T> {
+    pub pool: Pool,
+    pub job: T,
+}
+
+struct Waiting<T> {
+    job: T,
+    is_urgent: bool,
+    since: Instant,
+}
+
+struct Destination<T> {
+    profile: Profile,
+    /// The claimed jobs. Urgent ones come first.
+    waiting: VecDeque<Waiting<T>>,
+    in_flight: usize,
+    /// The duration of the latest send.
+    latency: Option<Duration>,
+    slow_until: Option<Instant>,
+    paused_until: Option<Instant>,
+    /// Set while the route is in [`Scheduler::due`]. It is `true` if an urgent job is due.
+    due: Option<bool>,
+    last_active: Instant,
+}
+
+impl<T> Destination<T> {
+    /// Returns the pool of the destination's first concurrent send.
+    fn pool(&self, now: Instant) -> Pool {
+        if self.slow_until.is_some_and(|until| now < until) {
+            Pool::Slow
+        } else if self.latency.is_some() || self.profile.was_working {
+            Pool::Responsive
+        } else {
+            Pool::Untested
+        }
+    }
+
+    fn is_paused(&self, now: Instant) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
+    }
+
+    /// Returns how many jobs to claim: about as many as the destination accepts in half of
+    /// [`MAX_WAIT`].
+    fn demand(&self, is_urgent: bool, now: Instant) -> usize {
+        let Some(latency) = self.latency.filter(|_| self.pool(now) != Pool::Slow) else {
+            return usize::from(self.in_flight == 0 && self.waiting.is_empty());
+        };
+
+        let sends = (MAX_WAIT / 2).as_micros() / latency.as_micros().max(1);
+        let prefetch =
+            (sends.min(MAX_PREFETCH as u128) as usize).max(1) * self.profile.max_concurrency;
+        let prefetch = prefetch.min(MAX_PREFETCH);
+        if self.waiting.len() <= prefetch / 2 {
+            prefetch - self.waiting.len()
+        } else {
+            usize::from(is_urgent)
+        }
+    }
+
+    /// Returns the pool for the next job, if the destination may receive it now.
+    fn next_pool(&self, now: Instant) -> Option<Pool> {
+        let next = self.waiting.front().filter(|_| !self.is_paused(now))?;
+        if self.in_flight == 0 {
+            return Some(self.pool(now));
+        }
+        let may_overlap = self.in_flight < self.profile.max_concurrency
+            && self.pool(now) == Pool::Responsive
+            && now - next.since >= PARALLEL_AFTER;
+        may_overlap.then_some(Pool::Parallel)
+    }
+}
+
+/// The state of one server's sends. `T` is a claimed job.
+pub(super) struct Scheduler<T> {
+    destinations: HashMap<RouteId, Destination<T>>,
+    /// The routes that may have due jobs in the database, in round-robin order.
+    due: VecDeque<RouteId>,
+    /// The routes that may have waiting jobs.
+    backlogged: BTreeSet<RouteId>,
+    /// The number of sends in progress, by [`Pool`].
+    in_use: [usize; 4],
+    /// The number of sends in progress in the slow pool, by [`Profile::limited_owner`].
+    slow_sends: HashMap<u64, usize>,
+}
+
+impl<T> Default for Scheduler<T> {
+    fn default() -> Self {
+        Scheduler {
+            destinations: HashMap::new(),
+            due: VecDeque::new(),
+            backlogged: BTreeSet::new(),
+            in_use: [0; 4],
+            slow_sends: HashMap::new(),
+        }
+    }
+}
+
+impl<T> Scheduler<T> {
+    /// Records that a route may have due jobs in the database.
+    pub(super) fn mark_due(
+        &mut self,
+        route: RouteId,
+        profile: Profile,
+        is_urgent: bool,
+        now: Instant,
+    ) {
+        let destination = self.destinations.entry(route).or_insert(Destination {
+            profile,
+            waiting: VecDeque::new(),
+            in_flight: 0,
+            latency: None,
+            slow_until: None,
+            paused_until: None,
+            due: None,
+            last_active: now,
+        });
+        if destination.due.is_none() {
+            self.due.push_back(route);
+        }
+        destination.due = Some(is_urgent || destination.due == Some(true));
+        destination.last_active = now;
+    }
+
+    /// Returns the routes to claim jobs for, each with the number of jobs. They are no longer
+    /// marked as due.
+    pub(super) fn take_claims(&mut self, now: Instant) -> Vec<(RouteId, usize)> {
+        let (mut claims, mut reserved) = (Vec::new(), self.in_use);
+        let mut slow_sends = self.slow_sends.clone();
+        for urgency in [true, false] {
+            self.due.retain(|route| {
+                let Some(destination) = self.destinations.get_mut(route) else {
+                    return false;
+                };
+                if claims.len() == MAX_CLAIMS || destination.due != Some(urgency) {
+                    return true;
+                }
+
+                let (pool, demand) = (destination.pool(now), destination.demand(urgency, now));
+                let needs_thread = destination.in_flight == 0;
+                if demand == 0
+                    || destination.is_paused(now)
+                    || needs_thread && reserved[pool as usize] >= pool.size(urgency)
+                {
+                    return true;
+                }
+                if let (Pool::Slow, Some(owner)) = (pool, destination.profile.limited_owner) {
+                    let sends = slow_sends.entry(owner).or_default();
+                    if *sends >= MAX_SLOW_SENDS_PER_OWNER {
+                        return true;
+                    }
+                    *sends += 1;
+                }
+                reserved[pool as usize] += usize::from(needs_thread);
+                destination.due = None;
+                claims.push((*route, demand));
+                false
+            });
+        }
+        claims
+    }
+
+    /// Adds a claimed job of a route that [`Scheduler::take_claims`] has returned.
+    pub(super) fn push(&mut self, route: RouteId, job: T, is_urgent: bool, now: Instant) {
+        let Some(Destination { waiting, .. }) = self.destinations.get_mut(&route) else {
+            return;
+        };
+        let index = if is_urgent {
+            waiting.partition_point(|other| other.is_urgent)
+        } else {
+            waiting.len()
+        };
+        let job = Waiting {
+            job,
+            is_urgent,
+            since: now,
+        };
+        waiting.insert(index, job);
+        self.backlogged.insert(route);
+    }
+
+    /// Returns `true` if any claimed job may be waiting.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.backlogged.is_empty()
+    }
+
+    /// Removes and returns the jobs to send now.
+    pub(super) fn take_starts(&mut self, now: Instant) -> Vec<Start<T>> {
+        let mut starts = Vec::new();
+        self.backlogged.retain(|&route| {
+            let Some(destination) = self.destinations.get_mut(&route) else {
+                return false;
+            };
+            while let Some(pool) = destination.next_pool(now)
+                && let in_use = &mut self.in_use[pool as usize]
+                && let Some(next) = destination
+                    .waiting
+                    .pop_front_if(|next| *in_use < pool.size(next.is_urgent))
+            {
+                *in_use += 1;
+                destination.in_flight += 1;
+                if let (Pool::Slow, Some(owner)) = (pool, destination.profile.limited_owner) {
+                    *self.slow_sends.entry(owner).or_default() += 1;
+                }
+                starts.push(Start {
+                    pool,
+                    job: next.job,
+                });
+            }
+            !destination.waiting.is_empty()
+        });
+        starts
+    }
+
+    /// Records the end of a send that took `latency`. With `should_pause`, the destination receives
+    /// none of the jobs that are already claimed.
+    pub(super) fn finish(
+        &mut self,
+        route: RouteId,
+        pool: Pool,
+        latency: Duration,
+        should_pause: bool,
+        now: Instant,
+    ) {
+        self.in_use[pool as usize] -= 1;
+        let Some(destination) = self.destinations.get_mut(&route) else {
+            return;
+        };
+        destination.in_flight -= 1;
+        if let (Pool::Slow, Some(owner)) = (pool, destination.profile.limited_owner) {
+            self.slow_sends.entry(owner).and_modify(|sends| *sends -= 1);
+            self.slow_sends.retain(|_, sends| *sends > 0);
+        }
+        destination.latency = Some(latency);
+        destination.last_active = now;
+        if latency >= SLOW_SEND {
+            destination.slow_until = Some(now + SLOW_PERIOD);
+        }
+        if should_pause {
+            destination.paused_until = Some(now + MAX_WAIT);
+        }
+    }
+
+    /// Removes and returns the claimed jobs that must return to their queues: those that have waited
+    /// too long or whose destination is paused, or all of them if `is_stopping`.
+    pub(super) fn take_stale(&mut self, is_stopping: bool, now: Instant) -> Vec<T> {
+        let mut stale = Vec::new();
+        for route in &self.backlogged {
+            let Some(destination) = self.destinations.get_mut(route) else {
+                continue;
+            };
+            let is_old = |job: &Waiting<T>| now - job.since >= MAX_WAIT;
+            // Return all jobs together, so that they stay in order.
+            if is_stopping || destination.is_paused(now) || destination.waiting.iter().any(is_old) {
+                stale.extend(destination.waiting.drain(..).map(|waiting| waiting.job));
+                if destination.due.is_none() {
+                    destination.due = Some(false);
+                    self.due.push_back(*route);
+                }
+            }
+        }
+        stale
+    }
+
+    /// Forgets the destinations that have been idle for an hour.
+    pub(super) fn prune(&mut self, now: Instant) {
+        self.destinations.retain(|_, destination| {
+            destination.in_flight > 0
+                || destination.due.is_some()
+                || now - destination.last_active < Duration::from_secs(3_600)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WEBHOOK: Profile = Profile {
+        max_concurrency: 8,
+        was_working: false,
+        limited_owner: None,
+    };
+    const FAST: Duration = Duration::from_millis(1);
+
+    /// Marks `routes` as due, claims as many jobs as they demand, and starts what can be started.
+    fn run(
+        scheduler: &mut Scheduler<usize>,
+        routes: impl IntoIterator<Item = RouteId>,
+        is_urgent: bool,
+        now: Instant,
+    ) -> Vec<Start<usize>> {
+        for route in routes {
+            scheduler.mark_due(route, WEBHOOK, is_urgent, now);
+        }
+        let mut starts = Vec::new();
+        loop {
+            let claims = scheduler.take_claims(now);
+            if claims.is_empty() {
+                return starts;
+            }
+            for (route, demand) in claims {
+                for job in 0..demand {
+                    scheduler.push(route, job, is_urgent, now);
+                }
+            }
+            starts.extend(scheduler.take_starts(now));
+        }
+    }
+
+    fn responsive_route(scheduler: &mut Scheduler<usize>, route: RouteId, now: Instant) {
+        let start = run(scheduler, [route], false, now).remove(0);
+        scheduler.finish(route, start.pool, FAST, false, now);
+    }
+
+    #[test]
+    fn hanging_destinations_exhaust_only_their_own_pools() {
+        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        responsive_route(&mut scheduler, 0, now);
+
+        let hanging = run(&mut scheduler, 1..1_000, false, now);
+        assert_eq!(hanging.len(), Pool::Untested.size(false));
+        assert_eq!(run(&mut scheduler, [0], false, now).len(), 1);
+        assert_eq!(run(&mut scheduler, [1_000], true, now).len(), 1, "an alert");
+
+        let routes = 1..=hanging.len() as RouteId;
+        for route in routes.clone() {
+            scheduler.finish(route, Pool::Untested, SLOW_SEND, false, now);
+        }
+        let again = run(&mut scheduler, routes, false, now);
+        let slow = again.iter().filter(|start| start.pool == Pool::Slow);
+        assert_eq!(slow.count(), Pool::Slow.size(false));
+    }
+
+    #[test]
+    fn one_account_cannot_occupy_the_slow_pool() {
+        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        let profile = Profile {
+            limited_owner: Some(7),
+            ..WEBHOOK
+        };
+        for route in 0..50 {
+            scheduler.mark_due(route, profile, false, now);
+        }
+        assert_eq!(run(&mut scheduler, [], false, now).len(), 50);
+        for route in 0..50 {
+            scheduler.finish(route, Pool::Untested, SLOW_SEND, false, now);
+        }
+
+        let slow = run(&mut scheduler, 0..50, false, now);
+        assert_eq!(slow.len(), MAX_SLOW_SENDS_PER_OWNER);
+        scheduler.finish(0, Pool::Slow, SLOW_SEND, false, now);
+        assert_eq!(run(&mut scheduler, [], false, now).len(), 1);
+    }
+
+    #[test]
+    fn sends_overlap_only_once_a_destination_falls_behind() {
+        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        responsive_route(&mut scheduler, 0, now);
+
+        assert_eq!(run(&mut scheduler, [0], false, now).len(), 1);
+        let overlapping = scheduler.take_starts(now + PARALLEL_AFTER);
+        let jobs: Vec<_> = overlapping.iter().map(|start| start.job).collect();
+        assert_eq!(jobs, [1, 2, 3, 4, 5, 6, 7]);
+    }
+
+    #[test]
+    fn alert_overtakes_claimed_jobs() {
+        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        responsive_route(&mut scheduler, 0, now);
+        let first = run(&mut scheduler, [0], false, now).remove(0);
+
+        scheduler.mark_due(0, WEBHOOK, true, now);
+        assert_eq!(scheduler.take_claims(now), [(0, 1)]);
+        scheduler.push(0, 999, true, now);
+        scheduler.finish(0, first.pool, FAST, false, now);
+        assert_eq!(scheduler.take_starts(now)[0].job, 999);
+    }
+
+    #[test]
+    fn claimed_jobs_are_returned_when_stale_or_paused() {
+        for (should_pause, wait) in [(true, Duration::ZERO), (false, MAX_WAIT)] {
+            let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+            responsive_route(&mut scheduler, 0, now);
+            let first = run(&mut scheduler, [0], false, now).remove(0);
+            assert!(scheduler.take_stale(false, now).is_empty());
+
+            scheduler.finish(0, first.pool, FAST, should_pause, now);
+            assert_eq!(
+                scheduler.take_stale(false, now + wait).len(),
+                MAX_PREFETCH - 1
+            );
+        }
+    }
+}

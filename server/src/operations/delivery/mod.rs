@@ -1,0 +1,13 @@
+//! Commands for routes, alerts, silences and heartbeat monitors.
+
+pub(crate) mod alerts;
+pub(crate) mod heartbeats;
+pub(crate) mod links;
+pub(crate) mod pings;
+pub(crate) mod route_test;
+pub(crate) mod routes;
+pub(crate) mod silences;
+pub(crate) mod timers;
+
+mod arguments;
+mod lists;

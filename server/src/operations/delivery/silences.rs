@@ -1,0 +1,163 @@
+//! The `silence` and `silences` commands.
+
+use super::alerts::author_name;
+use super::{arguments, lists};
+use crate::engine::Hint;
+use crate::operations::context::{
+    Call, Outcome, Result, reply_done, spawn_then, validate_short_text,
+};
+use hubbub_hub::quota::{Tenant, exceeded};
+use hubbub_shared::names::{Pattern, overlap};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::repository::silences::{self, Silence};
+use hubbub_store::repository::{self, alerts, lock_hub};
+use hubbub_store::{Error, Sql};
+use std::time::Duration;
+
+/// Sets, changes or lifts the silence of a channel or pattern.
+pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let pattern = Pattern::parse(&command.required("channel")?)?;
+    // A sensor that may only publish must not stop the notifications of others.
+    caller.authorize(
+        Permission::Read,
+        SubjectKind::Channel,
+        pattern.as_str(),
+        &server.access,
+    )?;
+    let seconds = if command.required("for")?.eq_ignore_ascii_case("off") {
+        None
+    } else {
+        arguments::seconds(command, "for", Duration::from_secs(1))?
+    };
+
+    let tenant = server.tenant_of(caller);
+    let template = Silence {
+        pattern: pattern.to_string(),
+        tenant: tenant.to_string(),
+        author: author_name(caller),
+        reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
+        since_ms: 0,
+        until_ms: 0,
+    };
+    let name = template.pattern.clone();
+    let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
+    let write = engine.store.transact(move |sql| {
+        lock_hub(sql)?;
+        let result = match seconds {
+            Some(seconds) => set(sql, &template, seconds, tenant)?.map(Some),
+            None => lift(sql, &pattern)?.map(|()| None),
+        };
+        if result.is_ok() {
+            // The silence may now end earlier than the timers of its alerts expect.
+            alerts::expedite_timers(sql, std::slice::from_ref(&pattern))?;
+        }
+        Ok(result)
+    });
+
+    let committed = async move {
+        let silence = write.await??;
+        cache.propagate(&engine).await;
+        engine
+            .hints
+            .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
+        Ok(silence)
+    };
+    spawn_then(
+        call.into_context(),
+        committed,
+        move |_, silence: Result<_>| {
+            let Some(silence) = silence? else {
+                return reply_done(format!("lifted the silence of {name}"));
+            };
+            Ok(Outcome::Reply(Reply::Silences(SilencesReply {
+                silences: vec![describe(&silence)],
+                truncated: false,
+            })))
+        },
+    )
+}
+
+/// Lists the silences that cover a channel which the caller may read.
+pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
+    let (access, login) = (&call.server.access, call.caller.login.as_deref());
+    let table = call.server.routes.table();
+    let mut silences: Vec<_> = table
+        .silences(call.turn.now.unix_ms)
+        .filter(|(pattern, _)| access.may_read_some_channels(login, pattern.as_str()))
+        .filter(|(pattern, _)| {
+            pattern.has_wildcards() || access.can_see(login, SubjectKind::Channel, pattern.as_str())
+        })
+        .map(|(_, silence)| describe(silence))
+        .collect();
+
+    let truncated = lists::truncate(&mut silences, lists::max_bytes(call.caller)?);
+    Ok(Outcome::Reply(Reply::Silences(SilencesReply {
+        silences,
+        truncated,
+    })))
+}
+
+fn set(
+    sql: &mut dyn Sql,
+    template: &Silence,
+    seconds: u64,
+    tenant: Tenant,
+) -> std::result::Result<Result<Silence>, Error> {
+    let mut others = silences::current(sql)?;
+    others.retain(|other| other.pattern != template.pattern);
+    let own = others
+        .iter()
+        .filter(|other| other.tenant == template.tenant)
+        .count();
+    if others.len() >= MAX_SILENCES
+        || tenant.is_limited() && own >= MAX_SILENCES_PER_TENANT
+        || !tenant.may_hold(own + 1, others.len(), MAX_SILENCES)
+    {
+        return Ok(Err(exceeded("silences")));
+    }
+
+    let now_ms = repository::now_ms(sql)?;
+    let silence = Silence {
+        since_ms: now_ms,
+        until_ms: now_ms + seconds as i64 * 1000,
+        ..template.clone()
+    };
+    silences::put(sql, &silence)?;
+    Ok(Ok(silence))
+}
+
+fn lift(sql: &mut dyn Sql, pattern: &Pattern) -> std::result::Result<Result<()>, Error> {
+    if silences::delete(sql, pattern.as_str())? {
+        return Ok(Ok(()));
+    }
+
+    let is_covering = |other: &Silence| overlap(&other.pattern, pattern.as_str()) == Some(true);
+    let message = match silences::current(sql)?.into_iter().find(is_covering) {
+        Some(other) => format!(
+            "{pattern} has no silence of its own; lift that of {}",
+            other.pattern
+        ),
+        None => format!("{pattern} is not silenced; the silences command lists what is"),
+    };
+    Ok(Err(ProtocolError::bad_argument(message)))
+}
+
+fn describe(silence: &Silence) -> SilenceInfo {
+    SilenceInfo {
+        channel: silence.pattern.clone(),
+        by: silence.author.clone(),
+        reason: silence.reason.clone(),
+        since: lists::time(silence.since_ms),
+        until: lists::time(silence.until_ms),
+    }
+}

@@ -1,0 +1,97 @@
+//! Recognizes the endpoints for senders that may be unable to set an `Authorization` header:
+//! inbound webhooks, heartbeat pings and acknowledgment links.
+//!
+//! They are recognized before the login, because their credential can be part of the path or body.
+
+use super::request::Request;
+
+/// The prefix of a heartbeat monitor's own key.
+const PING_KEY_PREFIX: &str = "hb_";
+
+/// The format of an inbound webhook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WebhookFormat {
+    Alertmanager,
+    Grafana,
+    PagerDuty,
+    Slack,
+}
+
+/// The credential in a ping URL.
+#[derive(Clone, Copy)]
+pub(super) enum PingCredential<'r> {
+    /// The monitor's own key, which permits nothing but pings.
+    Key(&'r str),
+    /// A token with which the request logs in.
+    Token(&'r str),
+}
+
+/// An endpoint with the parameters from its path.
+#[derive(Clone, Copy)]
+pub(super) enum Endpoint<'r> {
+    /// `/v1/FORMAT/CHANNEL`.
+    Webhook {
+        format: WebhookFormat,
+        channel: &'r str,
+        token: Option<&'r str>,
+    },
+    /// `/v1/ping/TOKEN/CHANNEL[/SIGNAL]`.
+    Ping {
+        credential: PingCredential<'r>,
+        channel: &'r str,
+        signal: Option<&'r str>,
+    },
+    /// `/v1/ack/TOKEN`.
+    Ack { token: &'r str },
+}
+
+impl<'r> Endpoint<'r> {
+    /// Returns the endpoint that a request addresses, or `None` for any other request.
+    pub(super) fn parse(request: &'r Request<'_>) -> Option<Endpoint<'r>> {
+        let (prefix, rest) = request.path.split_first()?;
+        if prefix != "v1" || rest.len() < 2 || !matches!(request.method, "GET" | "POST" | "PUT") {
+            return None;
+        }
+
+        let webhook = |format, channel, token| Endpoint::Webhook {
+            format,
+            channel,
+            token,
+        };
+        let path: Vec<&str> = rest.iter().map(|segment| &**segment).collect();
+        Some(match path[..] {
+            ["alertmanager", channel] => webhook(WebhookFormat::Alertmanager, channel, None),
+            ["grafana", channel] => webhook(WebhookFormat::Grafana, channel, None),
+            // Some senders accept only a base URL, to which they append PagerDuty's path.
+            ["pagerduty", channel] | ["pagerduty", channel, "v2", "enqueue"] => {
+                webhook(WebhookFormat::PagerDuty, channel, None)
+            }
+            ["slack", channel] => webhook(WebhookFormat::Slack, channel, None),
+            ["slack", channel, token] => webhook(WebhookFormat::Slack, channel, Some(token)),
+            ["ping", secret, channel] | ["ping", secret, channel, _] => Endpoint::Ping {
+                credential: if secret.starts_with(PING_KEY_PREFIX) {
+                    PingCredential::Key(secret)
+                } else {
+                    PingCredential::Token(secret)
+                },
+                channel,
+                signal: path.get(3).copied(),
+            },
+            ["ack", token] => Endpoint::Ack { token },
+            _ => return None,
+        })
+    }
+
+    /// Returns `true` if the URL is a capability: it contains a secret that the handler verifies,
+    /// and the permissions of the connection play no part.
+    pub(super) fn is_capability_url(self) -> bool {
+        matches!(
+            self,
+            Endpoint::Ack { .. }
+                | Endpoint::Ping {
+                    credential: PingCredential::Key(_),
+                    ..
+                }
+        )
+    }
+}

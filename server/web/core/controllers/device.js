@@ -1,0 +1,213 @@
+// Registers this browser as a device: a Web Push route from the user's account.
+
+/** @import { Connection } from "../connection.js" */
+/** @import { Obstacle } from "../push.js" */
+/** @import { Store } from "../store.js" */
+/** @import { DeliveryController } from "./delivery.js" */
+/** @import { NavigationController } from "./navigation.js" */
+/** @import { SessionController } from "./session.js" */
+
+import { errorMessage } from "../../lib/format.js";
+import { DISCONNECTED, hasCode } from "../connection.js";
+import * as push from "../push.js";
+import { loadDevice, onDeviceSaved, saveDevice } from "../storage.js";
+
+/**
+ * @typedef {object} DeviceState
+ * @property {number | null} routeId This device's route, if the current account has enabled it.
+ * @property {Obstacle | null} obstacle
+ * @property {boolean} isBusy Whether an action of the user is in progress.
+ * @property {{ text: string, isError: boolean } | null} status The outcome of the last action.
+ */
+/**
+ * @typedef {object} Controllers
+ * @property {SessionController} session
+ * @property {NavigationController} navigation
+ * @property {DeliveryController} delivery
+ */
+
+const REMOVED = "This device was removed from your routes, so it is no longer notified.";
+
+export class DeviceController {
+  #store;
+  #connection;
+  #controllers;
+  /** Runs changes one at a time, so that a renewal cannot undo turning the device off. */
+  #queue = Promise.resolve();
+
+  /**
+   * @param {Store} store
+   * @param {Connection} connection
+   * @param {Controllers} controllers
+   */
+  constructor(store, connection, controllers) {
+    this.#store = store;
+    this.#connection = connection;
+    this.#controllers = controllers;
+  }
+
+  /** Installs the service worker, and listens to it and to other tabs. */
+  start() {
+    this.#updateState();
+    // The user may have changed the permission in the browser's settings.
+    addEventListener("focus", () => this.#updateState());
+    onDeviceSaved(() => {
+      // Otherwise, this tab's next save would discard the login that the other tab has stored.
+      if (this.#saved) this.#controllers.session.stayLoggedIn();
+      this.#updateState();
+    });
+    this.#store.on("routesLoaded", (routes) => {
+      const { routeId } = this.#store.state.device;
+      if (routeId && !routes.some(({ id }) => id === routeId)) this.renew();
+    });
+
+    if (!("serviceWorker" in navigator)) return;
+    // `enable` tries again and reports the error.
+    push.registerWorker().catch(() => {});
+    navigator.serviceWorker.onmessage = ({ data }) => {
+      if (data.type === "subscriptionChanged") this.renew();
+      else if (data.type === "navigate") this.#controllers.navigation.navigate(data.url);
+    };
+  }
+
+  /** Asks for the permission and registers the device. Browsers require a click for this. */
+  enable() {
+    const permission = Notification.requestPermission();
+    return this.#runAction("Not turned on", async () => {
+      if ((await permission) === "denied") return;
+      if ((await permission) !== "granted") throw new Error("you did not allow notifications");
+      // A subscription that another account has left behind must not serve both accounts.
+      if (loadDevice() && !this.#saved) await this.#forget();
+      await this.#register();
+      // A notification opens a new tab, which cannot read this tab's token.
+      this.#controllers.session.stayLoggedIn();
+    });
+  }
+
+  /** Deletes the route and ends the subscription. Either is enough to stop the notifications. */
+  disable() {
+    return this.#runAction("Not turned off", async () => {
+      await this.#deleteRoute(this.#saved?.routeId);
+      await this.#forget();
+    });
+  }
+
+  sendTest() {
+    return this.#runAction("The test failed", async () => {
+      const [result] = await this.#controllers.delivery.testRoute(this.#saved?.routeId ?? 0);
+      if (!result?.accepted) throw new Error(result?.response ?? "the device has no route");
+      return "The push service accepted the test. It should appear in a moment.";
+    });
+  }
+
+  /**
+   * Registers an enabled device again, because its subscription, the hub's key or the user's token
+   * may have changed. A device whose route was deleted is turned off instead.
+   * @param {{ mayRecreate?: boolean }} options Set `mayRecreate` if the route may have been deleted
+   *   with the token that this session has just replaced.
+   */
+  renew({ mayRecreate = false } = {}) {
+    this.#updateState();
+    return this.#enqueue(async () => {
+      const saved = this.#saved;
+      if (!saved) return;
+      if (push.findObstacle() || Notification.permission !== "granted") {
+        await this.#deleteRoute(saved.routeId);
+        await this.#forget();
+        return;
+      }
+
+      const { routes, truncated } = await this.#connection.request("routes");
+      const route = routes.find(({ id }) => id === saved.routeId);
+      // If the browser has replaced the subscription, the hub may have dropped the old one.
+      const isSameSubscription = (await push.currentSubscription())?.endpoint === saved.endpoint;
+      if (!route && isSameSubscription && !mayRecreate) {
+        if (truncated) return;
+        await this.#forget();
+        this.#store.state.device.status = { text: REMOVED, isError: false };
+        return;
+      }
+
+      if (route?.state === "ended" && isSameSubscription) await push.unsubscribe();
+      await this.#register();
+    }, "Could not renew this device's registration");
+  }
+
+  /** The saved registration, unless it belongs to another account. */
+  get #saved() {
+    const saved = loadDevice();
+    return saved && saved.account === this.#store.state.user.account ? saved : null;
+  }
+
+  async #register() {
+    const { request } = this.#connection;
+    const { account = "" } = this.#store.state.user;
+    const subscription = await push.subscribe((await request("pushkey")).key);
+    const { route } = await request("route", {
+      action: "add",
+      source: `person:${account}`,
+      target: push.deviceTarget(subscription.toJSON(), location.origin, push.deviceName(navigator)),
+    });
+
+    const previousId = this.#saved?.routeId;
+    saveDevice({ account, routeId: route.id, endpoint: subscription.endpoint });
+    if (previousId === route.id) return;
+    await this.#deleteRoute(previousId);
+    this.#controllers.delivery.refresh();
+  }
+
+  /**
+   * Ignores errors, because the hub also ends a route once its subscription has ended.
+   * @param {number | undefined} id
+   */
+  async #deleteRoute(id) {
+    if (id) await this.#controllers.delivery.deleteRoute(id).catch(() => {});
+  }
+
+  async #forget() {
+    saveDevice(null);
+    await push.unsubscribe();
+  }
+
+  /**
+   * Runs an action of the user and displays its outcome.
+   * @param {string} errorPrefix
+   * @param {() => Promise<string | undefined> | Promise<void>} action Resolves to a status text.
+   */
+  async #runAction(errorPrefix, action) {
+    const { device } = this.#store.state;
+    device.isBusy = true;
+    device.status = null;
+    this.#store.notify();
+    await this.#enqueue(async () => {
+      const text = await action();
+      device.status = text ? { text, isError: false } : null;
+    }, errorPrefix);
+    device.isBusy = false;
+    this.#store.notify();
+  }
+
+  /**
+   * @param {() => Promise<void>} change
+   * @param {string} errorPrefix
+   */
+  #enqueue(change, errorPrefix) {
+    const { device } = this.#store.state;
+    this.#queue = this.#queue
+      .then(change)
+      .catch((error) => {
+        // The next connection repeats a renewal.
+        if (hasCode(error, DISCONNECTED) && !device.isBusy) return;
+        device.status = { text: `${errorPrefix}: ${errorMessage(error)}`, isError: true };
+      })
+      .then(() => this.#updateState());
+    return this.#queue;
+  }
+
+  #updateState() {
+    const { device } = this.#store.state;
+    device.routeId = this.#saved?.routeId ?? null;
+    device.obstacle = push.findObstacle();
+    this.#store.notify();
+  }
+}

@@ -1,0 +1,181 @@
+// The service worker: shows push notifications, handles their clicks, and serves an offline page.
+//
+// It caches nothing and has no credentials. It is a classic script without imports, because older
+// browsers with Web Push do not support module workers.
+
+/** @typedef {NotificationOptions & Record<string, unknown>} Options */
+
+const worker = /** @type {ServiceWorkerGlobalScope} */ (/** @type {unknown} */ (self));
+
+const IMAGES = { icon: "/static/icons/192.png", badge: "/static/icons/badge.png" };
+const ACK_ACTION = { action: "ack", title: "Acknowledge" };
+const ACK_TIMEOUT_MS = 15_000;
+/** Matches the paths of the web client: the root, or one channel name. */
+const CLIENT_PATH = /^\/[^/]*$/;
+
+const OFFLINE_PAGE = `<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="color-scheme" content="light dark">
+<meta http-equiv="refresh" content="10">
+<title>Offline · Hubbub</title>
+<body style="max-width: 26rem; margin: 25vh auto 0; padding: 0 1.5rem; font: 1rem/1.5 system-ui">
+<h1>The hub is unreachable</h1>
+<p>Check your connection. This page tries again every 10 seconds.</p>
+</html>`;
+
+/** @param {unknown} value */
+const stringOrEmpty = (value) => (typeof value === "string" ? value : "");
+
+/**
+ * Parses a URL. Returns `null` unless it belongs to the hub.
+ * @param {unknown} value
+ */
+function hubUrl(value) {
+  const { origin } = worker.location;
+  try {
+    const url = new URL(stringOrEmpty(value), origin);
+    return value && url.origin === origin ? url : null;
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Returns the notification in a declarative push message, or an empty object if it is malformed.
+ * @param {PushMessageData | null} data
+ */
+function parsePush(data) {
+  try {
+    return data?.json().notification ?? {};
+  } catch {
+    return {};
+  }
+}
+
+/**
+ * Shows a notification for every push, even a malformed one. Browsers end a subscription whose
+ * pushes show nothing.
+ * @param {PushMessageData | null} pushData
+ */
+async function showPush(pushData) {
+  const { title, body, navigate, tag, silent, timestamp, requireInteraction, renotify, data } =
+    parsePush(pushData);
+  const ackUrl = hubUrl(data?.ack_url);
+  const canAck = ackUrl?.pathname.startsWith("/v1/ack/");
+
+  /** @type {Options} */
+  const options = {
+    ...IMAGES,
+    body: stringOrEmpty(body) || (title ? "" : "You have a new notification."),
+    tag: stringOrEmpty(tag),
+    silent: silent === true ? true : null,
+    timestamp: Number.isFinite(timestamp) ? timestamp : Date.now(),
+    requireInteraction: requireInteraction === true,
+    // `showNotification` rejects `renotify` without a tag.
+    renotify: renotify === true && stringOrEmpty(tag) !== "",
+    actions: canAck ? [ACK_ACTION] : [],
+    data: { url: hubUrl(navigate)?.href, ackUrl: canAck ? ackUrl?.href : undefined },
+  };
+  const heading = stringOrEmpty(title) || "Hubbub";
+  await worker.registration
+    .showNotification(heading, options)
+    .catch(() => worker.registration.showNotification(heading, { body: options.body }));
+}
+
+/**
+ * Acknowledges an alert. If that fails, shows the notification again with the reason.
+ * @param {Notification} notification
+ */
+async function acknowledge({ title, tag, data }) {
+  const response = await fetch(data.ackUrl, {
+    method: "POST",
+    credentials: "omit",
+    redirect: "error",
+    signal: AbortSignal.timeout(ACK_TIMEOUT_MS),
+  }).catch(() => null);
+  if (response?.ok) return;
+
+  const reason = response ? `responded with status ${response.status}` : "is unreachable";
+  /** @type {Options} */
+  const options = {
+    ...IMAGES,
+    body: `Not acknowledged: the hub ${reason}.`,
+    tag,
+    requireInteraction: true,
+    actions: [ACK_ACTION],
+    data,
+  };
+  await worker.registration.showNotification(title, options);
+}
+
+const openWindows = () => worker.clients.matchAll({ type: "window", includeUncontrolled: true });
+
+/** @param {string} url */
+const isClientUrl = (url) => CLIENT_PATH.test(new URL(url).pathname);
+
+/**
+ * Shows a URL of the hub, in an open window if possible.
+ * @param {string} url
+ */
+async function openUrl(url) {
+  const windows = await openWindows();
+  const existing =
+    windows.find((client) => client.url === url) ??
+    windows.find((client) => isClientUrl(url) && isClientUrl(client.url));
+  const focused = await existing?.focus().catch(() => null);
+  // The page navigates by itself, because a reload would close its connection.
+  if (focused) focused.postMessage({ type: "navigate", url });
+  else await worker.clients.openWindow(url);
+}
+
+/** Has a page register the device again. Only pages have the credentials for that. */
+async function requestRegistration() {
+  const page = (await openWindows()).find((client) => isClientUrl(client.url));
+  if (page) {
+    page.postMessage({ type: "subscriptionChanged" });
+    return;
+  }
+
+  // This fails if the subscription ended because the user revoked the permission.
+  await worker.registration
+    .showNotification("Notifications are paused", {
+      ...IMAGES,
+      body: "The browser has ended this device's subscription. Open Hubbub to renew it.",
+      tag: "subscription",
+      requireInteraction: true,
+    })
+    .catch(() => {});
+}
+
+const offlineResponse = () =>
+  new Response(OFFLINE_PAGE, {
+    status: 503,
+    headers: {
+      "Content-Type": "text/html; charset=utf-8",
+      "Content-Security-Policy": "default-src 'none'; style-src 'unsafe-inline'",
+    },
+  });
+
+worker.addEventListener("install", () => worker.skipWaiting());
+worker.addEventListener("push", (event) => event.waitUntil(showPush(event.data)));
+worker.addEventListener("pushsubscriptionchange", (event) =>
+  event.waitUntil(requestRegistration()),
+);
+
+worker.addEventListener("notificationclick", (event) => {
+  const { notification, action } = event;
+  notification.close();
+  const url = notification.data?.url ?? `${worker.location.origin}/`;
+  event.waitUntil(action === ACK_ACTION.action ? acknowledge(notification) : openUrl(url));
+});
+
+worker.addEventListener("fetch", (event) => {
+  // Forwarding a request can change its `Sec-Fetch-*` headers, by which the hub detects cross-site
+  // requests. Only the client's own page, which has no side effects, is therefore forwarded.
+  const { request } = event;
+  if (request.mode === "navigate" && request.method === "GET" && isClientUrl(request.url)) {
+    event.respondWith(fetch(request).catch(offlineResponse));
+  }
+});

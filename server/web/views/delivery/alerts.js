@@ -1,0 +1,231 @@
+// The list of alerts and silences, and the page of one alert with its timeline.
+
+/** @import { Actions, ViewContext } from "../../core/app.js" */
+/** @import { AlertInfo, SilenceInfo } from "../../core/protocol.js" */
+/** @import { DeepReadonly } from "../../lib/types.js" */
+/** @import { Field } from "../dashboard/edit-form.js" */
+/** @import { Step } from "./descriptions.js" */
+/** @import { Page } from "./parts.js" */
+/** @import { RecordAction, RecordData } from "./record-list.js" */
+
+import { alertUrl } from "../../core/names.js";
+import { el, icon, linkButton, morph } from "../../lib/dom.js";
+import { formatDate, formatDateTime, formatExactTime, pluralize } from "../../lib/format.js";
+import { MAX_PAYLOAD_LENGTH } from "../../lib/sanitize.js";
+import { singleLine, truncate } from "../../lib/text.js";
+import { openEditForm } from "../dashboard/edit-form.js";
+import { DeviceControl } from "../device-control.js";
+import { PRIORITY_ICONS } from "../messages/message.js";
+import { ALERT_BADGES, timelineOf } from "./descriptions.js";
+import {
+  channelLink,
+  renderBadge,
+  renderEmpty,
+  renderFacts,
+  renderSection,
+  timedFact,
+} from "./parts.js";
+import { RecordList } from "./record-list.js";
+
+/** @typedef {DeepReadonly<AlertInfo>} Alert */
+
+const MAX_PREVIEW_LENGTH = 200;
+const ACK_DURATIONS = { "30m": "30 min", "2h": "2 h", "8h": "8 h", "1d": "1 day" };
+
+/** @type {Field[]} */
+const SILENCE_FIELDS = [
+  { name: "channel", label: "Channel or pattern", isRequired: true, placeholder: "ops.db.>" },
+  { name: "for", label: "Duration", isRequired: true, placeholder: "2h" },
+  { name: "reason", label: "Reason", placeholder: "Optional" },
+];
+
+/**
+ * @param {Alert} alert
+ * @param {Actions["delivery"]} delivery
+ * @returns {RecordAction[]}
+ */
+function actionsFor(alert, delivery) {
+  const resolve = { label: "Resolve", run: () => delivery.resolve(alert) };
+  if (alert.state !== "open") return alert.state === "acked" ? [resolve] : [];
+
+  const answers = Object.entries(ACK_DURATIONS).map(([duration, label]) => ({
+    label,
+    run: () => delivery.acknowledge(alert, duration),
+  }));
+  return [
+    { label: "Acknowledge", style: "primary", run: () => delivery.acknowledge(alert) },
+    { label: "Snooze…", prompt: { question: "Acknowledge, and reopen after", answers } },
+    resolve,
+  ];
+}
+
+/** @param {Alert} alert */
+function factsOf(alert) {
+  const { state, count, acked_until, resolved_at, silenced_until } = alert;
+  const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
+  return [
+    channelLink(alert.channel),
+    timedFact("Opened", alert.opened_at),
+    count > 1 && `Reported ${pluralize(count, "time")}`,
+    state === "acked" && `Acknowledged by ${alert.acked_by}${until}`,
+    resolved_at && timedFact("Resolved", resolved_at, ` by ${alert.resolved_by}`),
+    !resolved_at && silenced_until && `Silenced until ${formatDateTime(silenced_until)}`,
+  ];
+}
+
+/**
+ * @param {Alert} alert
+ * @param {Actions["delivery"]} delivery
+ * @param {{ isExpanded: boolean }} options
+ * @returns {RecordData}
+ */
+function alertRecord(alert, delivery, { isExpanded }) {
+  const { id, key, state, title, text } = alert;
+  const priority = state !== "resolved" && PRIORITY_ICONS.get(alert.priority);
+  const heading = singleLine(title || text || key, MAX_PREVIEW_LENGTH);
+  const body = isExpanded
+    ? truncate(text, MAX_PAYLOAD_LENGTH)
+    : singleLine(text, MAX_PREVIEW_LENGTH);
+  const content = [
+    el(
+      "p",
+      { class: "title" },
+      isExpanded ? heading : el("a", { href: alertUrl(id) }, heading),
+      priority && icon(priority.name, priority.label, priority.name),
+    ),
+    body && body !== heading && el("p", { class: "text" }, body),
+    renderFacts(...factsOf(alert), isExpanded && `Key ${key}`),
+  ];
+  return {
+    key: String(id),
+    badge: ALERT_BADGES[state],
+    content,
+    actions: actionsFor(alert, delivery),
+  };
+}
+
+/**
+ * @param {Readonly<SilenceInfo>} silence
+ * @param {Actions["delivery"]} delivery
+ * @returns {RecordData}
+ */
+const silenceRecord = ({ channel, by, reason, since, until }, delivery) => ({
+  key: channel,
+  badge: { label: "Silenced", tone: "neutral" },
+  content: [
+    el("p", { class: "title" }, channelLink(channel)),
+    reason && el("p", { class: "text" }, singleLine(reason, MAX_PREVIEW_LENGTH)),
+    renderFacts(timedFact("Ends", until), timedFact("Set", since, ` by ${by}`)),
+  ],
+  actions: [{ label: "Lift", run: () => delivery.liftSilence(channel) }],
+});
+
+/**
+ * @param {ViewContext} context
+ * @returns {Page}
+ */
+export function alertListPage(context) {
+  const { state, actions } = context;
+  const { delivery } = actions;
+  const device = new DeviceControl(context);
+  const filter = el("nav", { class: "tabs", "aria-label": "Filter" });
+  const alerts = new RecordList();
+  const silences = new RecordList();
+  const formContainer = el("div");
+  const addSilence = () =>
+    openEditForm(formContainer, {
+      fields: SILENCE_FIELDS,
+      submit: (values) => delivery.addSilence(values),
+    });
+
+  function update() {
+    const { showsResolved } = state.alertsView;
+    morph(filter, [
+      el("a", { href: "/?alerts", "aria-current": !showsResolved && "true" }, "Unresolved"),
+      el("a", { href: "/?alerts&resolved", "aria-current": showsResolved && "true" }, "Resolved"),
+    ]);
+
+    const listing = showsResolved ? state.delivery.resolved : state.delivery.unresolved;
+    const items = listing.items.toSorted(
+      (a, b) => Number(b.state === "open") - Number(a.state === "open"),
+    );
+    const emptyContent = showsResolved
+      ? ["No alerts have been resolved recently."]
+      : renderEmpty(
+          "All clear",
+          "An alert is a message that stays open until somebody resolves it. To open one, run:",
+          "hubbub alert ops 'disk full' --key db1",
+        );
+    alerts.update(
+      { ...listing, items },
+      (alert) => alertRecord(alert, delivery, { isExpanded: false }),
+      emptyContent,
+    );
+    silences.update(state.delivery.silences, (silence) => silenceRecord(silence, delivery), [
+      "None. A silence pauses the routes of a channel, for example during maintenance.",
+    ]);
+    device.render();
+  }
+
+  const elements = [
+    renderSection("Alerts", null, filter, alerts.element),
+    renderSection("Silences", linkButton("New", addSilence), formContainer, silences.element),
+    renderSection("This device", null, device.element),
+  ];
+  return { elements, update };
+}
+
+/**
+ * @param {Step} step
+ * @param {Step | undefined} previous
+ */
+function renderStep({ at, text, badge, detail, error }, previous) {
+  const date = formatDate(at);
+  const isNewDay = date !== formatDate(previous?.at ?? Date.now());
+  return el(
+    "li",
+    {},
+    el("time", { datetime: at, title: formatDateTime(at) }, formatExactTime(at)),
+    el(
+      "div",
+      {},
+      el("p", { class: !badge && "title" }, text),
+      renderFacts(badge && renderBadge(badge), isNewDay && date, detail),
+      error && el("p", { class: "error" }, singleLine(error)),
+    ),
+  );
+}
+
+/**
+ * @param {ViewContext} context
+ * @returns {Page}
+ */
+export function alertPage({ state, actions: { delivery } }) {
+  const summary = new RecordList();
+  const steps = el("ol", { class: "timeline" });
+  const note = el("p", { class: "note" });
+  const timeline = renderSection("Timeline", null, steps, note);
+
+  function update() {
+    const { selected } = state.delivery;
+    summary.update(selected, (alert) => alertRecord(alert, delivery, { isExpanded: true }), [
+      "There is no such alert. It may have been deleted, or you may not have access to it.",
+    ]);
+
+    const [alert] = selected.items;
+    timeline.hidden = !alert;
+    if (!alert) return;
+    morph(
+      steps,
+      timelineOf(alert).map((step, index, all) => renderStep(step, all[index - 1])),
+    );
+    const text = alert.deliveries?.length
+      ? "A service can accept a notification that nobody sees. Only an acknowledgment shows that " +
+        "somebody did."
+      : "No route has sent a notification about this alert.";
+    morph(note, [new Text(text)]);
+  }
+
+  const back = el("nav", { class: "tabs" }, el("a", { href: "/?alerts" }, "All alerts"));
+  return { elements: [renderSection("Alert", null, back, summary.element), timeline], update };
+}

@@ -1,0 +1,78 @@
+// The elements that the pages for alerts, monitors and routes have in common.
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { Badge } from "./descriptions.js" */
+
+import { channelKey, urlOf } from "../../core/names.js";
+import { el, linkButton } from "../../lib/dom.js";
+import { formatDateTime, formatRelative } from "../../lib/format.js";
+
+/** @typedef {{ elements: HTMLElement[], update: () => void }} Page */
+
+/** @param {Badge} badge */
+export const renderBadge = ({ label, tone }) => el("span", { class: `badge ${tone}` }, label);
+
+/** @param {string} channel A channel or pattern. */
+export const channelLink = (channel) => el("a", { href: urlOf(channelKey(channel)) }, channel);
+
+/**
+ * Renders a fact such as "Opened 3 min ago", with the exact time as its tooltip.
+ * @param {string} prefix
+ * @param {string} timestamp
+ */
+export const timedFact = (prefix, timestamp, suffix = "") =>
+  el(
+    "span",
+    {},
+    `${prefix} `,
+    el(
+      "time",
+      { datetime: timestamp, title: formatDateTime(timestamp) },
+      formatRelative(timestamp),
+    ),
+    suffix,
+  );
+
+/**
+ * Renders short facts on one line, which wraps between them.
+ * @param {...Child} facts
+ */
+export const renderFacts = (...facts) =>
+  el("p", { class: "facts" }, ...facts.map((fact) => fact && el("span", {}, fact)));
+
+/**
+ * Renders a value with a button that copies it. The clipboard requires a secure context.
+ * @param {string} value
+ */
+export function renderCopyable(value) {
+  const button = linkButton("Copy", async () => {
+    await navigator.clipboard.writeText(value);
+    button.textContent = "Copied";
+  });
+  return el("p", { class: "copyable" }, el("code", {}, value), isSecureContext && button);
+}
+
+/**
+ * @param {string} title
+ * @param {Child} control Displayed with the title.
+ * @param {...Child} content
+ */
+export const renderSection = (title, control, ...content) =>
+  el(
+    "section",
+    { class: "dashboard-section", "aria-label": title },
+    el("h2", {}, title, control),
+    el("div", {}, ...content),
+  );
+
+/**
+ * Renders the content of an empty list.
+ * @param {string} title
+ * @param {string} explanation
+ * @param {string} [example] A shell command.
+ */
+export const renderEmpty = (title, explanation, example) => [
+  el("p", { class: "title" }, title),
+  el("p", {}, explanation),
+  example && el("p", {}, el("code", {}, example)),
+];

@@ -1,0 +1,129 @@
+// The control that turns push notifications for this device on and off.
+
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { Obstacle } from "../core/push.js" */
+/** @import { Child } from "../lib/dom.js" */
+
+import { $$, el, linkButton, toNodes } from "../lib/dom.js";
+import { formatRelative } from "../lib/format.js";
+
+/** @type {Record<Obstacle, string>} */
+const OBSTACLES = {
+  insecure:
+    "Browsers allow push notifications only over HTTPS. Open the hub at an https:// address.",
+  homeScreen:
+    "On an iPhone or iPad, push notifications need iOS 16.4 and an app on the Home Screen. Tap " +
+    "Share, then Add to Home Screen, and open Hubbub from there.",
+  unsupported: "This browser does not support push notifications, or not in a private window.",
+  denied:
+    "The browser blocks notifications from this site. Allow them in the site's settings, beside " +
+    "the address bar.",
+};
+const NO_ACCOUNT = "Push notifications are sent to an account. Log in with one to turn them on.";
+const OFF =
+  "Receive direct messages, mentions and the channels that you choose, even while Hubbub is " +
+  "closed. You will stay logged in on this device.";
+const ON =
+  "This device is notified of direct messages and mentions. To add a channel, use the choice " +
+  "below its member list.";
+
+/** The user is asked to log in again this long before the login expires. */
+const LOGIN_WARNING_MS = 7 * 86_400_000;
+
+export class DeviceControl {
+  #content = el("div");
+  #status = el("output");
+  element = el("div", { class: "device" }, this.#content, this.#status);
+
+  #state;
+  #actions;
+  #onLogIn;
+  #signature = "";
+
+  /**
+   * @param {ViewContext} context
+   * @param {() => void} [onLogIn] Called before the login form opens.
+   */
+  constructor({ state, actions }, onLogIn) {
+    this.#state = state;
+    this.#actions = actions;
+    this.#onLogIn = onLogIn;
+  }
+
+  render() {
+    const { device, user, serverAddresses, loginExpiresAt } = this.#state;
+    const { routeId, obstacle, isBusy, status } = device;
+    // The account is unknown until the first handshake.
+    if (!serverAddresses) return;
+
+    this.#content.ariaBusy = String(isBusy);
+    const text = isBusy ? "Working…" : (status?.text ?? "");
+    if (this.#status.dataset.text !== text) this.#status.replaceChildren(...toNodes([text]));
+    this.#status.dataset.text = text;
+    this.#status.className = status?.isError ? "error" : "";
+
+    const signature = JSON.stringify([routeId, obstacle, user.account, loginExpiresAt]);
+    if (signature === this.#signature) return;
+    this.#signature = signature;
+    const hadFocus = this.#content.contains(document.activeElement);
+    this.#content.replaceChildren(...toNodes(this.#renderContent()));
+    if (hadFocus) $$("button", this.#content)[0]?.focus();
+  }
+
+  /** @returns {Child[]} */
+  #renderContent() {
+    const { device, user, loginExpiresAt } = this.#state;
+    const actions = this.#actions.device;
+    if (device.obstacle) return [el("p", {}, OBSTACLES[device.obstacle])];
+    if (!user.account) return [el("p", {}, NO_ACCOUNT)];
+
+    /**
+     * @param {string} label
+     * @param {() => void} run
+     */
+    const button = (label, run) =>
+      el(
+        "button",
+        { type: "button", class: "button", onclick: () => device.isBusy || run() },
+        label,
+      );
+    if (!device.routeId) {
+      return [
+        el(
+          "div",
+          { class: "row" },
+          button("Notify this device", () => actions.enable()),
+        ),
+        el("p", {}, OFF),
+      ];
+    }
+
+    const isExpiring = loginExpiresAt !== null && loginExpiresAt - Date.now() < LOGIN_WARNING_MS;
+    return [
+      el(
+        "div",
+        { class: "row" },
+        el("span", { class: "badge good" }, "On"),
+        button("Send a test", () => actions.sendTest()),
+        button("Turn off", () => actions.disable()),
+      ),
+      el("p", {}, ON),
+      isExpiring && this.#renderLoginWarning(loginExpiresAt),
+    ];
+  }
+
+  /** @param {number} expiresAt */
+  #renderLoginWarning(expiresAt) {
+    const logIn = () => {
+      this.#onLogIn?.();
+      this.#actions.session.promptLogin();
+    };
+    return el(
+      "p",
+      {},
+      `Your login expires ${formatRelative(expiresAt)}. Notifications continue after that, but ` +
+        "opening one asks for your password. ",
+      linkButton("Log in for 90 days", logIn),
+    );
+  }
+}

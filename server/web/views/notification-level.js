@@ -1,0 +1,56 @@
+// The choice of which messages in the current channel reach the user's devices.
+
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { Level } from "../core/notifications.js" */
+
+import { kindOf, nameOf } from "../core/names.js";
+import { levelOf, personalRoutes } from "../core/notifications.js";
+import { $, query, toNodes } from "../lib/dom.js";
+import { errorMessage } from "../lib/format.js";
+
+export class NotificationLevel {
+  #state;
+  #delivery;
+  #select = query("#notification-level select", HTMLSelectElement);
+  #error = $("#notification-level .error");
+  #pendingChanges = 0;
+  #queue = Promise.resolve();
+
+  /** @param {ViewContext} context */
+  constructor({ state, actions, on }) {
+    this.#state = state;
+    this.#delivery = actions.delivery;
+    this.#select.onchange = () => this.#change();
+    on("conversationSwitched", () => this.#error.replaceChildren());
+  }
+
+  render() {
+    const { current, user, delivery } = this.#state;
+    const { account = "" } = user;
+    const { items, isLoaded } = delivery.routes;
+    const isAvailable = account && isLoaded && current.key && kindOf(current.key) !== "direct";
+    $("#notification-level").hidden = !isAvailable;
+    if (!isAvailable || this.#pendingChanges) return;
+
+    const level = levelOf(personalRoutes(items, nameOf(current.key), account));
+    if (this.#select.value !== level) this.#select.value = level;
+    const person = `person:${account}`.toLowerCase();
+    const hasDevice = items.some(({ source }) => source.toLowerCase() === person);
+    $("#notification-level a").hidden = hasDevice;
+  }
+
+  /** Applies changes in order, because each arrow key press in the select is a change. */
+  #change() {
+    const { key } = this.#state.current;
+    const level = /** @type {Level} */ (this.#select.value);
+    this.#error.replaceChildren();
+    this.#pendingChanges++;
+    this.#queue = this.#queue
+      .then(() => this.#delivery.setLevel(key, level))
+      .catch((error) => this.#error.replaceChildren(...toNodes([errorMessage(error)])))
+      .then(() => {
+        this.#pendingChanges--;
+        this.render();
+      });
+  }
+}

@@ -1,0 +1,276 @@
+//! The text form of the replies about routes, alerts, silences and heartbeat monitors.
+//!
+//! Each private function writes the rows of one reply and returns the summary for its `ok` line.
+
+use super::rows::{RowWriter, pluralize, quoted, with_omission_notes};
+use crate::message::alert::{AlertState, KEY};
+use crate::message::headers::Headers;
+use crate::protocol::delivery::{
+    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, HeartbeatInfo, HeartbeatReply,
+    HeartbeatsReply, RouteConditions, RouteReply, RouteTestReply, RoutesReply, SilencesReply,
+};
+use std::fmt::Display;
+use std::time::Duration;
+
+/// Formats a route's conditions as the options of `route add`, such as `priority=4 after=15m`.
+/// Returns an empty string if the route has no conditions.
+pub fn format_conditions(conditions: &RouteConditions) -> String {
+    let options = [
+        field("priority", conditions.priority),
+        field("hours", conditions.hours.as_ref()),
+        field("tz", conditions.tz.as_ref()),
+        field("after", conditions.after_s.map(format_seconds)),
+        field("repeat", conditions.repeat_s.map(format_seconds)),
+        field("until", conditions.until_s.map(format_seconds)),
+    ];
+    options.concat().trim_start().to_owned()
+}
+
+/// Formats a number of seconds exactly, in a form that commands accept, such as `1d12h`.
+pub fn format_seconds(seconds: u64) -> String {
+    let (days, rest) = (seconds / 86_400, Duration::from_secs(seconds % 86_400));
+    let rest = humantime::format_duration(rest)
+        .to_string()
+        .replace(' ', "");
+    match (days, rest.as_str()) {
+        (0, _) => rest,
+        (_, "0s") => format!("{days}d"),
+        _ => format!("{days}d{rest}"),
+    }
+}
+
+/// Returns the label that precedes the text of an alert's message, such as `[alert db1 open] `, or
+/// `None` for any other message. The result is not escaped.
+pub fn alert_label(headers: &Headers<'_>) -> Option<String> {
+    let state = AlertState::from_headers(headers.as_json())?;
+    Some(match headers.get(KEY) {
+        Some(key) => format!("[alert {} {state}] ", quoted(&key)),
+        None => format!("[alert {state}] "),
+    })
+}
+
+/// Returns an alert's title and text as `TITLE: TEXT`, or whichever of them it has. The result is
+/// not escaped.
+pub fn alert_summary(alert: &AlertInfo) -> String {
+    match &alert.title {
+        Some(title) if alert.text.is_empty() => title.clone(),
+        Some(title) => format!("{title}: {}", alert.text),
+        None => alert.text.clone(),
+    }
+}
+
+/// Returns ` NAME=VALUE`, or an empty string if there is no value.
+fn field(name: &str, value: Option<impl Display>) -> String {
+    value.map_or(String::new(), |value| format!(" {name}={value}"))
+}
+
+/// Returns ` — TEXT`, or an empty string if there is no text.
+fn remark(text: &str) -> String {
+    if text.is_empty() {
+        String::new()
+    } else {
+        format!(" — {text}")
+    }
+}
+
+pub(super) fn route(reply: &RouteReply, rows: &mut RowWriter<'_>) -> String {
+    if let Some(secret) = &reply.secret {
+        rows.row(&format!("secret: {secret} (shown only once)"));
+    }
+    if let Some(warning) = &reply.warning {
+        rows.row(&format!("warning: {warning}"));
+    }
+    let route = &reply.route;
+    format!(
+        "{} route {} from {} to {}",
+        if reply.created { "added" } else { "updated" },
+        route.id,
+        quoted(&route.source),
+        route.target
+    )
+}
+
+pub(super) fn routes(list: &RoutesReply, rows: &mut RowWriter<'_>) -> String {
+    for route in &list.routes {
+        let conditions = format_conditions(&route.conditions);
+        let error = route.last_error.as_ref().map_or(String::new(), |error| {
+            format!("{} — {error}", field("error", route.last_error_at.as_ref()))
+        });
+        rows.row(&format!(
+            "{} {} -> {} {}{}{conditions} waiting={}{}{}{error}",
+            route.id,
+            quoted(&route.source),
+            route.target,
+            route.state,
+            if conditions.is_empty() { "" } else { " " },
+            route.waiting,
+            field("owner", route.owner.as_ref()),
+            field("success", route.last_success_at.as_ref()),
+        ));
+    }
+    with_omission_notes(pluralize(list.routes.len(), "route"), list.truncated, &[])
+}
+
+pub(super) fn route_test(reply: &RouteTestReply, rows: &mut RowWriter<'_>) -> String {
+    for result in &reply.results {
+        let outcome = if result.accepted {
+            "accepted"
+        } else {
+            "failed"
+        };
+        rows.row(&format!(
+            "{} {} {outcome}{}",
+            result.route,
+            result.target,
+            remark(&result.response)
+        ));
+    }
+    let accepted = reply.results.iter().filter(|result| result.accepted);
+    format!(
+        "accepted by {} of {}",
+        accepted.count(),
+        pluralize(reply.results.len(), "target")
+    )
+}
+
+pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
+    let alert = &reply.alert;
+    let summary = format!(
+        "alert {} {} {}",
+        quoted(&alert.channel),
+        quoted(&alert.key),
+        alert.state
+    );
+    if alert.state != AlertState::Open {
+        return summary + &field("until", alert.acked_until.as_ref());
+    }
+
+    if reply.subscribers == 0 && reply.targets == 0 {
+        rows.row("warning: the channel has no route and no subscriber, so nobody is notified");
+    } else if let Some(until) = &alert.silenced_until {
+        rows.row(&format!("warning: routes are silenced until {until}"));
+    }
+    format!(
+        "{summary} id={} count={} subscribers={} targets={}",
+        alert.id, alert.count, reply.subscribers, reply.targets
+    )
+}
+
+pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
+    for alert in &list.alerts {
+        let details = [
+            field("count", Some(alert.count).filter(|count| *count > 1)),
+            field("acked_by", alert.acked_by.as_ref()),
+            field("acked_until", alert.acked_until.as_ref()),
+            field("resolved_by", alert.resolved_by.as_ref()),
+            field("silenced_until", alert.silenced_until.as_ref()),
+        ];
+        rows.row(&format!(
+            "{} {} {} id={} priority={} opened={}{}{}",
+            quoted(&alert.channel),
+            quoted(&alert.key),
+            alert.state,
+            alert.id,
+            alert.priority,
+            alert.opened_at,
+            details.concat(),
+            remark(&alert_summary(alert))
+        ));
+        for delivery in &alert.deliveries {
+            rows.row(&delivery_row(delivery));
+        }
+    }
+    with_omission_notes(pluralize(list.alerts.len(), "alert"), list.truncated, &[])
+}
+
+fn delivery_row(delivery: &DeliveryInfo) -> String {
+    format!(
+        "  {} {} {} route={}{} {} attempts={}{}",
+        delivery.queued_at,
+        delivery.reason,
+        delivery.kind,
+        delivery.route,
+        field("person", delivery.person.as_ref()),
+        delivery.state,
+        delivery.attempts,
+        remark(delivery.error.as_deref().unwrap_or_default())
+    )
+}
+
+pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String {
+    for silence in &list.silences {
+        rows.row(&format!(
+            "{} until={} by={}{}",
+            quoted(&silence.channel),
+            silence.until,
+            silence.by,
+            remark(&silence.reason)
+        ));
+    }
+    with_omission_notes(
+        pluralize(list.silences.len(), "silence"),
+        list.truncated,
+        &[],
+    )
+}
+
+pub(super) fn heartbeat(reply: &HeartbeatReply, rows: &mut RowWriter<'_>) -> String {
+    rows.row(&format!("ping URL: {}", reply.ping_url));
+    if reply.targets == 0 {
+        rows.row("warning: the channel has no route, so only subscribers will see the alert");
+    }
+    format!(
+        "{} heartbeat {}",
+        if reply.created { "added" } else { "updated" },
+        heartbeat_row(&reply.heartbeat)
+    )
+}
+
+pub(super) fn heartbeats(list: &HeartbeatsReply, rows: &mut RowWriter<'_>) -> String {
+    for heartbeat in &list.heartbeats {
+        rows.row(&heartbeat_row(heartbeat));
+    }
+    with_omission_notes(
+        pluralize(list.heartbeats.len(), "heartbeat"),
+        list.truncated,
+        &[],
+    )
+}
+
+fn heartbeat_row(heartbeat: &HeartbeatInfo) -> String {
+    let details = [
+        field("every", heartbeat.every_s.map(format_seconds)),
+        field("cron", heartbeat.cron.as_deref().map(quoted)),
+        field("tz", heartbeat.tz.as_ref()),
+        field("grace", Some(format_seconds(heartbeat.grace_s))),
+        field("success", heartbeat.last_success_at.as_ref()),
+        field("deadline", heartbeat.deadline.as_ref()),
+    ];
+    format!(
+        "{} {}{}",
+        quoted(&heartbeat.channel),
+        heartbeat.state,
+        details.concat()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formatted_seconds_parse_to_the_same_duration() {
+        for (seconds, text) in [
+            (0, "0s"),
+            (90, "1m30s"),
+            (129_600, "1d12h"),
+            (3_456_000, "40d"),
+        ] {
+            assert_eq!(format_seconds(seconds), text);
+            assert_eq!(
+                crate::duration::parse(text),
+                Ok(Duration::from_secs(seconds))
+            );
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Inbound webhooks in the formats of Alertmanager, Grafana, PagerDuty and Slack.
+
+use crate::alerts::{FOREIGN_HOST, add_ann, alerts, last_message};
+use hubbub_tests::client::http::request_on;
+use hubbub_tests::{Backend, Hub};
+use serde_json::{Value, json};
+
+/// Returns an Alertmanager notification with one alert per fingerprint.
+fn group(status: &str, fingerprints: &[&str]) -> Value {
+    let alert = |fingerprint: &&str| {
+        json!({
+            "status": status,
+            "fingerprint": fingerprint,
+            "labels": {"alertname": "DiskFull", "severity": "critical", "host": fingerprint},
+            "annotations": {"summary": "The disk is full"},
+        })
+    };
+    json!({
+        "status": status,
+        "groupKey": "{}:{alertname=\"DiskFull\"}",
+        "externalURL": "http://alertmanager:9093",
+        "alerts": fingerprints.iter().map(alert).collect::<Vec<_>>(),
+    })
+}
+
+fn event(routing_key: &str, action: &str, dedup_key: Option<&str>) -> Value {
+    json!({
+        "routing_key": routing_key,
+        "event_action": action,
+        "dedup_key": dedup_key,
+        "payload": {"summary": "disk full", "severity": "warning", "source": "db1"},
+    })
+}
+
+#[test]
+fn alertmanager_group_reopens_only_for_a_new_member() {
+    let hub = Hub::start();
+    let send = |status, fingerprints: &[&str]| {
+        let body = group(status, fingerprints).to_string();
+        hub.http("POST /v1/alertmanager/ops", &[], body).ok();
+        let alerts = alerts(&hub);
+        assert_eq!(alerts.len(), 1);
+        alerts[0].clone()
+    };
+
+    let alert = send("firing", &["a", "b"]);
+    assert_eq!(alert["title"], "🚨 2 alerts: DiskFull");
+    assert_eq!(alert["priority"], 5);
+    assert!(
+        alert["text"]
+            .as_str()
+            .unwrap()
+            .starts_with("The disk is full\n")
+    );
+    assert_eq!(
+        last_message(&hub, "ops")["headers"]["click"],
+        "http://alertmanager:9093"
+    );
+
+    hub.http("POST /v1/alert?action=ack&channel=ops", &[], "")
+        .ok();
+    assert_eq!(send("firing", &["b"])["state"], "acked");
+    assert_eq!(send("firing", &["b", "c"])["state"], "open");
+    assert_eq!(send("resolved", &["b", "c"])["state"], "resolved");
+}
+
+#[test]
+fn grafana_opens_and_resolves_in_both_formats() {
+    let hub = Hub::start();
+    let send = |body: Value| {
+        hub.http("POST /v1/grafana/ops?priority=low", &[], body.to_string())
+            .ok();
+        alerts(&hub)[0].clone()
+    };
+
+    let mut firing = group("firing", &["a"]);
+    firing["message"] = "**Firing**\n\nValue: A=1".into();
+    let alert = send(firing);
+    assert!(
+        alert["text"]
+            .as_str()
+            .unwrap()
+            .starts_with("The disk is full\n")
+    );
+    assert_eq!(alert["priority"], 2);
+    assert_eq!(send(group("resolved", &["a"]))["state"], "resolved");
+
+    for (legacy, expected) in [("alerting", "open"), ("paused", "open"), ("ok", "resolved")] {
+        let alert = send(json!({"state": legacy, "ruleId": 7, "title": "CPU"}));
+        assert_eq!([&alert["text"], &alert["state"]], ["🚨 CPU", expected]);
+    }
+}
+
+#[test]
+fn pagerduty_events_follow_their_dedup_key() {
+    let hub = Hub::start();
+    let send = |action, dedup_key: Option<&str>| {
+        let body = event("ignored", action, dedup_key).to_string();
+        hub.http("POST /v1/pagerduty/ops/v2/enqueue", &[], body)
+    };
+
+    for given in [None, Some("srv01/HTTP check")] {
+        let response = send("trigger", given);
+        assert_eq!(response.status, 202, "{response:?}");
+        let dedup_key = response.json()["dedup_key"].as_str().unwrap().to_owned();
+        assert!(given.is_none_or(|given| given == dedup_key));
+        let alert = &alerts(&hub)[0];
+        assert_eq!(
+            [&alert["title"], &alert["text"]],
+            ["disk full", "source: db1"]
+        );
+        assert_eq!(alert["priority"], 3);
+
+        for (action, state) in [("acknowledge", "acked"), ("resolve", "resolved")] {
+            assert_eq!(send(action, Some(&dedup_key)).status, 202);
+            assert_eq!(alerts(&hub)[0]["state"], state);
+        }
+    }
+
+    assert_eq!(send("resolve", Some("unknown")).status, 202);
+    let rejected = send("resolve", None);
+    assert_eq!(
+        (rejected.status, &rejected.json()["status"]),
+        (400, &json!("invalid event"))
+    );
+}
+
+#[test]
+fn routing_key_authenticates_a_large_event() {
+    let hub = Hub::start();
+    let token = add_ann(&hub);
+    let send = |channel: &str, routing_key: &str, details_bytes| {
+        let payload = json!({"summary": "disk full", "custom_details": "x".repeat(details_bytes)});
+        let body = format!(
+            r#"{{"routing_key":"{routing_key}","event_action":"trigger","payload":{payload}}}"#
+        );
+        hub.http(
+            &format!("POST /v1/pagerduty/{channel}"),
+            &[FOREIGN_HOST],
+            body,
+        )
+    };
+
+    for (channel, routing_key, status) in [
+        ("ops", "tk_wrong", 401),
+        ("ops", "", 403),
+        ("secret", &token, 403),
+    ] {
+        let response = send(channel, routing_key, 10);
+        assert_eq!(
+            (response.status, &response.json()["status"]),
+            (status, &json!("unauthorized"))
+        );
+    }
+    assert!(alerts(&hub).is_empty());
+
+    assert_eq!(send("ops", &token, 300_000).status, 202);
+    assert_eq!(alerts(&hub)[0]["opened_by"], "ann");
+}
+
+#[test]
+fn token_in_path_or_body_applies_to_one_request() {
+    let hub = Hub::start();
+    let token = add_ann(&hub);
+    let mut socket = hub.socket();
+    for (request_line, body) in [
+        (format!("POST /v1/slack/ops/{token}"), json!({"text": "x"})),
+        (
+            "POST /v1/pagerduty/ops".to_owned(),
+            event(&token, "trigger", None),
+        ),
+        (format!("POST /v1/ping/{token}/ops?create=1"), json!(0)),
+    ] {
+        let response = request_on(&mut socket, &request_line, &[], body.to_string());
+        assert!(response.status < 300, "{response:?}");
+        assert_eq!(request_on(&mut socket, "POST /ops", &[], "x").code(), 40301);
+    }
+}
+
+#[test]
+fn slack_payloads_become_plain_text() {
+    let hub = Hub::start();
+    let attachment = json!({"attachments": [{
+        "title": "Build", "title_link": "https://ci/7", "fallback": "unused",
+        "fields": [{"title": "Branch", "value": "main"}],
+    }]});
+    let blocks = json!({"text": "unused", "blocks": [
+        {"type": "header", "text": {"type": "plain_text", "text": "Deploy"}},
+        {"type": "section", "text": {"type": "mrkdwn", "text": "<https://ci|done> &amp; live"}},
+    ]});
+
+    for (body, text, headers) in [
+        (
+            "payload=%7B%22text%22%3A%22a+b%22%7D".to_owned(),
+            "a b",
+            Value::Null,
+        ),
+        (
+            attachment.to_string(),
+            "Branch: main",
+            json!({"title": "Build", "click": "https://ci/7"}),
+        ),
+        (
+            blocks.to_string(),
+            "done (https://ci) & live",
+            json!({"title": "Deploy"}),
+        ),
+    ] {
+        let response = hub.http("POST /v1/slack/ops", &[], body);
+        assert_eq!((response.status, response.body.as_str()), (200, "ok"));
+        let message = last_message(&hub, "ops");
+        assert_eq!(
+            (&message["data"], &message["headers"]),
+            (&json!(text), &headers)
+        );
+    }
+}
+
+#[test]
+fn invalid_or_cross_site_webhooks_are_rejected() {
+    let hub = Hub::start();
+    for format in ["alertmanager", "grafana", "pagerduty", "slack"] {
+        let path = format!("/v1/{format}/ops");
+        for body in ["", "[]", "{}"] {
+            assert_eq!(
+                hub.http(&format!("POST {path}"), &[], body).status,
+                400,
+                "{format} {body}"
+            );
+        }
+        assert_eq!(hub.http(&format!("GET {path}"), &[], "").status, 405);
+
+        let body = event("guess", "trigger", None).to_string();
+        let forged = hub.http(
+            &format!("POST {path}"),
+            &["Origin: http://evil.example"],
+            body,
+        );
+        assert_eq!(forged.status, 403);
+    }
+}
+
+#[test]
+fn storage_failure_makes_senders_retry() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
+    hub.operator().call("create ops keep=1d").ok();
+    storage.sql(
+        "CREATE TRIGGER outage BEFORE INSERT ON alert BEGIN SELECT RAISE(ABORT, 'outage'); END",
+    );
+
+    for (format, body) in [
+        ("alertmanager", group("firing", &["a"])),
+        ("pagerduty", event("ignored", "trigger", None)),
+    ] {
+        let response = hub.http(&format!("POST /v1/{format}/ops"), &[], body.to_string());
+        assert_eq!(response.status, 507, "{response:?}");
+    }
+}

@@ -1,0 +1,144 @@
+//! The ping URLs of heartbeat monitors.
+
+use crate::alerts::{FOREIGN_HOST, add_ann, alerts, as_operator, last_message};
+use hubbub_tests::client::http::request_on;
+use hubbub_tests::{Hub, wait};
+
+/// Creates a monitor as the holder of `token`, and returns the path of its ping URL.
+fn add_monitor(hub: &Hub, token: &str, channel: &str) -> String {
+    let request_line = format!("POST /v1/heartbeat?action=add&channel={channel}&every=1h");
+    let login = format!("Authorization: Bearer {token}");
+    let reply = hub.http(&request_line, &[&login], "").ok();
+    let url = reply["ping_url"].as_str().unwrap();
+    url[url.find("/v1/ping/").unwrap()..].to_owned()
+}
+
+#[test]
+fn key_publishes_each_signal_as_the_owner() {
+    let hub = Hub::start();
+    let path = add_monitor(&hub, &add_ann(&hub), "ops.n%C3%A4chtlich");
+    let mut subscriber = hub.operator();
+    subscriber.call("subscribe ops.>").ok();
+
+    let mut socket = hub.socket();
+    for (method, suffix, body, signal, text) in [
+        ("GET", "", "", "success", "succeeded"),
+        ("HEAD", "/start?rid=1", "", "start", "started"),
+        ("PUT", "/log", "half done\n", "log", "half done"),
+        ("POST", "/0", "42 files", "success", "42 files"),
+        ("POST", "/3", "no space", "fail", "exit status 3\nno space"),
+    ] {
+        let request_line = format!("{method} {path}{suffix}");
+        let response = request_on(&mut socket, &request_line, &[FOREIGN_HOST], body);
+        assert_eq!(response.status, 200, "{response:?}");
+        assert!(method == "HEAD" || response.body == "OK");
+
+        let ping = subscriber.message();
+        let headers = ping.get("headers");
+        assert_eq!(
+            [
+                ping.get("from"),
+                ping.get("data"),
+                &headers["heartbeat"],
+                &headers["priority"]
+            ],
+            ["ann", text, signal, "1"]
+        );
+    }
+    assert_eq!(request_on(&mut socket, "POST /ops", &[], "x").code(), 40301);
+
+    for (state, next) in [("open", ""), ("resolved", "/log")] {
+        wait::until(state, || {
+            alerts(&hub)
+                .into_iter()
+                .find(|alert| alert["state"] == state)
+        });
+        assert_eq!(hub.http(&format!("GET {path}{next}"), &[], "").status, 200);
+    }
+    assert_eq!(hub.http(&format!("GET {path}/256"), &[], "").code(), 40000);
+}
+
+#[test]
+fn large_binary_body_is_truncated() {
+    let hub = Hub::start();
+    let path = add_monitor(&hub, &add_ann(&hub), "ops");
+    let body = [b"\xff\0".as_slice(), "€".repeat(1 << 20).as_bytes()].concat();
+    assert_eq!(hub.http(&format!("POST {path}"), &[], body).body, "OK");
+    assert_eq!(
+        last_message(&hub, "ops")["data"],
+        format!("\u{fffd}\0{}", "€".repeat(3412))
+    );
+}
+
+#[test]
+fn wrong_key_looks_like_a_missing_monitor() {
+    let hub = Hub::start();
+    let token = add_ann(&hub);
+    let other = add_monitor(&hub, &token, "ops.other");
+    add_monitor(&hub, &token, "ops.db");
+
+    let missing = hub.http(&format!("GET /v1/ping/{token}/ops.none"), &[], "");
+    assert_eq!(missing.code(), 40401);
+    for path in [
+        other.replace("ops.other", "ops.db"),
+        other.replace("ops.other", "ops.none?create=1"),
+        "/v1/ping/tk_wrong/ops.db".to_owned(),
+    ] {
+        let response = hub.http(&format!("GET {path}"), &[], "");
+        assert_eq!(
+            (response.status, &response.body),
+            (404, &missing.body),
+            "{path}"
+        );
+    }
+    let denied = hub.http(&format!("GET /v1/ping/{token}/secret?create=1"), &[], "");
+    assert_eq!(denied.code(), 40301);
+}
+
+#[test]
+fn token_creates_a_monitor_once() {
+    let hub = Hub::start();
+    let request_line = format!("GET /v1/ping/{}/ops.db?create=1", add_ann(&hub));
+    assert_eq!(
+        [(); 2].map(|()| hub.http(&request_line, &[], "").status),
+        [201, 200]
+    );
+
+    let reply = as_operator(&hub, "GET /v1/heartbeats");
+    let monitor = &reply["heartbeats"][0];
+    assert_eq!([&monitor["every_s"], &monitor["grace_s"]], [86_400, 3600]);
+    assert_eq!([&monitor["owner"], &monitor["state"]], ["ann", "up"]);
+}
+
+#[test]
+fn web_pages_cannot_ping_without_the_key() {
+    let hub = Hub::start();
+    let path = add_monitor(&hub, &hub.token(), "ops");
+    for header in [
+        "Sec-Fetch-Site: cross-site",
+        "User-Agent: Mozilla/5.0 AppleWebKit/537.36",
+        "Accept: image/png",
+    ] {
+        assert_eq!(
+            hub.http("GET /v1/ping/any/ops/fail", &[header], "").code(),
+            40301
+        );
+        assert_eq!(hub.http(&format!("GET {path}"), &[header], "").status, 200);
+    }
+}
+
+#[test]
+fn key_is_subject_to_the_rate_limit_and_permissions_of_the_owner() {
+    let hub = Hub::with(["--user-messages", "5"]);
+    let request_line = format!("GET {}", add_monitor(&hub, &add_ann(&hub), "ops.db"));
+    let mut socket = hub.socket();
+    wait::until("the rate limit", || {
+        let mut statuses = (0..20).map(|_| request_on(&mut socket, &request_line, &[], "").status);
+        statuses.find(|status| *status == 429)
+    });
+
+    hub.operator().call("deny ann ops.db").ok();
+    wait::until("the denial", || {
+        (hub.http(&request_line, &[], "").status == 403).then_some(())
+    });
+}

@@ -1,0 +1,121 @@
+// Tests the service worker against a fake of its global scope.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { runInNewContext } from "node:vm";
+
+const HUB = "https://hub.example";
+const SOURCE = readFileSync(new URL("../../server/web/service-worker.js", import.meta.url), "utf8");
+const ALERT = { title: "disk full", tag: "alert-1", data: { ack_url: `${HUB}/v1/ack/t` } };
+
+/** Starts a worker. `respond` answers its requests, and `windows` are the URLs of the open tabs. */
+function start({ respond = async () => new Response(), windows = [] } = {}) {
+  const listeners = {};
+  const shown = [];
+  const effects = [];
+  const clients = windows.map((url) => ({
+    url,
+    focus: async () => clients.find((client) => client.url === url),
+    postMessage: (message) => effects.push(Object.values(message).join(" ")),
+  }));
+  const self = {
+    location: { origin: HUB },
+    addEventListener: (type, listener) => Object.assign(listeners, { [type]: listener }),
+    registration: { showNotification: async (title, options) => shown.push({ title, ...options }) },
+    clients: {
+      matchAll: async () => clients,
+      openWindow: async (url) => effects.push(`open ${url}`),
+    },
+  };
+  const fetch = (url, options) => {
+    effects.push(`${options?.method} ${url}`);
+    return respond();
+  };
+  runInNewContext(SOURCE, { self, fetch, URL, Response, AbortSignal });
+
+  const dispatch = (type, event) => {
+    let result;
+    const keep = (promise) => {
+      result = promise;
+    };
+    listeners[type]({ ...event, waitUntil: keep, respondWith: keep });
+    return result;
+  };
+  const pushText = (text) => dispatch("push", { data: { json: () => JSON.parse(text) } });
+  return {
+    shown,
+    effects,
+    dispatch,
+    pushText,
+    push: (notification) => pushText(JSON.stringify({ web_push: 8030, notification })),
+    click: (action) =>
+      dispatch("notificationclick", { action, notification: { ...shown.at(-1), close() {} } }),
+  };
+}
+
+test("malformed push still shows a notification", async () => {
+  const worker = start();
+  const payloads = ["", "{", "null", "7", '{"notification":7}', '{"notification":{"title":{}}}'];
+  for (const text of payloads) await worker.pushText(text);
+  await worker.dispatch("push", { data: null });
+  assert.deepEqual(
+    worker.shown.map(({ title }) => title),
+    Array(payloads.length + 1).fill("Hubbub"),
+  );
+});
+
+test("action acknowledges the alert", async () => {
+  const worker = start();
+  await worker.push(ALERT);
+  await worker.click(worker.shown[0].actions[0].action);
+  assert.deepEqual(worker.effects, [`POST ${HUB}/v1/ack/t`]);
+  assert.equal(worker.shown.length, 1);
+});
+
+test("failed acknowledgment is reported and can be repeated", async () => {
+  for (const respond of [async () => new Response("", { status: 503 }), () => Promise.reject()]) {
+    const worker = start({ respond });
+    await worker.push(ALERT);
+    await worker.click("ack");
+    assert.match(worker.shown[1].body, /^Not acknowledged/);
+    await worker.click(worker.shown[1].actions[0].action);
+    assert.deepEqual(worker.effects, Array(2).fill(`POST ${HUB}/v1/ack/t`));
+  }
+});
+
+test("foreign URLs are ignored", async () => {
+  for (const ack_url of ["https://evil.example/v1/ack/t", "/v1/ack/../../ops"]) {
+    const worker = start();
+    await worker.push({ title: "x", navigate: "//evil.example/", data: { ack_url } });
+    assert.equal(worker.shown[0].actions.length, 0);
+    await worker.click("");
+    assert.deepEqual(worker.effects, [`open ${HUB}/`]);
+  }
+});
+
+test("click reuses an open tab only for pages of the client", async () => {
+  const worker = start({ windows: [`${HUB}/file/a.png`, `${HUB}/dev`] });
+  for (const navigate of [`${HUB}/ops`, `${HUB}/v1/ack/t`]) {
+    await worker.push({ title: "x", navigate });
+    await worker.click("");
+  }
+  assert.deepEqual(worker.effects, [`navigate ${HUB}/ops`, `open ${HUB}/v1/ack/t`]);
+});
+
+test("changed subscription is reported to a tab, or else to the user", async () => {
+  const [withTab, withoutTab] = [start({ windows: [`${HUB}/`] }), start()];
+  for (const worker of [withTab, withoutTab]) await worker.dispatch("pushsubscriptionchange");
+  assert.deepEqual([withTab.effects, withTab.shown], [["subscriptionChanged"], []]);
+  assert.equal(withoutTab.shown[0].title, "Notifications are paused");
+});
+
+test("only navigations to the client are intercepted", async () => {
+  const worker = start({ respond: () => Promise.reject() });
+  const request = (path, mode = "navigate", method = "GET") =>
+    worker.dispatch("fetch", { request: { url: HUB + path, mode, method } });
+  assert.match(await (await request("/ops")).text(), /unreachable/);
+  assert.equal(request("/ops/publish?message=forged"), undefined);
+  assert.equal(request("/ops", "navigate", "POST"), undefined);
+  assert.equal(request("/ops", "cors"), undefined);
+});
