@@ -1,6 +1,7 @@
 //! Command-line definition, parsing and dispatch.
 
 use crate::commands::admin::{access, accounts, drain, mqtt};
+use crate::commands::alerting::{alerts, heartbeats, open, routes, silences};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::{bench, docs, lists, login, ping, properties};
 use crate::legacy::LegacyCommand;
@@ -19,6 +20,7 @@ Examples:
   hubbub pub ops 'Build 512 failed'   publish one message
   make 2>&1 | hubbub pub ops -        publish every line
   hubbub sub 'ops.>'                  print messages as they arrive
+  hubbub alert ops 'disk full'        notify until somebody responds
   hubbub serve upper --exec 'tr a-z A-Z'
   hubbub request upper hello
   echo '/who ops' | hubbub            run a chat command from a script";
@@ -53,7 +55,7 @@ pub(crate) enum Command {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
     Pub(Box<publish::PubArgs>),
-    /// Print messages as they arrive, or run a command for each
+    /// Print incoming messages, or run a command for each
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
     /// Send a direct message to a client
@@ -68,6 +70,38 @@ pub(crate) enum Command {
     Create(properties::CreateArgs),
     /// Delete a channel with its topic and history
     Delete(properties::DeleteArgs),
+    /// Open an alert: a message that stays open until it is resolved
+    Alert(Box<open::AlertArgs>),
+    /// List, show, acknowledge or resolve alerts
+    Alerts(alerts::AlertsArgs),
+    /// Manage the routes that send messages to people, webhooks and other services
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub route add 'builds.>' https://ci.example/hook
+  hubbub route add ops person:bob --after 15m
+  hubbub route test 3
+  hubbub route delete 3"
+    )]
+    Route(routes::RouteCommand),
+    /// List routes with their backlog, last success and last error
+    Routes(routes::RoutesArgs),
+    /// Stop the routes of a channel or pattern for a time
+    Silence(silences::SilenceArgs),
+    /// List the silences in effect
+    Silences(silences::SilencesArgs),
+    /// Manage monitors that open an alert when a channel receives no message in time
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub heartbeat add backups.db --every 1d --grace 1h
+  hubbub heartbeat delete backups.db"
+    )]
+    Heartbeat(heartbeats::HeartbeatCommand),
+    /// List heartbeat monitors
+    Heartbeats(heartbeats::HeartbeatsArgs),
     /// List clients
     Clients(lists::ClientsArgs),
     /// List the subscribers of a channel
@@ -204,8 +238,9 @@ pub(crate) enum Property {
 
 /// The headings in the command list of `--help`, as (first command under the heading, heading). A
 /// heading covers all commands up to the next heading.
-const HELP_HEADINGS: [(&str, &str); 5] = [
+const HELP_HEADINGS: [(&str, &str); 6] = [
     ("pub", "Messaging"),
+    ("alert", "Alerting"),
     ("clients", "Inspection"),
     ("request", "Services"),
     ("login", "Access control"),
@@ -214,19 +249,37 @@ const HELP_HEADINGS: [(&str, &str); 5] = [
 
 /// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
 /// that share a row must be adjacent in [`Command`].
-const COMBINED_ROWS: [(&str, &str); 11] = [
-    ("create, delete", "Create or delete a channel"),
+const COMBINED_ROWS: [(&str, &str); 17] = [
+    ("history, schedules", "List recent or scheduled messages"),
     (
-        "clients, who",
-        "List clients, or the subscribers of a channel",
+        "topic, create, delete",
+        "Describe, create or delete a channel",
+    ),
+    ("alert, alerts", "Open, list, acknowledge or resolve alerts"),
+    (
+        "route, routes",
+        "Send messages on to people, webhooks and chat services",
+    ),
+    ("silence, silences", "Pause the routes of some channels"),
+    (
+        "heartbeat, heartbeats",
+        "Open an alert when a channel falls silent",
+    ),
+    (
+        "clients, who, whois",
+        "List clients or subscribers, or show one client",
     ),
     ("services, groups", "List services or consumer groups"),
     (
         "servers, stats",
         "List the servers in the cluster, or show statistics",
     ),
+    (
+        "request, serve",
+        "Call a service, or provide one with a shell command",
+    ),
     ("login, logout", "Log in to or out of a hub"),
-    ("allow, deny", "Grant or deny access"),
+    ("access, allow, deny", "Show, grant or deny permissions"),
     ("account, token", "Manage accounts and access tokens"),
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
     ("ping, bench", "Measure round-trip time or throughput"),
@@ -260,7 +313,7 @@ fn help_template() -> String {
         let (names, about) = combined.copied().unwrap_or((name, &about));
         // A combined row is printed once, for its first command.
         if names.starts_with(name) {
-            commands.push_str(&format!("  {names:<16}  {about}\n"));
+            commands.push_str(&format!("  {names:<21}  {about}\n"));
         }
     }
 
@@ -302,6 +355,14 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Msg(args) => direct::msg(globals, args).await,
         Command::Request(args) => direct::request(globals, args).await,
         Command::Serve(args) => serve::run(globals, args).await,
+        Command::Alert(args) => open::run(globals, *args).await,
+        Command::Alerts(args) => alerts::run(globals, args).await,
+        Command::Route(command) => routes::route(globals, command).await,
+        Command::Routes(args) => routes::routes(globals, args).await,
+        Command::Silence(args) => silences::silence(globals, args).await,
+        Command::Silences(args) => silences::silences(globals, args).await,
+        Command::Heartbeat(command) => heartbeats::heartbeat(globals, command).await,
+        Command::Heartbeats(args) => heartbeats::heartbeats(globals, args).await,
         Command::Clients(args) | Command::List(List::Clients(args)) => {
             lists::clients(globals, args).await
         }
@@ -475,12 +536,29 @@ mod tests {
         let cli = Cli::command();
         let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
         for (path, command) in descendants(&cli, "hubbub") {
-            for argument in command.get_arguments() {
+            // `--cert-key` is the global `--key` under another name.
+            let is_own = |argument: &&clap::Arg| argument.get_long() != Some("cert-key");
+            for argument in command.get_arguments().filter(is_own) {
                 assert!(
                     !global_ids.contains(&argument.get_id().as_str()),
                     "{path} {argument}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn alert_key_is_not_mistaken_for_certificate_key() {
+        for (line, expected) in [
+            ("hubbub alert --key db1 ops full", None),
+            ("hubbub --key a.pem alert --key db1 ops full", Some("a.pem")),
+            (
+                "hubbub alert --cert-key a.pem --key db1 ops full",
+                Some("a.pem"),
+            ),
+        ] {
+            let cli = parse_from(line.split(' ')).expect(line);
+            assert_eq!(cli.globals.key, expected.map(Into::into), "{line}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! The subcommands of `hubbub`.
 
 pub(crate) mod admin;
+pub(crate) mod alerting;
 pub(crate) mod bench;
 pub(crate) mod docs;
 pub(crate) mod lists;

@@ -1,4 +1,4 @@
-//! A connection that survives a hub restart, used by `pub`, `msg` and `request`.
+//! A connection that survives a hub restart, used by `pub`, `msg`, `request` and `alert`.
 //!
 //! This module retries the initial connection and shows the status on a terminal. After that, the
 //! client library reconnects and resends unacknowledged commands.

@@ -106,11 +106,11 @@ pub(crate) struct PubArgs {
 /// Options that control how a message is displayed. Each sets a header.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Notification options")]
-struct NotificationArgs {
+pub(crate) struct NotificationArgs {
     /// Notification title
     #[arg(long, value_name = "TEXT", value_parser = free_text())]
     title: Option<String>,
-    /// Priority: min, low, default, high or max; high and max trigger an alert
+    /// Priority: min, low, default, high or max; high and max ring like a mention
     #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
     /// Add a tag (repeatable)
@@ -128,7 +128,8 @@ struct NotificationArgs {
 }
 
 impl NotificationArgs {
-    fn headers(&self) -> impl Iterator<Item = (String, String)> {
+    /// Returns the names and values of the headers that the options set.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (String, String)> {
         let headers = [
             ("title", self.title.clone()),
             ("priority", self.priority.clone()),
@@ -149,7 +150,8 @@ impl NotificationArgs {
     }
 }
 
-fn parse_priority(text: &str) -> Result<String, String> {
+/// Parses a priority given as a name or a number, and returns its name.
+pub(crate) fn parse_priority(text: &str) -> Result<String, String> {
     let level = notification::parse_priority(text);
     let name = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
     name.map(|name| (*name).to_owned())
@@ -164,7 +166,8 @@ fn parse_url(text: &str) -> Result<String, String> {
     }
 }
 
-fn parse_header(text: &str) -> Result<(String, String), String> {
+/// Parses `KEY=VALUE`.
+pub(crate) fn parse_header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("must be in the form KEY=VALUE".into()),
@@ -201,7 +204,9 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
     }
 
     let text = match (args.text.as_slice(), &args.file) {
-        ([], None) => read_stdin_message()?,
+        ([], None) => read_stdin_message(
+            "nothing to publish: pass TEXT, or - to read lines from standard input",
+        )?,
         ([], Some(path)) if globals.json => serde_json::json!(file_name(&args, path)).to_string(),
         ([], Some(path)) => file_name(&args, path),
         (words, _) => words.join(" "),
@@ -247,12 +252,11 @@ async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attach
     Ok(attachment)
 }
 
-/// Reads all of standard input as one message, stripping the final line terminator.
-fn read_stdin_message() -> Result<String, Failure> {
+/// Reads all of standard input as one message, stripping the final line terminator. Fails with
+/// `terminal_error` if standard input is a terminal.
+pub(crate) fn read_stdin_message(terminal_error: &str) -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
-        return Err(Failure::usage(
-            "nothing to publish: pass TEXT, or - to read lines from standard input",
-        ));
+        return Err(Failure::usage(terminal_error));
     }
     let text = input::read_stdin()?;
     let text = text.strip_suffix('\n').unwrap_or(&text);

@@ -1,0 +1,267 @@
+//! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
+
+use super::{print_line, print_reply, priority_name};
+use crate::commands::lists::print_list;
+use crate::commands::messaging::schedules::format_timestamp;
+use chrono::{DateTime, Local};
+use clap::{Args, Subcommand};
+use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo};
+use hubbub_client::{AlertFilter, Client};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::style::Style;
+use hubbub_console::table::{Align, Table, key_values};
+use hubbub_console::units::parse_timeout;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::delivery::alert_summary;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::names::validate_channel_name;
+use std::time::Duration;
+
+/// List, show, acknowledge or resolve alerts
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub alerts
+  hubbub alerts 'ops.>' --all
+  hubbub alerts show ops db1-disk
+  hubbub alerts ack ops db1-disk --for 2h
+  hubbub alerts resolve ops db1-disk")]
+pub(crate) struct AlertsArgs {
+    /// List only channels that match this pattern
+    pattern: Option<String>,
+    /// Also list resolved alerts
+    #[arg(long, short = 'a', conflicts_with = "resolved")]
+    all: bool,
+    /// List only resolved alerts
+    #[arg(long)]
+    resolved: bool,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show an alert and the notifications that were sent about it
+    #[command(after_help = "\
+Example:
+  hubbub alerts show ops db1-disk
+
+A notification is accepted once the other service has taken it. Only an acknowledgment shows that \
+a person has seen it.")]
+    Show(Selector),
+    /// Acknowledge an alert, which stops its repeats and escalation
+    #[command(after_help = "\
+Examples:
+  hubbub --name ann alerts ack ops
+  hubbub alerts ack ops db1-disk --for 2h")]
+    Ack {
+        #[command(flatten)]
+        alert: Selector,
+        /// Reopen the alert after this time, unless it has been resolved
+        #[arg(long = "for", value_name = "DURATION", value_parser = parse_timeout)]
+        duration: Option<Duration>,
+    },
+    /// Resolve an alert
+    #[command(after_help = "Example:\n  hubbub alerts resolve ops db1-disk")]
+    Resolve(Selector),
+}
+
+#[derive(Debug, Args)]
+struct Selector {
+    /// Channel name
+    channel: String,
+    /// Key of the alert [default: the channel's only unresolved alert]
+    #[arg(value_name = "KEY")]
+    alert_key: Option<String>,
+}
+
+/// Runs `hubbub alerts`.
+pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failure> {
+    if args.action.is_some() && (args.pattern.is_some() || args.all || args.resolved) {
+        return Err(Failure::usage(
+            "the action must come first, as in hubbub alerts ack ops db1-disk",
+        ));
+    }
+
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    match &args.action {
+        None => list(globals, &client, &args).await?,
+        Some(Action::Show(alert)) => show(globals, &client, alert).await?,
+        Some(Action::Ack { alert, duration }) => {
+            let key = alert.alert_key.as_deref();
+            let reply = client.ack_alert(&alert.channel, key, *duration).await?;
+            print_change(globals, &reply)?;
+        }
+        Some(Action::Resolve(alert)) => {
+            let key = alert.alert_key.as_deref();
+            print_change(globals, &client.resolve_alert(&alert.channel, key).await?)?;
+        }
+    }
+    let _ = client.close().await;
+    Ok(())
+}
+
+async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(), Failure> {
+    let (filter, empty_notice) = match (args.all, args.resolved) {
+        (true, _) => (AlertFilter::All, "no alerts"),
+        (_, true) => (AlertFilter::Resolved, "no resolved alerts"),
+        _ => (AlertFilter::Unresolved, "no unresolved alerts"),
+    };
+    let list = client.alerts(args.pattern.as_deref(), filter).await?;
+
+    let mut table = Table::new(&[
+        ("CHANNEL", Align::Left),
+        ("KEY", Align::Left),
+        ("STATE", Align::Left),
+        ("BY", Align::Left),
+        ("PRIORITY", Align::Left),
+        ("COUNT", Align::Right),
+        ("OPENED", Align::Left),
+        ("TEXT", Align::Left),
+    ]);
+    for alert in &list.alerts {
+        let by = match alert.state {
+            AlertState::Open => Some(&alert.opened_by),
+            AlertState::Acked => alert.acked_by.as_ref(),
+            AlertState::Resolved => alert.resolved_by.as_ref(),
+        };
+        let is_silenced = alert.silenced_until.is_some() && alert.state != AlertState::Resolved;
+        let suffix = if is_silenced { ",silenced" } else { "" };
+        table.add_row([
+            alert.channel.clone(),
+            alert.key.clone(),
+            format!("{}{suffix}", alert.state),
+            by.map_or("-", String::as_str).to_owned(),
+            priority_name(alert.priority),
+            alert.count.to_string(),
+            format_timestamp(&alert.opened_at),
+            alert_summary(alert),
+        ]);
+    }
+    print_reply(globals, &list, |out| {
+        let table = table.render(out.style);
+        print_list(out, &table, empty_notice, list.truncated, &[])
+    })
+}
+
+async fn show(globals: &Globals, client: &Client, selector: &Selector) -> Result<(), Failure> {
+    let channel = validate_channel_name(&selector.channel)?;
+    // The operator also sees the errors of deliveries. Other users need no such login.
+    let _ = globals.login_as_operator(client).await;
+    let key = match &selector.alert_key {
+        Some(key) => key.clone(),
+        None => only_unresolved_key(client, channel).await?,
+    };
+    let Some(alert) = client.find_alert(channel, &key).await? else {
+        let message = format!("{channel} has no alert {key}; see hubbub alerts --all");
+        return Err(Failure::new(Exit::Rejected, escape_text(&message)));
+    };
+
+    print_reply(globals, &alert, |out| {
+        out.text(&key_values(details(&alert), out.style))?;
+        if !alert.deliveries.is_empty() {
+            out.text(&format!("\n{}", timeline(&alert.deliveries, out.style)))?;
+        }
+        Ok(())
+    })
+}
+
+async fn only_unresolved_key(client: &Client, channel: &str) -> Result<String, Failure> {
+    let list = client
+        .alerts(Some(channel), AlertFilter::Unresolved)
+        .await?;
+    if let [alert] = list.alerts.as_slice() {
+        return Ok(alert.key.clone());
+    }
+    let message = format!(
+        "{channel} has {} unresolved alerts, so pass a KEY; see hubbub alerts --all",
+        list.alerts.len()
+    );
+    Err(Failure::new(Exit::Rejected, escape_text(&message)))
+}
+
+fn details(alert: &AlertInfo) -> impl Iterator<Item = (&'static str, String)> {
+    let event = |at: Option<&String>, by: Option<&String>| {
+        Some(format!("{} by {}", format_timestamp(at?), by?))
+    };
+    let time = |at: &Option<String>| at.as_deref().map(format_timestamp);
+    let details = [
+        ("channel", Some(alert.channel.clone())),
+        ("key", Some(alert.key.clone())),
+        ("id", Some(alert.id.to_string())),
+        ("state", Some(alert.state.to_string())),
+        ("title", alert.title.clone()),
+        ("text", Some(alert.text.clone())),
+        ("priority", Some(priority_name(alert.priority))),
+        ("count", Some(alert.count.to_string())),
+        (
+            "opened",
+            event(Some(&alert.opened_at), Some(&alert.opened_by)),
+        ),
+        (
+            "acked",
+            event(alert.acked_at.as_ref(), alert.acked_by.as_ref()),
+        ),
+        ("reopens", time(&alert.acked_until)),
+        (
+            "resolved",
+            event(alert.resolved_at.as_ref(), alert.resolved_by.as_ref()),
+        ),
+        ("silence ends", time(&alert.silenced_until)),
+    ];
+    details
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+}
+
+fn timeline(deliveries: &[DeliveryInfo], style: Style) -> String {
+    // Deliveries can be seconds apart, so relative times would be too coarse.
+    let exact_time = |at: &str| match DateTime::parse_from_rfc3339(at) {
+        Ok(time) => time.with_timezone(&Local).format("%-d %b %T").to_string(),
+        Err(_) => at.to_owned(),
+    };
+    let mut table = Table::new(&[
+        ("QUEUED", Align::Left),
+        ("REASON", Align::Left),
+        ("ROUTE", Align::Right),
+        ("TYPE", Align::Left),
+        ("PERSON", Align::Left),
+        ("STATE", Align::Left),
+        ("SINCE", Align::Left),
+        ("ATTEMPTS", Align::Right),
+        ("ERROR", Align::Left),
+    ]);
+    for delivery in deliveries {
+        table.add_row([
+            exact_time(&delivery.queued_at),
+            delivery.reason.to_string(),
+            delivery.route.to_string(),
+            delivery.kind.clone(),
+            delivery.person.as_deref().unwrap_or("-").to_owned(),
+            delivery.state.to_string(),
+            exact_time(&delivery.updated_at),
+            delivery.attempts.to_string(),
+            delivery.error.clone().unwrap_or_default(),
+        ]);
+    }
+    table.render(style)
+}
+
+/// Prints an alert's state after `ack` or `resolve`. Somebody else may have been first.
+fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
+    let alert = &reply.alert;
+    let (state, by) = match alert.state {
+        AlertState::Open => ("opened", Some(&alert.opened_by)),
+        AlertState::Acked => ("acknowledged", alert.acked_by.as_ref()),
+        AlertState::Resolved => ("resolved", alert.resolved_by.as_ref()),
+    };
+    let mut line = format!("alert {} in {} {state}", alert.key, alert.channel);
+    if let Some(by) = by {
+        line += &format!(" by {by}");
+    }
+    if let (AlertState::Acked, Some(until)) = (alert.state, &alert.acked_until) {
+        line += &format!("; it reopens {}", format_timestamp(until));
+    }
+    print_reply(globals, reply, |out| print_line(out, &line))
+}

@@ -1,0 +1,162 @@
+//! `hubbub heartbeat` and `hubbub heartbeats`: manage the monitors that open an alert when a
+//! channel receives no message in time.
+
+use super::{duration_argument, print_line, time_cell, without_nulls};
+use crate::commands::lists::print_list;
+use crate::commands::messaging::publish::parse_priority;
+use crate::commands::messaging::schedules::format_timestamp;
+use clap::{ArgGroup, Args, Subcommand};
+use hubbub_client::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::print_error;
+use hubbub_console::table::{Align, Table, key_values};
+use hubbub_console::units::{parse_duration, parse_timeout};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::delivery::format_seconds;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum HeartbeatCommand {
+    /// Add a monitor and print its ping URL, or replace the schedule of an existing one
+    Add(AddArgs),
+    /// Delete a monitor
+    #[command(after_help = "Example:\n  hubbub heartbeat delete backups.db")]
+    Delete {
+        /// Channel name
+        channel: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("schedule").required(true)))]
+#[command(after_help = "\
+Examples:
+  hubbub heartbeat add backups.db --every 1d --grace 1h
+  hubbub heartbeat add backups.db --cron '30 2 * * *' --tz Europe/Berlin
+  ./backup.sh; curl PING_URL/$?      (reports success or failure)
+
+Any message in the channel counts as a sign of life, as does a request to the ping URL. A missed \
+deadline or a reported failure opens an alert in the channel, and the next success resolves it.")]
+pub(crate) struct AddArgs {
+    /// Channel name
+    channel: String,
+    /// Expect a message at this interval
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, group = "schedule")]
+    every: Option<Duration>,
+    /// Expect a message at the times of this cron expression
+    #[arg(long, value_name = "EXPRESSION", group = "schedule")]
+    cron: Option<String>,
+    /// Time zone of --cron, such as Europe/Berlin [default: the server's]
+    #[arg(long, value_name = "ZONE", conflicts_with = "every")]
+    tz: Option<String>,
+    /// How late a message may be
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    grace: Option<Duration>,
+    /// Priority of the alert: min, low, default, high or max [default: high]
+    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
+    priority: Option<String>,
+}
+
+/// List heartbeat monitors
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub heartbeats
+  hubbub heartbeats 'backups.>'")]
+pub(crate) struct HeartbeatsArgs {
+    /// List only channels that match this pattern
+    pattern: Option<String>,
+}
+
+/// Runs `hubbub heartbeat`.
+pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> Result<(), Failure> {
+    match command {
+        HeartbeatCommand::Add(args) => add(globals, args).await,
+        HeartbeatCommand::Delete { channel } => {
+            let params = json!({ "action": "delete", "channel": channel });
+            globals
+                .run_command("heartbeat", params, |_: &Value, out| {
+                    print_line(out, &format!("deleted the monitor of {channel}"))
+                })
+                .await
+        }
+    }
+}
+
+/// Runs `hubbub heartbeats`.
+pub(crate) async fn heartbeats(globals: &Globals, args: HeartbeatsArgs) -> Result<(), Failure> {
+    let params = without_nulls(json!({ "match": args.pattern }));
+    globals
+        .run_command("heartbeats", params, |list: &HeartbeatsReply, out| {
+            let mut table = Table::new(&[
+                ("CHANNEL", Align::Left),
+                ("STATE", Align::Left),
+                ("SCHEDULE", Align::Left),
+                ("GRACE", Align::Right),
+                ("LAST SUCCESS", Align::Left),
+                ("DEADLINE", Align::Left),
+            ]);
+            for monitor in &list.heartbeats {
+                table.add_row([
+                    monitor.channel.clone(),
+                    monitor.state.to_string(),
+                    schedule(monitor),
+                    format_seconds(monitor.grace_s),
+                    time_cell(monitor.last_success_at.as_deref()),
+                    time_cell(monitor.deadline.as_deref()),
+                ]);
+            }
+            let table = table.render(out.style);
+            print_list(out, &table, "no heartbeat monitors", list.truncated, &[])
+        })
+        .await
+}
+
+async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
+    let params = without_nulls(json!({
+        "action": "add",
+        "channel": args.channel,
+        "every": args.every.map(duration_argument),
+        "cron": args.cron,
+        "tz": args.tz,
+        "grace": args.grace.map(duration_argument),
+        "priority": args.priority,
+    }));
+    globals
+        .run_command("heartbeat", params, |reply: &HeartbeatReply, out| {
+            let monitor = &reply.heartbeat;
+            let verb = if reply.created { "added" } else { "updated" };
+            print_line(out, &format!("{verb} the monitor of {}", monitor.channel))?;
+
+            let mut details = vec![
+                ("schedule", schedule(monitor)),
+                ("grace", format_seconds(monitor.grace_s)),
+            ];
+            if let Some(deadline) = &monitor.deadline {
+                details.push(("deadline", format_timestamp(deadline)));
+            }
+            details.push(("ping URL", reply.ping_url.clone()));
+            out.text(&key_values(details, out.style))?;
+
+            if reply.targets == 0 {
+                out.flush()?;
+                print_error(&format!(
+                    "warning: {} has no route to a target, so only subscribers will see its \
+                     alert; see hubbub route add --help",
+                    escape_text(&monitor.channel)
+                ));
+            }
+            Ok(())
+        })
+        .await
+}
+
+fn schedule(monitor: &HeartbeatInfo) -> String {
+    match (monitor.every_s, &monitor.cron, &monitor.tz) {
+        (Some(seconds), ..) => format!("every {}", format_seconds(seconds)),
+        (_, Some(cron), Some(tz)) => format!("{cron} ({tz})"),
+        (_, cron, _) => cron.clone().unwrap_or_default(),
+    }
+}

@@ -1,0 +1,67 @@
+//! Subcommands for alerts, routes, silences and heartbeat monitors.
+
+pub(crate) mod alerts;
+pub(crate) mod heartbeats;
+pub(crate) mod open;
+pub(crate) mod routes;
+pub(crate) mod silences;
+
+use crate::commands::messaging::schedules::format_timestamp;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::Output;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::message::notification::PRIORITIES;
+use serde::Serialize;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Prints `reply` as JSON if `--json` is set, and otherwise calls `print`.
+fn print_reply(
+    globals: &Globals,
+    reply: &impl Serialize,
+    print: impl FnOnce(&mut Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut out = Output::lock();
+    if globals.json {
+        out.json(&serde_json::value::to_raw_value(reply).expect("replies are serializable"))?;
+    } else {
+        print(&mut out)?;
+    }
+    out.flush()
+}
+
+/// Prints `text` as one escaped line.
+fn print_line(out: &mut Output, text: &str) -> Result<(), Failure> {
+    out.text(&format!("{}\n", escape_text(text)))
+}
+
+/// Removes the `null` members from the arguments of a command.
+fn without_nulls(mut params: Value) -> Value {
+    if let Some(members) = params.as_object_mut() {
+        members.retain(|_, value| !value.is_null());
+    }
+    params
+}
+
+/// Formats a duration as the argument of a command.
+fn duration_argument(duration: Duration) -> String {
+    if duration.subsec_millis() == 0 {
+        format_seconds(duration.as_secs())
+    } else {
+        format!("{}ms", duration.as_millis())
+    }
+}
+
+/// Formats an optional RFC 3339 timestamp as a table cell.
+fn time_cell(at: Option<&str>) -> String {
+    at.map_or_else(|| "-".to_owned(), format_timestamp)
+}
+
+/// Returns the name of a priority from 1 to 5.
+fn priority_name(priority: u8) -> String {
+    PRIORITIES
+        .get(usize::from(priority).wrapping_sub(1))
+        .map_or_else(|| priority.to_string(), |name| (*name).to_owned())
+}

@@ -1,0 +1,177 @@
+//! `hubbub alert`: opens an alert, and optionally waits until somebody acknowledges it.
+
+use super::{duration_argument, print_line, print_reply};
+use crate::commands::messaging::connection::RetryingConnection;
+use crate::commands::messaging::publish::{NotificationArgs, parse_header, read_stdin_message};
+use crate::commands::messaging::schedules::format_timestamp;
+use crate::text_args::free_text;
+use clap::Args;
+use clap::builder::TypedValueParser;
+use hubbub_client::delivery::{AlertInfo, AlertReply};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{print_error, print_notice};
+use hubbub_console::render::pluralize;
+use hubbub_console::units::parse_timeout;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::message::alert::AlertState;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// Open an alert: a message that stays open until it is resolved
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub alert ops 'disk full' --key db1-disk
+  hubbub alert ops 'disk full' --title db1 --priority max
+  who=$(hubbub alert ops 'deploy failed' --wait 10m) || ./rollback.sh
+
+The default priority is high. Opening an unresolved alert again updates its text, and notifies \
+nobody. To list, acknowledge or resolve alerts, use hubbub alerts.")]
+pub(crate) struct AlertArgs {
+    /// Channel name
+    channel: String,
+    /// Text of the alert [default: all of standard input]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    text: Vec<String>,
+    /// Identify the alert within its channel by this key [default: a hash of the title and TEXT]
+    #[arg(long = "key", value_name = "KEY")]
+    alert_key: Option<String>,
+    /// Wait until somebody acknowledges or resolves the alert, and print only their name; exit with
+    /// 4 after this time
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    wait: Option<Duration>,
+    /// Add a header (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "K=V")]
+    #[arg(value_parser = free_text().try_map(|text| parse_header(&text)))]
+    headers: Vec<(String, String)>,
+    /// Print nothing on success, except for warnings
+    #[arg(long, short = 'q')]
+    quiet: bool,
+    /// Private key (PEM) for --cert; other commands call this option --key
+    // Having the ID of the global `--key` renames that option here, and clap passes the value on.
+    #[arg(id = "key", long = "cert-key", value_name = "FILE")]
+    #[arg(hide_short_help = true)]
+    _cert_key: Option<PathBuf>,
+    // Must come last: its help heading applies to all later fields.
+    #[command(flatten)]
+    notification: NotificationArgs,
+}
+
+/// Runs `hubbub alert`.
+pub(crate) async fn run(globals: &Globals, args: AlertArgs) -> Result<(), Failure> {
+    reject_action_as_channel(&args.channel)?;
+    let text = if args.text.is_empty() || args.text == ["-"] {
+        read_stdin_message("no text for the alert: pass TEXT, such as 'disk full'")?
+    } else {
+        args.text.join(" ")
+    };
+
+    let mut connection = RetryingConnection::open(globals).await?;
+    let client = connection.client.clone();
+    let mut alert = client.alert(&args.channel, &text);
+    if let Some(key) = &args.alert_key {
+        alert = alert.key(key);
+    }
+    for (name, value) in args.headers.into_iter().chain(args.notification.headers()) {
+        alert = alert.header(&name, &value);
+    }
+    let reply = connection.drive(alert.open()).await?;
+    warn_if_unnoticed(&reply);
+
+    if let Some(timeout) = args.wait {
+        if !args.quiet {
+            print_notice(&confirmation(&reply));
+        }
+        let alert = wait(&mut connection, &reply.alert, timeout).await?;
+        if !args.quiet {
+            print_responder(globals, &alert)?;
+        }
+    } else if !args.quiet {
+        print_reply(globals, &reply, |out| {
+            print_line(out, &confirmation(&reply))
+        })?;
+    }
+    let _ = client.close().await;
+    Ok(())
+}
+
+/// Rejects `hubbub alert ack ops`. It is valid in the chat and in the text protocol, but here it
+/// would open an alert in the channel `ack`.
+fn reject_action_as_channel(channel: &str) -> Result<(), Failure> {
+    let correction = match channel {
+        "open" => "hubbub alert CHANNEL TEXT".to_owned(),
+        "ack" | "resolve" | "show" => format!("hubbub alerts {channel} CHANNEL [KEY]"),
+        _ => return Ok(()),
+    };
+    Err(Failure::usage(format!(
+        "use {correction}; for a channel named {channel}, write '#{channel}'"
+    )))
+}
+
+fn warn_if_unnoticed(reply: &AlertReply) {
+    if reply.alert.state != AlertState::Open {
+        return;
+    }
+
+    let channel = escape_text(&reply.alert.channel);
+    if reply.subscribers == 0 && reply.targets == 0 {
+        print_error(&format!(
+            "warning: {channel} has no subscriber and no route to a target, so nobody is \
+             notified; see hubbub route add --help"
+        ));
+    }
+    if let Some(until) = &reply.alert.silenced_until {
+        print_error(&format!(
+            "warning: {channel} is silenced; its routes resume {}",
+            format_timestamp(until)
+        ));
+    }
+}
+
+fn confirmation(reply: &AlertReply) -> String {
+    let alert = &reply.alert;
+    let name = format!("alert {} in {}", alert.key, alert.channel);
+    match (&alert.acked_by, alert.count) {
+        (Some(by), count) if alert.state == AlertState::Acked => {
+            format!("{name} is already acknowledged by {by} (count {count})")
+        }
+        (_, count @ 2..) => format!("{name} is already open (count {count})"),
+        _ => format!(
+            "opened {name}, {}, {}",
+            pluralize(reply.subscribers, "subscriber"),
+            pluralize(reply.targets, "target")
+        ),
+    }
+}
+
+async fn wait(
+    connection: &mut RetryingConnection,
+    alert: &AlertInfo,
+    timeout: Duration,
+) -> Result<AlertInfo, Failure> {
+    let (client, started) = (connection.client.clone(), Instant::now());
+    let result = connection
+        .drive(client.wait_for_alert(alert, timeout))
+        .await;
+    result.map_err(|failure| {
+        let reason = match failure.exit {
+            Exit::Timeout => "the alert is still open",
+            Exit::NoConnection if started.elapsed() >= timeout => "the hub is unreachable",
+            _ => return failure,
+        };
+        let timeout = duration_argument(timeout);
+        Failure::timeout(format!("no acknowledgment within {timeout}; {reason}"))
+    })
+}
+
+/// Prints who acknowledged `alert`, or else who resolved it.
+fn print_responder(globals: &Globals, alert: &AlertInfo) -> Result<(), Failure> {
+    if alert.acked_by.is_none() {
+        print_notice("the alert was resolved without an acknowledgment");
+    }
+    let name = alert.acked_by.as_ref().or(alert.resolved_by.as_ref());
+    print_reply(globals, alert, |out| {
+        print_line(out, name.map_or("", String::as_str))
+    })
+}

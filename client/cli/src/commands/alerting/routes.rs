@@ -1,0 +1,282 @@
+//! `hubbub route` and `hubbub routes`: manage the routes that send messages to outside targets.
+
+use super::{duration_argument, print_line, print_reply, time_cell, without_nulls};
+use crate::commands::lists::print_list;
+use crate::commands::messaging::publish::parse_priority;
+use clap::{Args, Subcommand};
+use hubbub_client::Client;
+use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{print_error, print_notice};
+use hubbub_console::prompt;
+use hubbub_console::render::pluralize;
+use hubbub_console::table::{Align, Table};
+use hubbub_console::units::{parse_duration, parse_timeout};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::delivery::format_conditions;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RouteCommand {
+    /// Add a route, or replace the conditions of an existing one
+    Add(Box<AddArgs>),
+    /// Delete a route and the notifications that wait for it
+    #[command(
+        after_help = "Examples:\n  hubbub route delete 3\n  hubbub route delete ops person:ann"
+    )]
+    Delete(DeleteArgs),
+    /// Send a test notification and print the response of each target
+    #[command(after_help = "\
+Example:
+  hubbub route test 3
+
+Exits with 1 unless every target accepted the notification.")]
+    Test(RouteId),
+    /// Send a route's waiting notifications now, instead of at their next retry
+    #[command(after_help = "Example:\n  hubbub route retry 3")]
+    Retry(RouteId),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    /// Route ID, as shown by hubbub routes, or the route's source
+    #[arg(value_name = "ID|SOURCE")]
+    route: String,
+    /// With a source: the target. A route with --after can only be deleted by its ID
+    target: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RouteId {
+    /// Route ID, as shown by hubbub routes
+    id: u64,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Targets:
+  https://HOST/PATH            a signed webhook; its secret is printed once
+  person:NAME                  the devices and other routes of an account
+  mailto:ADDRESS               e-mail; the server needs --smtp
+  slack:URL, discord:URL       an incoming webhook of that service
+  telegram:BOT_TOKEN/CHAT_ID   a Telegram chat
+  apprise:URL                  an Apprise API server
+  ntfy-ios, ntfy-ios:URL       instant notifications in ntfy's iOS app
+
+Examples:
+  hubbub route add 'builds.>' https://ci.example/hook
+  hubbub route add ops - --priority high < slack-target.txt
+  hubbub route add ops person:ann --hours 8-22      (what reaches Ann)
+  hubbub route add person:ann mailto:ann@example.org    (how she is reached)
+  hubbub route add ops person:ann --repeat 5m
+  hubbub route add ops person:bob --after 15m       (escalation)")]
+pub(crate) struct AddArgs {
+    /// Channel, pattern or person:NAME
+    source: String,
+    /// Where to send the messages, or `-` to read it from standard input, which keeps a secret URL
+    /// out of the shell's history
+    target: String,
+    /// Send only messages with at least this priority: min, low, default, high or max
+    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
+    priority: Option<String>,
+    /// Send only during these hours, such as 8-22; priority max is always sent
+    #[arg(long, value_name = "FROM-TO")]
+    hours: Option<String>,
+    /// Time zone of --hours, such as Europe/Berlin [default: the server's]
+    #[arg(long, value_name = "ZONE", requires = "hours")]
+    tz: Option<String>,
+    /// Send only alerts; the same as --after 0s
+    #[arg(long, conflicts_with = "after")]
+    alerts_only: bool,
+    /// Send only alerts, once they have been unacknowledged for this long
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    after: Option<Duration>,
+    /// Send an unacknowledged alert again at this interval, which must be at least 30s
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    repeat: Option<Duration>,
+    /// Stop repeating after this time [default: 3h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, requires = "repeat")]
+    until: Option<Duration>,
+}
+
+/// List routes with their backlog, last success and last error
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub routes
+  hubbub routes 'ops.>'
+  hubbub routes --json | jq '.routes[] | select(.state != \"ok\")'")]
+pub(crate) struct RoutesArgs {
+    /// List only routes whose source matches this pattern
+    pattern: Option<String>,
+}
+
+/// Runs `hubbub route`.
+pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<(), Failure> {
+    let (params, confirmation) = match command {
+        RouteCommand::Add(args) => return add(globals, *args).await,
+        RouteCommand::Test(RouteId { id }) => return test(globals, id).await,
+        RouteCommand::Delete(DeleteArgs { route, target }) => {
+            // The target may contain a secret, so it is not printed.
+            let confirmation = match target {
+                Some(_) => format!("deleted the route from {route}\n"),
+                None => format!("deleted route {route}\n"),
+            };
+            let params = json!({ "action": "delete", "source": route, "target": target });
+            (without_nulls(params), confirmation)
+        }
+        RouteCommand::Retry(RouteId { id }) => (
+            json!({ "action": "retry", "route_id": id }),
+            format!("retrying route {id}\n"),
+        ),
+    };
+    let client = connect(globals).await?;
+    globals
+        .run_command_on(client, "route", params, |_: &Value, out| {
+            out.text(&confirmation)
+        })
+        .await
+}
+
+/// Runs `hubbub routes`.
+pub(crate) async fn routes(globals: &Globals, args: RoutesArgs) -> Result<(), Failure> {
+    let params = without_nulls(json!({ "match": args.pattern }));
+    let client = connect(globals).await?;
+    globals
+        .run_command_on(client, "routes", params, |list: &RoutesReply, out| {
+            let table = routes_table(&list.routes).render(out.style);
+            print_list(out, &table, "no routes", list.truncated, &[])
+        })
+        .await
+}
+
+/// Connects as the logged-in account, or else as the operator of a server on this machine.
+async fn connect(globals: &Globals) -> Result<Client, Failure> {
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    // If neither is possible, the hub's rejection explains which login the command needs.
+    let _ = globals.login_as_operator(&client).await;
+    Ok(client)
+}
+
+async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
+    let target = if args.target == "-" {
+        prompt::read_secret("Target")?.trim().to_owned()
+    } else {
+        args.target
+    };
+    let after = args.after.or(args.alerts_only.then_some(Duration::ZERO));
+    let params = without_nulls(json!({
+        "action": "add",
+        "source": args.source,
+        "target": target,
+        "priority": args.priority,
+        "hours": args.hours,
+        "tz": args.tz,
+        "after": after.map(duration_argument),
+        "repeat": args.repeat.map(duration_argument),
+        "until": args.until.map(duration_argument),
+    }));
+
+    let client = connect(globals).await?;
+    globals
+        .run_command_on(client, "route", params, |reply: &RouteReply, out| {
+            print_line(out, &confirmation(reply))?;
+            if let Some(secret) = &reply.secret {
+                print_line(out, &format!("secret: {secret}"))?;
+                out.flush()?;
+                print_notice("the secret verifies the webhook's signatures; it is shown only once");
+            }
+            if let Some(warning) = &reply.warning {
+                out.flush()?;
+                print_error(&format!("warning: {}", escape_text(warning)));
+            }
+            Ok(())
+        })
+        .await
+}
+
+fn confirmation(reply: &RouteReply) -> String {
+    let RouteInfo {
+        id, source, target, ..
+    } = &reply.route;
+    let verb = if reply.created { "added" } else { "updated" };
+    let line = format!("{verb} route {id} from {source} to {target}");
+    match format_conditions(&reply.route.conditions).as_str() {
+        "" => line,
+        conditions => format!("{line} ({conditions})"),
+    }
+}
+
+async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
+    let client = connect(globals).await?;
+    let reply = client.test_route(id).await?;
+    let _ = client.close().await;
+
+    let mut table = Table::new(&[
+        ("ROUTE", Align::Right),
+        ("TARGET", Align::Left),
+        ("RESULT", Align::Left),
+        ("RESPONSE", Align::Left),
+    ]);
+    for result in &reply.results {
+        let outcome = if result.accepted {
+            "accepted"
+        } else {
+            "failed"
+        };
+        table.add_row([
+            result.route.to_string(),
+            result.target.clone(),
+            outcome.to_owned(),
+            result.response.clone(),
+        ]);
+    }
+    print_reply(globals, &reply, |out| out.text(&table.render(out.style)))?;
+
+    let failures = reply.results.iter().filter(|result| !result.accepted);
+    let message = match (failures.count(), reply.results.len()) {
+        (_, 0) => format!("route {id} leads to no target, so nothing was sent"),
+        (0, _) => return Ok(()),
+        (failed, total) => format!(
+            "{failed} of {} did not accept the test",
+            pluralize(total as u64, "target")
+        ),
+    };
+    Err(Failure::new(Exit::Rejected, message))
+}
+
+fn routes_table(routes: &[RouteInfo]) -> Table {
+    let mut table = Table::new(&[
+        ("ID", Align::Right),
+        ("SOURCE", Align::Left),
+        ("TARGET", Align::Left),
+        ("CONDITIONS", Align::Left),
+        ("OWNER", Align::Left),
+        ("STATE", Align::Left),
+        ("WAITING", Align::Right),
+        ("LAST SUCCESS", Align::Left),
+        ("LAST ERROR", Align::Left),
+    ]);
+    for route in routes {
+        let conditions = Some(format_conditions(&route.conditions)).filter(|text| !text.is_empty());
+        let error_time = time_cell(route.last_error_at.as_deref());
+        let last_error = match &route.last_error {
+            Some(error) => format!("{error_time}: {error}"),
+            None => error_time,
+        };
+        table.add_row([
+            route.id.to_string(),
+            route.source.clone(),
+            route.target.clone(),
+            conditions.unwrap_or_else(|| "-".to_owned()),
+            route.owner.as_deref().unwrap_or("-").to_owned(),
+            route.state.to_string(),
+            route.waiting.to_string(),
+            time_cell(route.last_success_at.as_deref()),
+            last_error,
+        ]);
+    }
+    table
+}

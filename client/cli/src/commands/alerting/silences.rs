@@ -1,0 +1,97 @@
+//! `hubbub silence` and `hubbub silences`: pause the routes of some channels.
+
+use super::{duration_argument, print_line, without_nulls};
+use crate::commands::lists::print_list;
+use crate::commands::messaging::schedules::format_timestamp;
+use crate::text_args::free_text;
+use clap::Args;
+use hubbub_client::delivery::SilencesReply;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::table::{Align, Table};
+use hubbub_console::units::parse_delay;
+use serde_json::{Value, json};
+
+/// Stop the routes of a channel or pattern for a time
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub silence 'ops.db.>' 2h 'database upgrade'
+  hubbub silence 'ops.db.>' off
+
+Subscribers still receive the messages. An alert that is still open when the silence ends is sent \
+then.")]
+pub(crate) struct SilenceArgs {
+    /// Channel or pattern
+    pattern: String,
+    /// Length of the silence, such as 2h, or off to end it
+    #[arg(value_parser = parse_time)]
+    time: String,
+    /// Reason, shown by hubbub silences
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    reason: Vec<String>,
+}
+
+/// List the silences in effect
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  hubbub silences")]
+pub(crate) struct SilencesArgs {}
+
+/// Runs `hubbub silence`.
+pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), Failure> {
+    let reason = Some(args.reason.join(" ")).filter(|reason| !reason.is_empty());
+    let params = json!({ "channel": args.pattern, "for": args.time, "reason": reason });
+    let params = without_nulls(params);
+    if args.time == "off" {
+        let confirmation = format!("ended the silence of {}", args.pattern);
+        return globals
+            .run_command("silence", params, |_: &Value, out| {
+                print_line(out, &confirmation)
+            })
+            .await;
+    }
+
+    globals
+        .run_command("silence", params, |reply: &SilencesReply, out| {
+            for silence in &reply.silences {
+                let until = format_timestamp(&silence.until);
+                let line = format!("silenced {}; its routes resume {until}", silence.channel);
+                print_line(out, &line)?;
+            }
+            Ok(())
+        })
+        .await
+}
+
+/// Runs `hubbub silences`.
+pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), Failure> {
+    globals
+        .run_command("silences", (), |list: &SilencesReply, out| {
+            let mut table = Table::new(&[
+                ("CHANNEL", Align::Left),
+                ("BEGAN", Align::Left),
+                ("ENDS", Align::Left),
+                ("BY", Align::Left),
+                ("REASON", Align::Left),
+            ]);
+            for silence in &list.silences {
+                table.add_row([
+                    silence.channel.clone(),
+                    format_timestamp(&silence.since),
+                    format_timestamp(&silence.until),
+                    silence.by.clone(),
+                    silence.reason.clone(),
+                ]);
+            }
+            let table = table.render(out.style);
+            print_list(out, &table, "no silences", list.truncated, &[])
+        })
+        .await
+}
+
+fn parse_time(text: &str) -> Result<String, String> {
+    if text.eq_ignore_ascii_case("off") {
+        return Ok("off".to_owned());
+    }
+    parse_delay(text).map(duration_argument)
+}

@@ -1,0 +1,173 @@
+//! Alerts, routes, silences and heartbeat monitors.
+
+use crate::{EXIT_REJECTED, EXIT_TIMEOUT, EXIT_USAGE};
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::thread;
+
+/// Runs `hubbub` with the words of `line` as its arguments.
+fn run(hub: &Hub, line: &str) -> Finished {
+    hubbub(hub, line.split(' '))
+}
+
+/// Starts `hubbub` as the user who runs `hub`, so that it can find the operator token.
+fn start_as_owner(hub: &Hub, line: &str) -> Program {
+    let run_dir = ["--run-dir", hub.run_dir().to_str().unwrap()];
+    Program::hubbub(hub, run_dir.into_iter().chain(line.split(' ')))
+}
+
+/// Starts an HTTP server that answers one request with each status, and returns its URL.
+fn start_webhook(statuses: &'static [&'static str]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/s3cret-path", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for (status, stream) in statuses.iter().zip(listener.incoming()) {
+            let mut reader = BufReader::new(stream.unwrap());
+            let lines = reader.by_ref().lines().map(Result::unwrap);
+            let length = lines
+                .take_while(|line| !line.is_empty())
+                .filter_map(|line| {
+                    line.to_lowercase()
+                        .strip_prefix("content-length: ")?
+                        .parse()
+                        .ok()
+                })
+                .last();
+            reader.read_exact(&mut vec![0; length.unwrap()]).unwrap();
+            let response =
+                format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+            reader.get_mut().write_all(response.as_bytes()).unwrap();
+        }
+    });
+    url
+}
+
+#[test]
+fn alert_is_opened_acknowledged_and_resolved() {
+    let hub = Hub::start();
+    let mut sub = Program::hubbub(&hub, ["sub", "ops"]);
+    sub.wait_for_stderr("subscribed");
+    let mut text = hub.client(Encoding::Text);
+    text.call("subscribe ops").ok();
+
+    let open = "-n ci alert ops disk full --key db1 --title Disk";
+    assert_eq!(
+        run(&hub, open).ok(),
+        "opened alert db1 in ops, 2 subscribers, 0 targets\n"
+    );
+    assert_eq!(
+        sub.expect_line(),
+        "[ops] ci: [alert db1 open] Disk: disk full"
+    );
+    assert_eq!(
+        text.event().line,
+        "[ops] ci: [alert db1 open] Disk: disk full"
+    );
+    assert_eq!(
+        run(&hub, open).ok(),
+        "alert db1 in ops is already open (count 2)\n"
+    );
+    assert!(run(&hub, "alerts").ok().ends_with("Disk: disk full\n"));
+
+    assert!(
+        run(&hub, "alert ack ops")
+            .failed(EXIT_USAGE)
+            .contains("hubbub alerts ack")
+    );
+    let acked = run(&hub, "-n ann alerts ack ops --for 2h");
+    assert!(
+        acked
+            .ok()
+            .starts_with("alert db1 in ops acknowledged by ann; it reopens "),
+        "{acked:?}"
+    );
+    assert_eq!(
+        run(&hub, "alerts show ops --json").json()[0]["acked_by"],
+        "ann"
+    );
+
+    assert_eq!(
+        run(&hub, "-n bob alerts resolve ops db1").ok(),
+        "alert db1 in ops resolved by bob\n"
+    );
+    assert_eq!(run(&hub, "alerts").ok(), "");
+    assert!(run(&hub, "alerts --resolved").ok().contains(" bob "));
+    run(&hub, "alerts show ops db2").failed(EXIT_REJECTED);
+}
+
+#[test]
+fn wait_survives_restart_and_prints_who_acknowledged() {
+    let data = tempfile::tempdir().unwrap();
+    let hub = hub::builder().data_dir(data.path()).start();
+    let mut waiter = Program::hubbub(&hub, ["alert", "ops", "disk full", "--wait", "1h"]);
+    waiter.wait_for_stderr("nobody is notified");
+
+    let (addr, _) = hub.kill();
+    let hub = hub::builder().data_dir(data.path()).listen(addr).start();
+    run(&hub, "-n ann alerts ack ops").ok();
+    assert_eq!(waiter.finish().ok(), "ann\n");
+}
+
+#[test]
+fn wait_ends_with_timeout_or_resolution() {
+    let hub = Hub::start();
+    let unanswered = run(&hub, "alert ops full --wait 100ms");
+    assert!(
+        unanswered
+            .failed(EXIT_TIMEOUT)
+            .contains("no acknowledgment within 100ms")
+    );
+
+    run(&hub, "silence ops 1h upgrade").ok();
+    assert!(run(&hub, "silences").ok().ends_with(" upgrade\n"));
+    let mut waiter = Program::hubbub(&hub, ["alert", "ops", "full", "--wait", "1h"]);
+    waiter.wait_for_stderr("ops is silenced");
+    run(&hub, "-n bob alerts resolve ops").ok();
+    waiter.wait_for_stderr("resolved without an acknowledgment");
+    assert_eq!(waiter.finish().ok(), "bob\n");
+
+    run(&hub, "silence ops off").ok();
+    assert_eq!(run(&hub, "silences").ok(), "");
+}
+
+#[test]
+fn routes_are_managed_without_login_on_local_hub() {
+    let hub = Hub::start();
+    let run = |line: &str| start_as_owner(&hub, line).finish();
+    let mut add = start_as_owner(&hub, "route add ops - --alerts-only");
+    add.feed(start_webhook(&["204 No Content", "403 Forbidden"]) + "\n");
+    let added = add.finish();
+    assert!(
+        added.ok().contains("(after=0s)\nsecret: whsec_"),
+        "{added:?}"
+    );
+
+    let id = run("routes --json").json()[0]["routes"][0]["id"].clone();
+    assert!(run(&format!("route test {id}")).ok().contains(" accepted "));
+    let refused = run(&format!("route test {id}"));
+    assert_eq!(refused.code, Some(EXIT_REJECTED));
+    assert!(refused.stdout.contains("403"), "{refused:?}");
+
+    let table = run("routes");
+    assert!(
+        table.ok().contains("after=0s") && !table.ok().contains("s3cret"),
+        "{table:?}"
+    );
+    run(&format!("route delete {id}")).ok();
+    assert_eq!(run("routes").ok(), "");
+}
+
+#[test]
+fn heartbeat_monitor_is_added_and_deleted() {
+    let hub = Hub::start();
+    run(&hub, "heartbeat add backups").failed(EXIT_USAGE);
+    assert!(
+        run(&hub, "heartbeat add backups --every 1d --grace 1h")
+            .ok()
+            .contains("/v1/ping/hb_")
+    );
+    assert!(run(&hub, "heartbeats").ok().contains(" every 1d "));
+    run(&hub, "heartbeat delete backups").ok();
+    assert_eq!(run(&hub, "heartbeats").ok(), "");
+}
