@@ -1,0 +1,262 @@
+//! The life of an alert, and the ways to open one.
+
+use crate::fixture::{Fixture, NOTHING, advance_time, server, summary, text};
+use hubbub_shared::protocol::limits::{MAX_ALERTS_PER_TENANT, MAX_SILENCES_PER_TENANT};
+use hubbub_tests::client::brokers::{self, Connect, Nats};
+use hubbub_tests::cluster::wait_converged;
+use hubbub_tests::environment::receiver::Response;
+use hubbub_tests::{Storage, on_every_store, wait};
+use serde_json::json;
+
+on_every_store!(
+    alert_rings_once_per_round,
+    acknowledgment_stops_escalation_and_resolution_comes_last,
+    every_publisher_can_open_an_alert,
+    first_alert_makes_the_channel_durable_on_all_servers,
+    quotas_bound_alerts_and_silences,
+);
+
+fn alert_rings_once_per_round(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    let hook = f.webhook("ops", "hook", "");
+    let mut subscriber = f.subscriber("ops");
+    let open = |members| json!({"alert": "open", "sequence": "disk", "alert-members": members});
+
+    f.publish("ops", "90%", open("db1"));
+    f.publish("ops", "95%", open("db1"));
+    let [first, second] = [(); 2].map(|()| subscriber.message().get("headers").clone());
+    assert_eq!(
+        (&first["priority"], &first["alert-duplicate"]),
+        (&json!("4"), &json!(null))
+    );
+    assert_eq!(
+        (&second["alert-count"], &second["alert-duplicate"]),
+        (&json!("2"), &json!("true"))
+    );
+    assert_eq!(first["alert-id"], second["alert-id"]);
+    assert_eq!(f.sent(&hook), ["alert.opened 90%"]);
+
+    f.run("alert ack ops disk");
+    assert_eq!(f.sent(&hook), ["alert.acked 95%"]);
+    f.publish("ops", "96%", open("db1"));
+    let alert = f.alert("ops", "disk");
+    assert_eq!(
+        (&alert["state"], &alert["count"]),
+        (&json!("acked"), &json!(3))
+    );
+    assert_eq!(f.sent(&hook), NOTHING);
+
+    f.publish("ops", "two disks", open("db1,db2"));
+    let reopened = f.next(&hook);
+    assert_eq!(summary(&reopened), "alert.opened two disks");
+
+    f.run("alert ack ops for=1h disk");
+    assert_eq!(f.sent(&hook), ["alert.acked two disks"]);
+    advance_time(storage, 61);
+    let expired = f.next(&hook);
+    assert_eq!(summary(&expired), "alert.opened two disks");
+    assert_ne!(expired.id(), reopened.id());
+
+    let resolved = f.run("alert resolve ops")["alert"].clone();
+    assert_eq!(resolved["count"], 4);
+    assert_eq!(f.sent(&hook), ["alert.resolved two disks"]);
+    assert_eq!(f.run("alerts")["alerts"], json!([]));
+    assert_eq!(f.run("alerts state=all")["alerts"][0]["id"], resolved["id"]);
+
+    let next = f.run("alert open ops key=disk again")["alert"].clone();
+    assert!(next["id"] != resolved["id"] && next["count"] == 1, "{next}");
+    assert!(
+        f.hub
+            .http("GET /metrics", &[], "")
+            .body
+            .contains("hubbub_alerts")
+    );
+}
+
+fn acknowledgment_stops_escalation_and_resolution_comes_last(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    let primary = f.webhook("ops", "primary", "repeat=10m");
+    let backup = f.webhook("ops", "backup", "after=15m");
+    f.run("alert open ops key=a handled");
+    f.run("alert open ops key=b ignored");
+    assert_eq!(
+        f.sent(&primary),
+        ["alert.opened handled", "alert.opened ignored"]
+    );
+    assert_eq!(f.sent(&backup), NOTHING);
+
+    f.run("alert ack ops a");
+    advance_time(storage, 16);
+    assert_eq!(summary(&f.next(&backup)), "alert.escalated ignored");
+    assert_eq!(summary(&f.next(&primary)), "alert.repeated ignored");
+    f.run("alert resolve ops a");
+    f.run("alert resolve ops b");
+    assert_eq!(
+        f.sent(&primary),
+        ["alert.resolved handled", "alert.resolved ignored"]
+    );
+    assert_eq!(f.sent(&backup), ["alert.resolved ignored"]);
+    let deliveries = f.alert("ops", "b")["deliveries"]
+        .as_array()
+        .unwrap()
+        .clone();
+    assert_eq!(deliveries.len(), 5);
+    assert!(
+        deliveries
+            .iter()
+            .all(|delivery| delivery["state"] == "accepted")
+    );
+
+    // The alert is acknowledged and resolved while its first page is still being retried.
+    let log = f.webhook("db", "log", "");
+    f.respond(&log, Response::Status(500));
+    f.run("alert open db key=c flapping");
+    f.wait_for_route(log.id, "state", "failing");
+    f.respond(&log, Response::RetryAfter(3_600));
+    f.run("alert ack db");
+    wait::until("the route to pause", || {
+        text(&f.route(log.id)?["last_error"])
+            .contains("503")
+            .then_some(())
+    });
+    f.run("alert resolve db");
+    let attempts = f.receiver.take(&log.path);
+    assert!(
+        attempts
+            .iter()
+            .all(|attempt| attempt.json()["type"] == "alert.opened")
+    );
+
+    f.respond(&log, Response::OK);
+    f.run(&format!("route retry {}", log.id));
+    for expected in ["alert.opened", "alert.acked", "alert.resolved"] {
+        assert_eq!(f.next(&log).json()["type"], expected);
+    }
+}
+
+fn every_publisher_can_open_an_alert(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub().args(["--nats", "127.0.0.1:0"]));
+    let hook = f.webhook("from.*", "hook", "after=0s");
+    let expect = |name: &str| {
+        assert_eq!(
+            summary(&f.receiver.next(&hook.path)),
+            format!("alert.opened {name}")
+        )
+    };
+
+    let mut mqtt = Connect::default().connect(&f.hub);
+    let user_property = [&[0x26][..], &brokers::text("alert"), &brokers::text("open")].concat();
+    let id_and_length = [0, 1, user_property.len() as u8];
+    let parts = [
+        &brokers::text("from/mqtt")[..],
+        &id_and_length,
+        &user_property,
+        b"mqtt",
+    ];
+    mqtt.socket.send(brokers::packet(0x32, &parts));
+    assert!(mqtt.puback() < 0x80);
+    expect("mqtt");
+
+    Nats::connect(&f.hub, "").exchange("HPUB from.nats 25 29|NATS/1.0|alert: open||nats");
+    expect("nats");
+
+    f.hub.http("POST /from.http", &["Alert: open"], "http").ok();
+    expect("http");
+
+    let schedule = json!({
+        "op": "schedule", "channel": "from.timer", "at": "1s", "data": "timer",
+        "headers": {"alert": "open"},
+    });
+    f.operator.call_json(schedule).ok();
+    expect("timer");
+
+    if storage.postgres_url().is_some() {
+        storage.sql(r#"SELECT public.hubbub_publish('from.sql', 'sql', '{"alert": "open"}')"#);
+        expect("sql");
+    }
+}
+
+fn first_alert_makes_the_channel_durable_on_all_servers(storage: &Storage) {
+    let mut f = Fixture::start(server(storage, "alpha"));
+    let beta = server(storage, "beta").start();
+    wait_converged(&[&f.hub, &beta], wait::DEFAULT_TIMEOUT);
+    let hook = f.webhook("ops", "hook", "");
+    let mut remote = beta.operator();
+    let mut subscriber = beta.operator();
+    subscriber.call("subscribe ops").ok();
+
+    f.run("publish ops before");
+    assert_eq!(subscriber.message().get("data"), "before");
+    f.run("alert open ops key=a fire");
+    remote.call("publish ops between").ok();
+    remote.call("alert open ops key=a again").ok();
+    f.run("publish ops after");
+    assert_eq!(f.alert("ops", "a")["count"], 2);
+    assert_eq!(
+        f.sent(&hook),
+        [
+            "alert.opened fire",
+            "message after",
+            "message before",
+            "message between"
+        ]
+    );
+
+    let expected = ["after", "again", "before", "between", "fire"];
+    let mut live = vec!["before".to_owned()];
+    live.extend((0..4).map(|_| text(subscriber.message().get("data"))));
+    live.sort();
+    assert_eq!(live, expected);
+    for client in [&mut f.operator, &mut remote] {
+        wait::until("the complete history", || {
+            let reply = client.call("history ops");
+            let messages = reply.json()["messages"].as_array()?.iter();
+            let mut texts: Vec<_> = messages.map(|message| text(&message["data"])).collect();
+            texts.sort();
+            (texts == expected).then_some(())
+        });
+    }
+    assert_eq!(
+        storage.sql("SELECT name FROM channel WHERE kept AND name = 'ops'"),
+        ["ops"]
+    );
+}
+
+fn quotas_bound_alerts_and_silences(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut ann = f.account("ann", "can=read-write=>");
+    ann.call("alert open ops key=first a").ok();
+    ann.call("silence quiet 1h").ok();
+
+    // Copying rows fills the quotas much faster than commands would.
+    let numbers = |limit| {
+        format!(
+            "WITH RECURSIVE number (n) AS
+            (SELECT 2 UNION SELECT n + 1 FROM number WHERE n < {limit})"
+        )
+    };
+    let columns = "channel, tenant, opened_by, opened_ms, message_id, payload, is_json, priority, \
+                   members, open_count, round";
+    storage.sql(&format!(
+        "{} INSERT INTO alert (key, {columns}) SELECT 'k' || n, {columns} FROM alert, number",
+        numbers(MAX_ALERTS_PER_TENANT)
+    ));
+    storage.sql(&format!(
+        "{} INSERT INTO silence
+        SELECT pattern || n, tenant, author, reason, since_ms, until_ms FROM silence, number",
+        numbers(MAX_SILENCES_PER_TENANT)
+    ));
+
+    let mut subscriber = f.subscriber("ops");
+    assert_eq!(ann.call("alert open ops key=new b").code(), "too-many");
+    subscriber.assert_no_events();
+    ann.call("alert open ops key=first counted").ok();
+    f.run("alert open ops key=operator c");
+    ann.call("alert resolve ops first").ok();
+    ann.call("alert open ops key=new b").ok();
+
+    assert_eq!(ann.call("silence other 1h").code(), "too-many");
+    ann.call("silence quiet 2h").ok();
+    ann.call("silence quiet off").ok();
+    ann.call("silence other 1h").ok();
+}

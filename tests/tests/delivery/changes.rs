@@ -1,0 +1,105 @@
+//! Routes, silences and monitors that change while an alert is open.
+
+use crate::fixture::{Fixture, NOTHING, advance_time, summary};
+use hubbub_tests::environment::receiver::Response;
+use hubbub_tests::{Storage, on_every_store, wait};
+use serde_json::json;
+
+on_every_store!(
+    unsent_page_survives_changes_to_its_route,
+    silence_and_routing_loop_do_not_end_paging,
+    old_resolution_never_follows_a_new_occurrence,
+    new_monitor_takes_over_an_open_alert,
+);
+
+/// Waits until the latest notification about the alert `a` in `ops` is in `state`.
+fn wait_for_delivery(f: &mut Fixture, state: &str) {
+    wait::until(&format!("a delivery that is {state}"), || {
+        let alert = f.alert("ops", "a");
+        (alert["deliveries"].as_array()?.last()?["state"] == state).then_some(())
+    });
+}
+
+fn unsent_page_survives_changes_to_its_route(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    f.run("account add ann can=read=ops");
+    let phone = f.webhook("person:ann", "phone", "");
+    let first = f.run("route add ops person:ann")["route"]["id"].clone();
+    f.respond(&phone, Response::Status(500));
+    f.run("alert open ops key=a fire");
+    wait_for_delivery(&mut f, "retrying");
+
+    // Another route to the same person replaces the first.
+    f.run("route add ops person:ann after=0s");
+    f.run(&format!("route delete {first}"));
+    f.respond(&phone, Response::Status(400));
+    f.run(&format!("route retry {}", phone.id));
+    wait_for_delivery(&mut f, "failed");
+
+    // The hub has given up, and the target is repaired.
+    f.respond(&phone, Response::OK);
+    f.run(&format!("route retry {}", phone.id));
+    wait_for_delivery(&mut f, "accepted");
+
+    // Deleting by name, as a rotation does, leaves the steps of an escalation alone.
+    let step = f.run("route add ops person:ann after=15m")["route"]["id"].clone();
+    f.run("route delete ops person:ann");
+    let again = f.operator.call("route delete ops person:ann");
+    assert_eq!(again.code(), "bad-argument");
+    assert!(f.route(step.as_u64().unwrap()).is_some());
+}
+
+fn silence_and_routing_loop_do_not_end_paging(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    let primary = f.webhook("ops", "primary", "");
+    let backup = f.webhook("ops", "backup", "after=15m");
+    f.run("alert open ops key=a fire");
+    let first = f.next(&primary);
+
+    f.run("silence ops 1h");
+    wait::until("the silence to reach the alert", || {
+        (storage.sql("SELECT round FROM alert") == ["1"]).then_some(())
+    });
+    f.run("silence ops off");
+    let second = f.next(&primary);
+    assert_eq!(summary(&second), "alert.opened fire");
+    assert_ne!(first.id(), second.id());
+
+    let looped = json!({"alert": "open", "sequence": "a", "hops": "3"});
+    f.publish("ops", "fire", looped);
+    advance_time(storage, 16);
+    assert_eq!(summary(&f.next(&backup)), "alert.escalated fire");
+}
+
+fn old_resolution_never_follows_a_new_occurrence(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    let hook = f.webhook("ops", "hook", "");
+    f.run("alert open ops key=a first");
+    assert_eq!(f.sent(&hook), ["alert.opened first"]);
+    f.respond(&hook, Response::Status(500));
+    f.run("alert resolve ops a");
+    wait_for_delivery(&mut f, "retrying");
+    storage.sql("UPDATE job SET due_ms = due_ms + 3600000 WHERE key LIKE 'alert-%-resolved'");
+
+    f.respond(&hook, Response::OK);
+    f.run("alert open ops key=a second");
+    wait_for_delivery(&mut f, "accepted");
+    let last = f.receiver.take(&hook.path).pop().unwrap();
+    assert_eq!(summary(&last), "alert.opened second");
+    f.run(&format!("route retry {}", hook.id));
+    assert_eq!(f.sent(&hook), NOTHING);
+}
+
+fn new_monitor_takes_over_an_open_alert(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    let hook = f.webhook("backup", "hook", "after=0s");
+    f.run("heartbeat add backup every=1h");
+    f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
+    assert_eq!(f.next(&hook).json()["type"], "alert.opened");
+
+    f.run("heartbeat delete backup");
+    f.run("heartbeat add backup every=1h");
+    assert_eq!(f.monitor("backup")["state"], "down");
+    f.run("publish backup done");
+    assert_eq!(f.next(&hook).json()["type"], "alert.resolved");
+}

@@ -1,0 +1,18 @@
+//! Routes, alerts, silences and heartbeat monitors, as seen by a webhook receiver.
+//!
+//! A publish is acknowledged only after its deliveries are queued. So once a route's queue is
+//! empty, its target has received everything that it ever will, which is how the tests prove that
+//! something was not sent. They set long timers, and skip the wait with [`fixture::advance_time`].
+
+#![allow(clippy::unwrap_used)]
+
+mod access;
+mod alerts;
+mod changes;
+mod crashes;
+mod fixture;
+mod monitors;
+mod people;
+mod routes;
+mod silences;
+mod stores;

@@ -1,0 +1,122 @@
+//! Delivery when the database is unavailable, is replaced, or does not exist.
+
+use crate::fixture::{Fixture, advance_time, summary};
+use hubbub_tests::environment::postgres;
+use hubbub_tests::environment::receiver::Response;
+use hubbub_tests::process::binaries;
+use hubbub_tests::{Backend, Cluster, Program, hub, wait};
+use std::process::Command;
+
+#[test]
+fn database_outage_stops_routes_but_not_live_delivery() {
+    let Some((pg, storage)) = postgres::shared().zip(Backend::Postgres.storage()) else {
+        return;
+    };
+    let database = storage.postgres_url().unwrap().rsplit('/').next().unwrap();
+    let allow_connections = |is_allowed: bool| {
+        pg.sql(
+            "postgres",
+            &format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {is_allowed}"),
+        );
+    };
+    let mut f = Fixture::start(storage.hub());
+    let hook = f.webhook("ops", "hook", "");
+    let mut subscriber = f.subscriber("ops");
+
+    allow_connections(false);
+    let terminate = format!(
+        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{database}'"
+    );
+    pg.sql("postgres", &terminate);
+    assert_eq!(f.operator.call("publish ops live").code(), "storage");
+    assert_eq!(subscriber.message().get("data"), "live");
+    assert_eq!(f.operator.call("alert open ops fire").code(), "storage");
+    subscriber.assert_no_events();
+
+    allow_connections(true);
+    wait::until("the database to recover", || {
+        f.operator
+            .call("alert open ops fire")
+            .raw_json()
+            .get("ok")
+            .map(drop)
+    });
+    assert_eq!(summary(&f.next(&hook)), "alert.opened fire");
+}
+
+#[test]
+fn migration_carries_routes_alerts_and_monitors() {
+    let Some(target) = Backend::Postgres.storage() else {
+        return;
+    };
+    let mut f = Fixture::start(hub::builder().name("alpha").data_dir(target.path()));
+    let (hook, late) = (
+        f.webhook("ops", "hook", ""),
+        f.webhook("ops", "late", "after=1h"),
+    );
+    let backup = f.webhook("backup", "backup", "after=0s");
+    f.respond(&hook, Response::RetryAfter(3_600));
+    let alert = f.run("alert open ops key=a fire")["alert"]["id"].clone();
+    let attempt = f.next(&hook);
+    f.wait_for_route(hook.id, "state", "failing");
+    f.run("heartbeat add backup every=1h grace=1s");
+    f.run("silence quiet 1d");
+    let lists = |f: &mut Fixture| {
+        [
+            "routes",
+            "alerts ops a",
+            "heartbeats",
+            "silences",
+            "pushkey",
+        ]
+        .map(|list| f.run(list))
+    };
+    let before = lists(&mut f);
+
+    f.operator.send("quit");
+    f.hub.terminate();
+    assert!(f.hub.wait_exit().success());
+    let mut migrate = Command::new(binaries::hubbubd());
+    migrate.args([
+        "migrate",
+        "--to",
+        target.postgres_url().unwrap(),
+        "--name",
+        "alpha",
+    ]);
+    migrate.arg("--data-dir").arg(target.path());
+    Program::start(migrate).finish().ok();
+    f.switch_to(target.hub().start());
+    assert_eq!(lists(&mut f), before);
+
+    f.respond(&hook, Response::OK);
+    advance_time(&target, 90);
+    assert_eq!(f.next(&hook).id(), attempt.id());
+    assert_eq!(summary(&f.next(&late)), "alert.escalated fire");
+    assert_eq!(f.next(&backup).json()["type"], "alert.opened");
+    f.run("publish backup done");
+    assert_eq!(f.next(&backup).json()["type"], "alert.resolved");
+    assert_ne!(f.run("alert open ops key=b new")["alert"]["id"], alert);
+}
+
+#[test]
+fn cluster_without_a_database_refuses_routes_and_alerts() {
+    let cluster = Cluster::with(2, |_, hub| hub.in_memory());
+    cluster.wait_joined();
+    let hub = cluster.hub(0);
+    let mut operator = hub.operator();
+    for command in [
+        "route add ops https://example.org/hook",
+        "alert open ops fire",
+        "silence ops 1h",
+        "heartbeat add ops every=1h",
+    ] {
+        let (_, message) = operator.call(command).error();
+        assert!(message.contains("database"), "{command}: {message}");
+    }
+    let response = hub.http("POST /ops", &["Alert: open"], "fire");
+    assert!(
+        response.status >= 400 && response.body.contains("database"),
+        "{response:?}"
+    );
+}
