@@ -1,0 +1,490 @@
+//! Notifications between a real server and third-party programs: Alertmanager, Firefox, a mail
+//! relay, ntfy, and independent implementations of the signatures and the encryption.
+//!
+//! `tests/interop/install` installs them, and `tests/interop/paging` holds the scripts that drive
+//! them.
+
+#![allow(clippy::unwrap_used)]
+
+use hubbub_tests::client::http;
+use hubbub_tests::process::third_party::{install_dir, program, python};
+use hubbub_tests::{Hub, Program, Socket, hub, port, wait};
+use serde_json::{Value, json};
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use tempfile::TempDir;
+
+#[test]
+fn alert_pages_firefox_escalates_by_mail_and_resolves() {
+    let Some(mut relay) = MailRelay::start() else {
+        return;
+    };
+    let addr = port::reserve();
+    let base_url = format!("http://{addr}");
+    let builder = hub::builder()
+        .listen(addr)
+        .args(["--base-url", &base_url, "--smtp", &relay.url])
+        .args(["--smtp-from", "hub@example.org"])
+        .env("SSL_CERT_FILE", relay.certificate.to_str().unwrap());
+    let (hub, token) = with_accounts(builder.start());
+    let Some(alertmanager) = Alertmanager::start(json!({
+        "webhook_configs": [{
+            "url": format!("{base_url}/v1/alertmanager/ops"),
+            "http_config": {"authorization": {"credentials": token}},
+        }],
+    })) else {
+        return;
+    };
+    let Some(mut firefox) = Firefox::start(&base_url) else {
+        return;
+    };
+    for mut route in [
+        json!({"source": "ops", "target": "person:ann", "repeat": "30s"}),
+        json!({"source": "ops", "target": "person:bob", "after": "1s"}),
+        json!({"source": "person:bob", "target": "mailto:bob@example.org"}),
+        json!({"source": "control", "target": "person:ann", "repeat": "30s"}),
+    ] {
+        route["action"] = json!("add");
+        call(&hub, "route", route);
+    }
+
+    // Ann is paged, and does not react.
+    alertmanager.fire();
+    let page = firefox.next_notification();
+    assert!(page.contains(SUMMARY), "{page}");
+    let id = only_alert(&hub, "unresolved")["id"].clone();
+
+    // The alert escalates to Bob.
+    let mail = relay.next_mail();
+    assert_eq!(
+        (&mail["from"], &mail["to"]),
+        (&json!("hub@example.org"), &json!(["bob@example.org"]))
+    );
+    let text = mail["text"].as_str().unwrap();
+    assert!(text.contains(SUMMARY), "{mail}");
+    let link = text
+        .split_whitespace()
+        .filter_map(|word| word.strip_prefix(&base_url))
+        .find(|path| path.starts_with("/v1/ack/"))
+        .unwrap_or_else(|| panic!("no acknowledgment link in {mail}"));
+
+    // A mail scanner opens the link. Then Bob presses the button, without a login.
+    let form = hub.http(&format!("GET {link}"), &[], "");
+    assert!(
+        form.status == 200 && form.body.contains("<form"),
+        "{form:?}"
+    );
+    assert_eq!(alert(&hub, &id)["state"], "open");
+    assert_eq!(hub.http(&format!("POST {link}"), &[], "").status, 200);
+    let acked = alert(&hub, &id);
+    assert_eq!(
+        (&acked["state"], &acked["acked_by"]),
+        (&json!("acked"), &json!("bob"))
+    );
+
+    // The control alert opens later and repeats at the same interval. Once it has repeated, the
+    // first alert's repeat would have arrived.
+    let control = json!({"action": "open", "channel": "control", "text": "canary"});
+    call(&hub, "alert", control);
+    firefox.wait_for("Alert: canary");
+    let repeat = firefox.next_notification();
+    assert!(repeat.contains("Still open: canary"), "{repeat}");
+
+    // Everybody who was paged learns that the alert is over.
+    alertmanager.resolve();
+    for resolution in [firefox.next_notification(), relay.next_mail().to_string()] {
+        assert!(
+            resolution.contains("Resolved: ") && resolution.contains(SUMMARY),
+            "{resolution}"
+        );
+    }
+
+    let resolved = wait::until("the hub to record the last delivery", || {
+        let alert = alert(&hub, &id);
+        let mut deliveries = alert["deliveries"].as_array().unwrap().iter();
+        let is_settled = deliveries.all(|d| d["state"] != "queued" && d["state"] != "retrying");
+        is_settled.then_some(alert)
+    });
+    assert_eq!(
+        (&resolved["state"], &resolved["resolved_by"]),
+        (&json!("resolved"), &json!("prometheus"))
+    );
+    assert_eq!(
+        timeline(&resolved),
+        [
+            "ann webpush opened accepted",
+            "ann webpush resolved accepted",
+            "bob mail escalated accepted",
+            "bob mail resolved accepted",
+        ]
+    );
+}
+
+#[test]
+fn alertmanager_opens_and_resolves_alert_in_pagerduty_format() {
+    let (hub, token) = with_accounts(Hub::start());
+    let Some(alertmanager) = Alertmanager::start(json!({
+        "pagerduty_configs": [{
+            "url": format!("http://{}/v1/pagerduty/ops", hub.addr()),
+            "routing_key": token,
+            "description": "{{ .CommonAnnotations.summary }}",
+            "severity": "critical",
+        }],
+    })) else {
+        return;
+    };
+
+    alertmanager.fire();
+    let opened = only_alert(&hub, "unresolved");
+    assert!(opened.to_string().contains(SUMMARY), "{opened}");
+    assert_eq!(
+        (&opened["opened_by"], &opened["priority"]),
+        (&json!("prometheus"), &json!(5))
+    );
+
+    alertmanager.resolve();
+    assert_eq!(only_alert(&hub, "resolved")["id"], opened["id"]);
+}
+
+#[test]
+fn alertmanager_publishes_in_slack_format() {
+    let (hub, token) = with_accounts(Hub::start());
+    let Some(alertmanager) = Alertmanager::start(json!({
+        "slack_configs": [{
+            "api_url": format!("http://{}/v1/slack/ops/{token}", hub.addr()),
+            "text": "{{ .CommonAnnotations.summary }}",
+            "send_resolved": true,
+        }],
+    })) else {
+        return;
+    };
+    let mut operator = hub.operator();
+    operator.call("subscribe ops").ok();
+    let mut expect_message = |status: &str| {
+        let message = operator.message().json.to_string();
+        for part in [status, ALERT_NAME, SUMMARY] {
+            assert!(message.contains(part), "no {part:?} in {message}");
+        }
+    };
+
+    alertmanager.fire();
+    expect_message("[FIRING:1]");
+    alertmanager.resolve();
+    expect_message("[RESOLVED]");
+}
+
+#[test]
+fn standardwebhooks_verifies_signature() {
+    let Some(mut receiver) = python("paging/verify_webhook.py", &[]) else {
+        return;
+    };
+    let url = next_report(&mut receiver)["url"].take();
+    let hub = Hub::start();
+    let route = add_route(&hub, "builds", url.as_str().unwrap());
+    writeln!(receiver.stdin(), "{}", route["secret"].as_str().unwrap()).unwrap();
+
+    hub.http("PUT /builds", &[], "Grüße 🎉").ok();
+    let request = next_report(&mut receiver);
+    assert!(
+        request["body"].to_string().contains("Grüße 🎉"),
+        "{request}"
+    );
+    assert_eq!(
+        (&request["verified"], &request["verified_after_tampering"]),
+        (&json!(true), &json!(false))
+    );
+}
+
+#[test]
+fn http_ece_decrypts_push_of_maximum_size() {
+    let (hub, _) = with_accounts(Hub::start());
+    let key = call(&hub, "pushkey", json!({}))["key"].take();
+    let Some(mut device) = python("paging/decrypt_push.py", &[key.as_str().unwrap()]) else {
+        return;
+    };
+    let target = next_report(&mut device)["target"].take();
+    add_route(&hub, "person:ann", target.as_str().unwrap());
+    add_route(&hub, "ops", "person:ann");
+
+    // Characters that grow in UTF-8 or in JSON, followed by ones that can fill the last byte.
+    let start = "ü\"🎉\\".repeat(100);
+    let text = format!("{start}{}", "x".repeat(5000));
+    hub.operator().call(&format!("publish ops {text}")).ok();
+
+    let push = next_report(&mut device);
+    assert_eq!(push["size"], 4096);
+    assert_eq!(push["payload"]["web_push"], 8030);
+    let body = push["payload"]["notification"]["body"].as_str().unwrap();
+    assert!(body.contains(&format!("{start}xxx")), "{body}");
+}
+
+#[test]
+fn ntfy_upstream_relays_poll_request_for_ios_app() {
+    const BASE_URL: &str = "https://hub.example.org";
+    // The topic that the app listens to: `printf https://hub.example.org/ops | sha256sum`.
+    const TOPIC: &str = "20fdf7e42571dbefa1ae1fbecac93bd9aa007932881418da06646efb9f4b58eb";
+
+    let Some(mut ntfy) = program("ntfy/bin/ntfy") else {
+        return;
+    };
+    let addr = port::reserve();
+    ntfy.args(["serve", "--config", "/dev/null", "--log-level", "error"])
+        .args(["--listen-http", &addr.to_string()]);
+    let _ntfy = Program::start(ntfy);
+    let (hub, _) = with_accounts(Hub::with(["--base-url", BASE_URL]));
+    let login = format!("Authorization: Bearer {}", hub.token());
+    add_route(&hub, "ops", &format!("ntfy-ios:http://{addr}"));
+
+    wait::until("ntfy", || TcpStream::connect(addr).ok());
+    let mut app = Socket::connect(addr);
+    app.send(format!("GET /{TOPIC}/json HTTP/1.1\r\nHost: ntfy\r\n\r\n"));
+    http::head(&mut app);
+    let mut next_event = || serde_json::from_str::<Value>(&app.expect_line()).unwrap();
+    assert_eq!(next_event()["event"], "open");
+
+    let published = hub.http("PUT /ops", &[&login], SUMMARY).ok();
+    let request = next_event();
+    assert_eq!(
+        (&request["event"], &request["poll_id"]),
+        (&json!("poll_request"), &published["id"])
+    );
+    assert!(!request.to_string().contains(SUMMARY), "{request}");
+
+    // The app fetches the content from the hub.
+    hub.http("PUT /ops", &[&login], "a later message").ok();
+    let id = request["poll_id"].as_str().unwrap();
+    let fetched = hub
+        .stream(&format!("/ops/json?poll=1&id={id}"), &[&login])
+        .read_lines_to_end();
+    let fetched: Vec<Value> = fetched.iter().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(fetched, [published]);
+}
+
+/// The name and the summary of the alert that [`Alertmanager`] sends.
+const ALERT_NAME: &str = "DiskFull";
+const SUMMARY: &str = "db1 has no space left";
+
+/// Creates the accounts and denies anonymous access. Also returns a token for `prometheus`, which
+/// may only write to `ops`.
+///
+/// Ann is an admin, because only the devices of admins may have a push service on loopback.
+fn with_accounts(hub: Hub) -> (Hub, String) {
+    let mut operator = hub.operator();
+    for command in [
+        "account add ann role=admin correct-horse",
+        "account add bob can=read=ops",
+        "account add prometheus can=write=ops",
+        "deny everyone >",
+    ] {
+        operator.call(command).ok();
+    }
+    let reply = operator.call("token create prometheus");
+    let token = reply.json()["token"].as_str().unwrap().to_owned();
+    (hub, token)
+}
+
+/// Runs a command as the operator, and returns its reply.
+#[track_caller]
+fn call(hub: &Hub, command: &str, arguments: Value) -> Value {
+    let authorization = format!("Authorization: Bearer {}", hub.token());
+    let request = format!("POST /v1/{command}");
+    hub.http(&request, &[&authorization], arguments.to_string())
+        .ok()
+}
+
+fn add_route(hub: &Hub, source: &str, target: &str) -> Value {
+    let route = json!({"action": "add", "source": source, "target": target});
+    call(hub, "route", route)
+}
+
+/// Waits until `ops` has exactly one alert in `state`, and returns it.
+fn only_alert(hub: &Hub, state: &str) -> Value {
+    wait::until(&format!("one {state} alert"), || {
+        let reply = call(hub, "alerts", json!({"match": "ops", "state": state}));
+        match reply["alerts"].as_array().unwrap().as_slice() {
+            [alert] => Some(alert.clone()),
+            _ => None,
+        }
+    })
+}
+
+/// Returns an alert with its deliveries.
+fn alert(hub: &Hub, id: &Value) -> Value {
+    call(hub, "alerts", json!({"alert_id": id}))["alerts"][0].take()
+}
+
+/// Returns the deliveries of an acknowledged alert, by person and then in order.
+///
+/// Omits repeats from before the acknowledgment, which occur only if the test itself was delayed.
+fn timeline(alert: &Value) -> Vec<String> {
+    let mut deliveries: Vec<&Value> = alert["deliveries"].as_array().unwrap().iter().collect();
+    deliveries.retain(|delivery| {
+        delivery["reason"] != "repeated"
+            || delivery["queued_at"].as_str() > alert["acked_at"].as_str()
+    });
+    deliveries.sort_by_key(|delivery| delivery["person"].as_str());
+
+    let describe = |delivery: &Value| {
+        ["person", "kind", "reason", "state"]
+            .map(|key| delivery[key].as_str().unwrap_or("-"))
+            .join(" ")
+    };
+    deliveries.into_iter().map(describe).collect()
+}
+
+/// Reads the next JSON line of a script. Panics if it reports an error, or has exited.
+#[track_caller]
+fn next_report(script: &mut Program) -> Value {
+    let line = script.line().unwrap_or_else(|| {
+        // The last line of a Python traceback names the exception.
+        panic!("the script exited: {}", script.wait_for_stderr("Error"))
+    });
+    let report: Value = serde_json::from_str(&line).unwrap();
+    assert!(report["error"].is_null(), "{report}");
+    report
+}
+
+/// Alertmanager with one receiver. The test plays the role of Prometheus.
+struct Alertmanager {
+    addr: SocketAddr,
+    _program: Program,
+    _dir: TempDir,
+}
+
+impl Alertmanager {
+    /// Starts Alertmanager, and waits until it listens. Returns `None` if the test is skipped.
+    fn start(mut receiver: Value) -> Option<Alertmanager> {
+        let mut command = program("alertmanager/usr/bin/prometheus-alertmanager")?;
+        let (addr, dir) = (port::reserve(), tempfile::tempdir().unwrap());
+        receiver["name"] = json!("hubbub");
+        let route = json!({
+            "receiver": "hubbub",
+            "group_by": ["alertname"],
+            "group_wait": "0s",
+            "group_interval": "1s",
+        });
+        let config = dir.path().join("config.yml");
+        let yaml = json!({"route": route, "receivers": [receiver]}).to_string();
+        std::fs::write(&config, yaml).unwrap();
+
+        // The extracted program finds its templates relative to the working directory.
+        command
+            .current_dir(install_dir().join("alertmanager"))
+            .arg(format!("--config.file={}", config.display()))
+            .arg(format!("--storage.path={}", dir.path().display()))
+            .arg(format!("--web.listen-address={addr}"))
+            .arg("--cluster.listen-address=");
+        let mut program = Program::start(command);
+        program.wait_for_stderr("Listening on");
+        Some(Alertmanager {
+            addr,
+            _program: program,
+            _dir: dir,
+        })
+    }
+
+    fn fire(&self) {
+        self.post_alert("2200-01-01T00:00:00Z");
+    }
+
+    fn resolve(&self) {
+        self.post_alert("2020-01-01T00:00:00Z");
+    }
+
+    fn post_alert(&self, ends_at: &str) {
+        let alerts = json!([{
+            "labels": {"alertname": ALERT_NAME, "instance": "db1"},
+            "annotations": {"summary": SUMMARY},
+            "startsAt": "2020-01-01T00:00:00Z",
+            "endsAt": ends_at,
+        }]);
+        let response = http::request_on(
+            &mut Socket::connect(self.addr),
+            "POST /api/v2/alerts",
+            &["Content-Type: application/json"],
+            alerts.to_string(),
+        );
+        assert_eq!(response.status, 200, "{response:?}");
+    }
+}
+
+/// Firefox as Ann's device, with no page of the hub open.
+struct Firefox {
+    script: Program,
+    _profile: TempDir,
+}
+
+impl Firefox {
+    /// Logs in to the web client, enables push and closes the tab. Returns `None` if the test is
+    /// skipped.
+    fn start(hub_url: &str) -> Option<Firefox> {
+        let firefox = program("firefox-esr")?;
+        let profile = tempfile::tempdir().unwrap();
+        let args = [
+            firefox.get_program().to_str().unwrap(),
+            profile.path().to_str().unwrap(),
+            hub_url,
+            "ann",
+            "correct-horse",
+        ];
+        let mut script = python("paging/firefox.py", &args)?;
+        while next_report(&mut script)["step"] != "closed the tab" {}
+        Some(Firefox {
+            script,
+            _profile: profile,
+        })
+    }
+
+    /// Waits for Firefox to display a notification, and returns its title and body.
+    fn next_notification(&mut self) -> String {
+        next_report(&mut self.script).to_string()
+    }
+
+    /// Skips notifications until one contains `text`.
+    fn wait_for(&mut self, text: &str) {
+        wait::until(&format!("a notification with {text:?}"), || {
+            self.next_notification().contains(text).then_some(())
+        });
+    }
+}
+
+/// An SMTP server that requires STARTTLS and a login.
+struct MailRelay {
+    /// The value for `--smtp`.
+    url: String,
+    /// The server's self-signed certificate.
+    certificate: PathBuf,
+    script: Program,
+    _dir: TempDir,
+}
+
+impl MailRelay {
+    /// Starts the server. Returns `None` if the test is skipped.
+    fn start() -> Option<MailRelay> {
+        let dir = tempfile::tempdir().unwrap();
+        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        std::fs::write(&certificate, generated.cert.pem()).unwrap();
+        std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
+
+        let args = [
+            certificate.to_str().unwrap(),
+            key.to_str().unwrap(),
+            "hub@example.org",
+            "p@ss:word",
+        ];
+        let mut script = python("paging/smtp_server.py", &args)?;
+        let port = next_report(&mut script)["port"].take();
+        Some(MailRelay {
+            url: format!("smtp://hub%40example.org:p%40ss%3Aword@127.0.0.1:{port}?tls=required"),
+            certificate,
+            script,
+            _dir: dir,
+        })
+    }
+
+    fn next_mail(&mut self) -> Value {
+        next_report(&mut self.script)
+    }
+}
