@@ -1,0 +1,156 @@
+//! The cost of many heartbeat monitors: while they are idle, and when all miss their deadline.
+
+use crate::connection::Connection;
+use crate::report::{Report, Target, mebibytes};
+use crate::{Options, Server, sleep_until};
+use anyhow::{Context, Result, ensure};
+use hubbub_tests::{Backend, Hub};
+use serde_json::{Value, json};
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+const TARGET_IDLE_PERCENT: f64 = 1.0;
+/// The number of `heartbeat add` commands that are pipelined.
+const BATCH: u32 = 50;
+/// The time after the last command at which a server counts as idle.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(crate) fn measure(options: &Options, backend: Backend, report: &mut Report) -> Result<()> {
+    let count = options.monitors;
+    report.section(backend, &format!("{count} heartbeat monitors"));
+    let (server, baseline) = (Server::start(backend)?, Server::start(backend)?);
+
+    let start = Instant::now();
+    add_monitors(&server.hub, count, |index| {
+        Ok(if index % 2 == 0 {
+            json!({ "every": "1d" })
+        } else {
+            json!({ "cron": format!("{} {} * * *", index % 59, index % 23), "tz": "Europe/Berlin" })
+        })
+    })?;
+    let creation_time = start.elapsed();
+    report.add(
+        "creating them on one connection",
+        creation_time.as_secs_f64(),
+        "s",
+    );
+
+    measure_idle(
+        &server.hub,
+        &baseline.hub,
+        options.duration() * 3 / 2,
+        report,
+    );
+    drop(baseline);
+    // Replacing the schedules takes about as long as creating the monitors.
+    let deadline = Instant::now() + creation_time * 3 / 2 + Duration::from_secs(3);
+    measure_missed_deadline(&server.hub, count, deadline, report)
+}
+
+/// Adds `count` monitors, or replaces their schedules. `schedule` returns the options of each.
+fn add_monitors(hub: &Hub, count: u32, schedule: impl Fn(u32) -> Result<Value>) -> Result<()> {
+    let mut operator = Connection::open(hub)?;
+    for first in (0..count).step_by(BATCH as usize) {
+        let mut commands = Vec::new();
+        for index in first..count.min(first + BATCH) {
+            let mut command = schedule(index)?;
+            command["op"] = "heartbeat".into();
+            command["action"] = "add".into();
+            command["channel"] = format!("jobs.{index}").into();
+            commands.push(command);
+        }
+        operator.call_all(commands)?;
+    }
+    Ok(())
+}
+
+fn measure_idle(hub: &Hub, baseline: &Hub, duration: Duration, report: &mut Report) {
+    std::thread::sleep(SETTLE_TIME);
+    let processes = [hub.process(), baseline.process()];
+    let before = processes.map(|process| process.cpu_time());
+    std::thread::sleep(duration);
+    let [with, without] = [0, 1].map(|index| {
+        (processes[index].cpu_time() - before[index]).div_duration_f64(duration) * 100.0
+    });
+
+    let title = format!("idle for {duration:?}: server CPU");
+    report.check(&title, with, "%", Target::Below(TARGET_IDLE_PERCENT));
+    report.add(&format!("{title} without monitors"), without, "%");
+    report.add("idle: server RSS", mebibytes(hub.process().rss()), "MiB");
+    report.add(
+        "idle: server RSS without monitors",
+        mebibytes(baseline.process().rss()),
+        "MiB",
+    );
+}
+
+/// Moves every monitor's deadline to `deadline`, and waits for all alerts. Intervals are whole
+/// seconds, so the actual deadlines are spread over the second that follows.
+fn measure_missed_deadline(
+    hub: &Hub,
+    count: u32,
+    deadline: Instant,
+    report: &mut Report,
+) -> Result<()> {
+    add_monitors(hub, count, |_| {
+        let every_s = deadline.saturating_duration_since(Instant::now()).as_secs();
+        ensure!(
+            every_s > 0,
+            "the deadline came before all monitors were rescheduled"
+        );
+        Ok(json!({ "every": format!("{every_s}s"), "grace": "1s" }))
+    })?;
+
+    sleep_until(deadline - Duration::from_millis(500));
+    let (mut subscriber, mut bystander) = (Connection::open(hub)?, Connection::open(hub)?);
+    subscriber.subscribe("jobs.>")?;
+    ensure!(
+        Instant::now() < deadline,
+        "the deadline came before the subscription"
+    );
+    let watcher = std::thread::spawn(move || wait_for_alerts(subscriber, count));
+
+    sleep_until(deadline);
+    let (cpu_before, mut pings) = (hub.process().cpu_time(), Vec::new());
+    while !watcher.is_finished() {
+        let start = Instant::now();
+        bystander.ping()?;
+        pings.push(start.elapsed());
+        std::thread::sleep(PING_INTERVAL);
+    }
+    let all_down = watcher.join().expect("the subscriber panicked")?;
+    let cpu = hub.process().cpu_time() - cpu_before;
+
+    report.add(
+        "all due within a second: first deadline to last alert",
+        (all_down - deadline).as_secs_f64(),
+        "s",
+    );
+    report.add(
+        "server CPU per alert",
+        (cpu / count).as_secs_f64() * 1e6,
+        "µs",
+    );
+    report.latencies("another client's ping meanwhile", &pings, None);
+    Ok(())
+}
+
+/// Returns the time at which an alert has been opened in `count` different channels.
+fn wait_for_alerts(mut subscriber: Connection, count: u32) -> Result<Instant> {
+    #[derive(serde::Deserialize)]
+    struct Message {
+        channel: String,
+    }
+
+    let mut channels = HashSet::new();
+    while channels.len() < count as usize {
+        let line = subscriber
+            .read_line()
+            .with_context(|| format!("only {} of {count} monitors are down", channels.len()))?;
+        if line.contains(r#""alert":"open""#) {
+            channels.insert(serde_json::from_str::<Message>(line)?.channel);
+        }
+    }
+    Ok(Instant::now())
+}
