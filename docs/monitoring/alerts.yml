@@ -29,3 +29,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not linked to all of its peers"
           description: "Messages are not forwarded between unlinked servers. Run hubbub servers to see the state of each peer."
+      # Every server reports the routes and queues of the whole cluster, so these rules take the maximum.
+      # Send them to a receiver other than the hub, whose routes may be the ones that fail.
+      - alert: HubbubRoutesFailing
+        expr: max by (job) (hubbub_routes{state="failing"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} routes are failing"
+          description: "Notifications are not reaching their targets. Run hubbub routes to see the last error of each route."
+      - alert: HubbubDeliveryBacklog
+        expr: max by (job) (hubbub_queue_jobs{kind="route"}) > 1000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} deliveries are waiting"
+          description: "A target is down or slower than its channel. Run hubbub routes to see the backlog of each route."
