@@ -270,23 +270,24 @@ fn server_survives_closed_stdout() {
 
 #[test]
 fn full_stdout_pipe_does_not_block_server() {
-    // Each connection logs at least one line, so this overflows a 64 KiB pipe.
-    const CONNECTIONS: usize = 1_500;
+    // Each ban writes a line to the audit log, so this overflows a 64 KiB pipe twice.
+    const BANS: usize = 800;
     let dir = tempfile::tempdir().unwrap();
-    let mut server = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
-    for _ in 0..CONNECTIONS {
-        TcpStream::connect(server.addr).unwrap();
-    }
+    let mut server = ServerProcess::start(dir.path(), &[]);
+    let token = std::fs::read_to_string(dir.path().join("operator.token")).unwrap();
 
-    // `status` times out after 2 s, so let the server catch up first. A reply on one more
-    // connection proves that it has accepted all earlier ones.
-    let mut last = TcpStream::connect(server.addr).unwrap();
-    last.set_read_timeout(Some(TIMEOUT)).unwrap();
-    last.write_all(b"ping\n").unwrap();
-    assert_eq!(
-        BufReader::new(last).lines().next().unwrap().unwrap(),
-        "ok pong"
-    );
+    let mut operator = TcpStream::connect(server.addr).unwrap();
+    operator.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let lines = BufReader::new(operator.try_clone().unwrap()).lines();
+    let mut replies = lines
+        .map(Result::unwrap)
+        .filter(|line| !line.starts_with('*'));
+    let bans = (0..BANS).map(|number| format!("ban 10.0.{}.{}\n", number / 256, number % 256));
+    for command in std::iter::once(format!("operator {}\n", token.trim())).chain(bans) {
+        operator.write_all(command.as_bytes()).unwrap();
+        let reply = replies.next().unwrap();
+        assert!(reply.starts_with("ok"), "{reply}");
+    }
 
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
