@@ -228,6 +228,8 @@ fn invalid_value_error_names_its_source() {
         ("base-url", "hub"),
         ("allow-origin", "status"),
         ("trusted-proxy", "nginx"),
+        ("smtp", "mail.example.org"),
+        ("smtp-from", "hub"),
         ("files", "lots"),
         ("tls", "requird"),
         ("tls-cert", "~/cert.pem"),
@@ -277,6 +279,8 @@ fn invalid_value_error_names_its_source() {
         // Errors must not echo secrets, even invalid ones.
         let expected = match name {
             "cluster-secret" => "a secret of 4 ".into(),
+            "smtp" => "the URL is invalid".into(),
+            "smtp-from" => "the sender must be".into(),
             "store" => "expected hubbub.db, memory or postgres://".into(),
             _ => format!("\"{value}\""),
         };
