@@ -5,14 +5,12 @@
 //! whether to open the alert, resolve it or keep waiting.
 
 use super::schedule::CronSchedule;
-use crate::auth::random_secret;
 use crate::delivery::Wakeups;
 use crate::delivery::hours::time_zone;
 use hubbub_hub::{Item, Timestamp};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::HEARTBEAT;
 use hubbub_shared::protocol::delivery::HeartbeatState;
-use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use hubbub_store::repository::monitors::{self, Monitor, TIMER_QUEUE};
 use hubbub_store::repository::{self, lock_hub};
@@ -29,11 +27,6 @@ pub(crate) enum Step {
     Resolve,
     /// Nothing until this time, in milliseconds since the Unix epoch.
     Wait(i64),
-}
-
-/// Generates the secret of a ping URL. Fails with `internal` if the system has no randomness.
-pub(crate) fn new_ping_key() -> Result<String, ProtocolError> {
-    Ok(format!("hb_{}", random_secret()?))
 }
 
 /// Records a monitored channel's new messages, other than those of alerts.

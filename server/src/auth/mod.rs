@@ -18,7 +18,8 @@ mod visibility;
 pub use cache::{AclCache, TokenUsage};
 pub use read_filter::{AUTHORIZATION_COST, ReadFilter};
 pub use secrets::{
-    digest, hash_password, new_token, random_secret, token_id_and_hash, verify_password,
+    digest, hash_password, new_ping_key, new_token, random_secret, token_id_and_hash,
+    verify_password,
 };
 pub use visibility::Visibility;
 

@@ -29,6 +29,11 @@ pub fn random_secret() -> Result<String, ProtocolError> {
         .collect())
 }
 
+/// Generates the secret of a heartbeat monitor's ping URL. Fails like [`random_secret`].
+pub fn new_ping_key() -> Result<String, ProtocolError> {
+    Ok(format!("hb_{}", random_secret()?))
+}
+
 /// Returns the SHA-256 hash of a token, in hexadecimal.
 pub(super) fn hash_token(token: &str) -> String {
     Sha256::digest(token)

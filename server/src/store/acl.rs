@@ -9,7 +9,7 @@
 //! In the schema, `who` is the grantee of a rule, `whom` is the target of a ban, and `can` holds
 //! the restrictions of a token.
 
-use crate::alerts::monitor::new_ping_key;
+use crate::auth::new_ping_key;
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
 use crate::auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
@@ -156,7 +156,7 @@ pub(crate) fn channel_owner(account: &Principal) -> String {
 /// If `changes` delete an account that owns channels, routes or monitors, reports that to every
 /// remaining admin in a stored direct message. Returns the recipients.
 ///
-/// Must be called before [`write`], which transfers the routes and monitors.
+/// Must be called before [`write()`], which transfers the routes and monitors.
 pub(crate) fn notify_admins(
     sql: &mut dyn Sql,
     cache: &AclCache,

@@ -3,7 +3,7 @@
 use super::{arguments, lists};
 use crate::alerts::schedule::CronSchedule;
 use crate::alerts::{make_durable, monitor};
-use crate::auth::Visibility;
+use crate::auth::{Visibility, new_ping_key};
 use crate::delivery::hours::time_zone;
 use crate::engine::Hint;
 use crate::operations::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
@@ -125,7 +125,7 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
         channel,
         owner: editor.owner.clone(),
         tenant: editor.tenant.to_string(),
-        ping_key: monitor::new_ping_key()?,
+        ping_key: new_ping_key()?,
         ..parse_schedule(call.command)?
     };
 
@@ -226,7 +226,7 @@ fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
     })
 }
 
-/// The result of [`write`].
+/// The result of [`write()`].
 struct Added {
     monitor: Monitor,
     info: HeartbeatInfo,
