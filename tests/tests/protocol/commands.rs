@@ -33,6 +33,9 @@ fn valid_arguments(command: &str) -> &'static str {
         "msg" => "bob a word",
         "schedule" => "ops 1h some text",
         "schedules" => "ops",
+        "alert" => "open paged fire",
+        "silence" => "paged 1h",
+        "heartbeat" => "add backup every=1d",
         "request" => "reverse abc",
         "serve" => "echo2 repeats its input",
         "reverse" => "abc",
@@ -94,7 +97,11 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                         "bad-argument"
                     )
                 }
-                "retained" | "sessions" => {
+                "route" => {
+                    let line = format!("{word} add builds https://ci.example.org/hook");
+                    hub.operator().call(&line).ok();
+                }
+                "retained" | "sessions" | "routes" => {
                     hub.operator().call(&format!("{word} ops")).ok();
                 }
                 "import" => assert_eq!(bob.call(word).code(), "bad-argument"),
