@@ -73,7 +73,7 @@ pub struct Alert {
     /// Who acknowledged or resolved the alert, if that is the reason.
     pub by: Option<String>,
     /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
-    /// Only targets for which [`Target::is_private`] is `true` may reveal it.
+    /// Only [private](crate::Target::is_private) targets may reveal it.
     pub ack_token: Option<String>,
 }
 
