@@ -64,6 +64,12 @@ pub struct Gap {
 pub enum Event {
     /// A direct message addressed to this client.
     Direct(Direct),
+    /// The new form of a message that was edited or deleted on a subscribed channel. See
+    /// [`Message::is_edited`] and [`Message::deleted_by`].
+    ///
+    /// Amendments are not replayed after a reconnect. They are not ordered with the items of a
+    /// subscription, whose queue may still hold the original message.
+    Amended(Message),
     /// A notice from the hub, such as `welcome`, `rename` or `drain`.
     Notice(Notice),
     /// Messages were lost. The affected subscription also yields a [`Delivery::Gap`].
@@ -101,6 +107,9 @@ impl QueueItem for Event {
         const OVERHEAD: usize = 256;
         match self {
             Event::Direct(direct) => OVERHEAD + direct.data.get().len(),
+            Event::Amended(message) => {
+                OVERHEAD + message.data.get().len() + message.headers.byte_len()
+            }
             Event::Notice(notice) => OVERHEAD + notice.message.len(),
             // These are queued even if the queue is full.
             Event::Lagged(_) | Event::Disconnected { .. } | Event::Reconnected { .. } => 0,

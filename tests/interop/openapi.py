@@ -234,7 +234,18 @@ def accounts():
     command("token", action="delete", of=restricted["id"])
 
 
-for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts):
+def people():
+    invitation = command("invite", action="create", label="Bob")
+    assert query("invites")["invites"]
+    assert command("qr", text=invitation["token"])["rows"]
+    command("signup", token=invitation["token"], name="bob", password="correct-horse")
+    command("profile", account="bob", display_name="Bob Öz")
+    assert query("people")["people"]
+    command("private", action="create", channel="leads", members=["bob"])
+    assert query("members", channel="leads")["members"] == ["bob"]
+
+
+for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts, people):
     scenario()
 command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))

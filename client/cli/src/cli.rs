@@ -2,7 +2,9 @@
 
 use crate::commands::admin::{access, accounts, drain, mqtt};
 use crate::commands::alerting::{alerts, heartbeats, open, routes, silences};
+use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
+use crate::commands::people::{directory, invite, private, signup};
 use crate::commands::{bench, docs, lists, login, ping, properties};
 use crate::legacy::LegacyCommand;
 use crate::{legacy, text_args};
@@ -58,10 +60,20 @@ pub(crate) enum Command {
     /// Print incoming messages, or run a command for each
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
-    /// Send a direct message to a client
+    /// Send a direct message to a person or client
     Msg(direct::MsgArgs),
-    /// Print the recent messages of a channel
-    History(lists::HistoryArgs),
+    /// Replace the text of a message that you sent
+    Edit(amend::EditArgs),
+    /// Delete a message and its attachment
+    Redact(amend::RedactArgs),
+    /// Find the messages that contain all of some words
+    Search(search::SearchArgs),
+    /// List your conversations that have unread messages
+    Unread(unread::UnreadArgs),
+    /// Print the unread messages of a conversation, and mark them as read
+    Read(unread::ReadArgs),
+    /// Print the recent messages of a channel or direct conversation
+    History(history::HistoryArgs),
     /// List or cancel scheduled messages
     Schedules(schedules::SchedulesArgs),
     /// Show or set the topic of a channel
@@ -110,6 +122,16 @@ Examples:
     Whois(properties::WhoisArgs),
     /// List channels
     Channels(lists::ChannelsArgs),
+    /// List the retained values of MQTT topics
+    #[command(after_help = "\
+Examples:
+  hubbub retained 'home.>'
+  hubbub retained home.kitchen.temp --json | jq '.retained[0].data'")]
+    Retained(mqtt::RetainedArgs),
+    /// List the accounts, and whether they are online
+    People(directory::PeopleArgs),
+    /// Show or set your display name
+    Profile(directory::ProfileArgs),
     /// List services
     Services(lists::ServicesArgs),
     /// List and manage work queues (consumer groups with acknowledgment)
@@ -138,6 +160,23 @@ Examples:
     Login(login::LoginArgs),
     /// Log out of a hub
     Logout(login::LogoutArgs),
+    /// Create a link with which one person can sign up
+    Invite(invite::InviteArgs),
+    /// Create your account with an invitation link, and log in
+    Signup(signup::SignupArgs),
+    /// Manage channels that only their members can use
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub private create leads ann bob
+  hubbub private add leads carol
+  hubbub private remove leads bob
+  hubbub private off leads"
+    )]
+    Private(private::PrivateCommand),
+    /// List the members of a private channel, or the followers of a public one
+    Members(private::MembersArgs),
     /// Show or check permissions
     Access(access::AccessArgs),
     /// Grant access to a channel, service or user
@@ -249,7 +288,15 @@ const HELP_HEADINGS: [(&str, &str); 6] = [
 
 /// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
 /// that share a row must be adjacent in [`Command`].
-const COMBINED_ROWS: [(&str, &str); 17] = [
+const COMBINED_ROWS: [(&str, &str); 23] = [
+    (
+        "msg, edit, redact",
+        "Send a direct message; edit or delete a message",
+    ),
+    (
+        "search, unread, read",
+        "Find messages, or catch up on unread ones",
+    ),
     ("history, schedules", "List recent or scheduled messages"),
     (
         "topic, create, delete",
@@ -269,6 +316,8 @@ const COMBINED_ROWS: [(&str, &str); 17] = [
         "clients, who, whois",
         "List clients or subscribers, or show one client",
     ),
+    ("channels, retained", "List channels or retained values"),
+    ("people, profile", "List people, or set your display name"),
     ("services, groups", "List services or consumer groups"),
     (
         "servers, stats",
@@ -279,6 +328,11 @@ const COMBINED_ROWS: [(&str, &str); 17] = [
         "Call a service, or provide one with a shell command",
     ),
     ("login, logout", "Log in to or out of a hub"),
+    ("invite, signup", "Invite a person, or accept an invitation"),
+    (
+        "private, members",
+        "Manage private channels and their members",
+    ),
     ("access, allow, deny", "Show, grant or deny permissions"),
     ("account, token", "Manage accounts and access tokens"),
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
@@ -379,7 +433,19 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Groups(args) | Command::List(List::Groups(args)) => {
             lists::groups(globals, args).await
         }
-        Command::History(args) => lists::history(globals, args).await,
+        Command::History(args) => history::run(globals, args).await,
+        Command::Search(args) => search::run(globals, args).await,
+        Command::Unread(args) => unread::unread(globals, args).await,
+        Command::Read(args) => unread::read(globals, args).await,
+        Command::Edit(args) => amend::edit(globals, args).await,
+        Command::Redact(args) => amend::redact(globals, args).await,
+        Command::People(args) => directory::people(globals, args).await,
+        Command::Profile(args) => directory::profile(globals, args).await,
+        Command::Invite(args) => invite::run(globals, args).await,
+        Command::Signup(args) => signup::run(globals, args).await,
+        Command::Private(command) => private::private(globals, command).await,
+        Command::Members(args) => private::members(globals, args).await,
+        Command::Retained(args) => mqtt::run(globals, mqtt::MqttCommand::Retained(args)).await,
         Command::Schedules(args) | Command::List(List::Schedules(args)) => {
             schedules::schedules(globals, args).await
         }
@@ -565,7 +631,7 @@ mod tests {
     #[test]
     fn short_help_fits_screen_and_groups_commands() {
         let help = Cli::command().term_width(80).render_help().to_string();
-        assert!(help.lines().count() <= 46, "{help}");
+        assert!(help.lines().count() <= 50, "{help}");
         assert!(
             help.lines().all(|line| line.chars().count() <= 80),
             "{help}"

@@ -429,6 +429,17 @@ impl Globals {
         Ok(client)
     }
 
+    /// Connects to the hub with the user's account. A user who is not logged in acts as the
+    /// operator if the operator token is available, and otherwise stays anonymous.
+    pub async fn connect_as_account_or_operator(&self) -> Result<Client, Failure> {
+        let client = self.connect(OnDisconnect::Exit).await?;
+        if client.account().is_none() {
+            // The hub decides whether an anonymous client may run the command.
+            let _ = self.login_as_operator(&client).await;
+        }
+        Ok(client)
+    }
+
     /// Runs an admin command and prints `message` on success.
     pub async fn run_admin_command(
         &self,

@@ -1,5 +1,6 @@
 //! The exit codes of `hubbub`, and the conversion of errors to exit codes and messages.
 
+use crate::render::label_direct_channels;
 use hubbub_client::Error;
 use hubbub_client::legacy::persistent;
 use hubbub_shared::encoding::escape::escape_text;
@@ -12,8 +13,8 @@ use std::io;
 #[repr(u8)]
 pub enum Exit {
     Success = 0,
-    /// The server or a service returned an error, a response violated the protocol, or a benchmark
-    /// lost messages.
+    /// The server or a service returned an error, a response violated the protocol, a search
+    /// found nothing, or a benchmark lost messages.
     Rejected = 1,
     /// The arguments or input are invalid, or a local file is unusable.
     Usage = 2,
@@ -26,8 +27,8 @@ pub enum Exit {
 pub const HELP: &str = "\
 Exit codes:
   0  success
-  1  error from the server or a service, unexpected response, or
-     messages lost in a benchmark
+  1  error from the server or a service, unexpected response,
+     no match for a search, or messages lost in a benchmark
   2  invalid usage or input, or unusable local file
   3  connection failed or lost
   4  timeout";
@@ -81,9 +82,10 @@ impl From<ProtocolError> for Failure {
             Code::Timeout => Exit::Timeout,
             _ => Exit::Rejected,
         };
+        let message = label_direct_channels(&error.to_string());
         Failure {
             denial: error.reason,
-            ..Failure::new(exit, escape_text(&error.to_string()))
+            ..Failure::new(exit, escape_text(&message))
         }
     }
 }

@@ -3,15 +3,18 @@
 //!
 //! This crate is internal. Programs that connect to a hub use `hubbub-client`.
 
+pub mod ansi;
 pub mod connect;
 pub mod credentials;
 pub mod exit;
 pub mod input;
 pub mod known_servers;
+pub mod link;
 pub mod local_servers;
 pub mod output;
 pub mod private_file;
 pub mod prompt;
+pub mod qr;
 pub mod render;
 pub mod style;
 pub mod table;

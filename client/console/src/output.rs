@@ -1,11 +1,13 @@
 //! Writes results to buffered standard output, and notices and errors to standard error.
 
+use crate::ansi::strip_colors;
 use crate::exit::Failure;
 use crate::style::Style;
 use hubbub_shared::encoding::escape::{
     escape_text, is_printable_ascii, needs_escape, push_escaped,
 };
-use hubbub_shared::encoding::{Payload, json, text};
+use hubbub_shared::encoding::json;
+use serde::Serialize;
 use serde_json::value::RawValue;
 use std::io::{self, BufWriter, StdoutLock, Write};
 
@@ -55,6 +57,11 @@ impl Output {
         self.bytes(&line)
     }
 
+    /// Serializes `value` as one line of JSON.
+    pub fn value(&mut self, value: &impl Serialize) -> Result<(), Failure> {
+        self.json(&serde_json::value::to_raw_value(value).map_err(io::Error::from)?)
+    }
+
     /// Writes a payload followed by a newline.
     pub fn payload(&mut self, data: &RawValue, format: OutputFormat) -> Result<(), Failure> {
         let mut line = Vec::with_capacity(data.get().len() + 1);
@@ -68,10 +75,14 @@ impl Output {
     }
 }
 
-/// Appends a payload in `format`, without a trailing newline.
+/// Appends a payload in `format`, without a trailing newline. The format for people omits ANSI
+/// colors, and escapes all other control sequences.
 pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
     match format {
-        OutputFormat::Human => text::push_payload(Payload::Json(data.get()), out),
+        OutputFormat::Human => match json::parse_string(data.get()) {
+            Some(text) => push_escaped(&strip_colors(&text), out),
+            None => push_escaped(&json::compact(data.get()), out),
+        },
         OutputFormat::Json => push_json(data.get(), out),
         OutputFormat::Raw => match json::parse_string(data.get()) {
             Some(text) => out.extend_from_slice(text.as_bytes()),
@@ -146,6 +157,10 @@ mod tests {
 
     #[test]
     fn only_raw_format_preserves_control_characters() {
+        // Removing the color sequence forms another sequence, which must still be escaped.
+        let nested = r#""\u001b\u001b[31m[2J""#;
+        assert_eq!(render(nested, OutputFormat::Human), "\\x1b[2J");
+
         let data = r#""a\u001b[2J\nb""#;
         assert_eq!(render(data, OutputFormat::Human), "a\\x1b[2J⏎b");
         assert_eq!(render(data, OutputFormat::Raw), "a\x1b[2J\nb");

@@ -1,5 +1,6 @@
 //! Formatting of messages, events and replies for display. Text from other clients is escaped.
 
+use crate::ansi::strip_colors;
 use crate::output::{OutputFormat, push_json, push_payload};
 use crate::style::Style;
 use crate::table::{Align, Table, format_seconds};
@@ -10,7 +11,9 @@ use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::message::notification::Attachment;
+use hubbub_shared::names::direct;
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
+use std::borrow::Cow;
 
 /// Formats a count with a singular or plural noun: `1 message`, `2 messages`.
 pub fn pluralize(n: u64, noun: &str) -> String {
@@ -27,7 +30,38 @@ pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
     )
 }
 
-/// Appends a channel message as one line.
+/// Returns the name under which people see a channel, not yet escaped.
+///
+/// A direct conversation is shown as its participants, such as `@ann @bob`. A channel whose own
+/// name starts with `@` gets a leading `#`, so that it cannot pass for a person.
+pub fn channel_label(channel: &str) -> Cow<'_, str> {
+    if channel.starts_with('@') {
+        return format!("#{channel}").into();
+    }
+    if !direct::is_direct_channel(channel) {
+        return channel.into();
+    }
+    match direct::participants(channel).map(|keys| keys.map(direct::key_name)) {
+        Some([Some(a), Some(b)]) if a == b => format!("@{a}").into(),
+        Some([Some(a), Some(b)]) => format!("@{a} @{b}").into(),
+        _ => "direct messages".into(),
+    }
+}
+
+/// Replaces the channel names of direct conversations in a text from the hub with their
+/// [labels](channel_label).
+pub fn label_direct_channels(mut text: &str) -> String {
+    let mut labeled = String::new();
+    while let Some(start) = text.find(direct::DIRECT_PREFIX) {
+        let (before, rest) = text.split_at(start);
+        let end = rest.find([' ', '"', ',', ';', ':']).unwrap_or(rest.len());
+        labeled.extend([before, &channel_label(&rest[..end])]);
+        text = &rest[end..];
+    }
+    labeled + text
+}
+
+/// Appends a channel message as one line. The format for people marks edited and deleted messages.
 pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
     match format {
         OutputFormat::Raw => push_payload(&message.data, format, out),
@@ -37,30 +71,45 @@ pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: 
             push_json(&String::from_utf8_lossy(&object), out);
         }
         OutputFormat::Human => {
-            let channel = style.channel(&format!("[{}]", escape_text(&message.channel)));
+            let channel = escape_text(&channel_label(&message.channel));
+            let channel = style.channel(&format!("[{channel}]"));
             let from = style.name(&format!("{}:", escape_text(&message.from)));
             out.extend_from_slice(format!("{channel} {from} ").as_bytes());
-            let notification = message.notification();
-            let (start, end) = style.priority(notification.priority);
-            out.extend_from_slice(start.as_bytes());
-            if let Some(label) = alert_label(&message.headers) {
-                push_escaped(&label, out);
-            }
-            if let Some(title) = notification.title {
-                push_escaped(&title, out);
-                out.extend_from_slice(b": ");
-            }
-            match binary_summary(message) {
-                Some(summary) => out.extend_from_slice(summary.as_bytes()),
-                None => push_payload(&message.data, format, out),
-            }
-            if let Some(file) = &notification.attachment {
-                push_escaped(&attachment(file, message), out);
-            }
-            out.extend_from_slice(end.as_bytes());
+            push_content(message, style, out);
         }
     }
     out.push(b'\n');
+}
+
+/// Appends the part of a message's line that follows the sender.
+fn push_content(message: &Message, style: Style, out: &mut Vec<u8>) {
+    if let Some(name) = message.deleted_by() {
+        let note = format!("(deleted by {})", escape_text(&name));
+        return out.extend_from_slice(style.dim(&note).as_bytes());
+    }
+
+    let notification = message.notification();
+    let (start, end) = style.priority(notification.priority);
+    out.extend_from_slice(start.as_bytes());
+    if let Some(label) = alert_label(&message.headers) {
+        push_escaped(&label, out);
+    }
+    if let Some(title) = notification.title {
+        push_escaped(&strip_colors(&title), out);
+        out.extend_from_slice(b": ");
+    }
+    match binary_summary(message) {
+        Some(summary) => out.extend_from_slice(summary.as_bytes()),
+        None => push_payload(&message.data, OutputFormat::Human, out),
+    }
+    if let Some(file) = &notification.attachment {
+        push_escaped(&attachment(file, message), out);
+    }
+    out.extend_from_slice(end.as_bytes());
+
+    if message.is_edited() {
+        out.extend_from_slice(style.dim(" (edited)").as_bytes());
+    }
 }
 
 /// Formats the name and URL of an attached file, for display after the message's payload. The
@@ -102,7 +151,7 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
                 style.name(&format!("<{}>", escape_text(&direct.from)))
             ))
         }
-        Event::Notice(notice) => status(&notice.message),
+        Event::Notice(notice) => status(&label_direct_channels(&notice.message)),
         Event::Rejected(error) => {
             Some(style.error(&format!("error {}", escape_text(&error.to_string()))))
         }
@@ -152,7 +201,7 @@ pub fn gap(gap: &Gap) -> String {
     let missed = pluralize(gap.missed, "message");
     match gap.channel.as_str() {
         ">" => format!("gap: {missed} missed"),
-        channel => format!("gap: {missed} missed in {channel}"),
+        channel => format!("gap: {missed} missed in {}", channel_label(channel)),
     }
 }
 
@@ -297,6 +346,19 @@ mod tests {
                 r#""at":"T","data":"x\u001b\ny","via":"*","headers":{"k":"v"}}"#,
                 "\n"
             )
+        );
+    }
+
+    #[test]
+    fn people_and_channels_have_distinct_labels() {
+        let channels = ["ops", "@bob", "$dm.a~1.b%2Ec~2", "$dm.a~1.a~1", "$dm.a~1.*"];
+        assert_eq!(
+            channels.map(channel_label),
+            ["ops", "#@bob", "@a @b.c", "@a", "direct messages"]
+        );
+        assert_eq!(
+            label_direct_channels(r#"no "$dm.a~1.b~2" in $dm.a~1.a~1"#),
+            r#"no "@a @b" in @a"#
         );
     }
 

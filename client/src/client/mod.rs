@@ -2,8 +2,10 @@
 
 pub(crate) mod alerts;
 pub(crate) mod consumer;
+mod conversations;
 pub(crate) mod jobs;
 pub(crate) mod publish;
+pub(crate) mod search;
 pub(crate) mod service;
 pub(crate) mod since;
 pub(crate) mod subscription;
@@ -27,6 +29,7 @@ use crate::transport::http;
 use futures::channel::oneshot;
 use futures::pin_mut;
 use hubbub_shared::encoding::json;
+use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::{
@@ -203,7 +206,8 @@ impl Client {
         self.with_session(|session| session.socket_addrs)
     }
 
-    /// Uploads a file to be attached to a message on `channel`.
+    /// Uploads a file to be attached to a message on `channel`. For a direct message, pass
+    /// `person:NAME` as the channel.
     ///
     /// Serialize the returned value as JSON into the message's `attachment` header. The upload is a
     /// separate HTTP request to the current server, authenticated with the credentials in the
@@ -236,8 +240,8 @@ impl Client {
     /// Sends an arbitrary command and deserializes its reply.
     ///
     /// `args` must serialize to a JSON object; pass `()` for no arguments. The reply types are in
-    /// [`crate::reply`] and [`crate::delivery`]. Use [`serde::de::IgnoredAny`] to discard the
-    /// reply.
+    /// [`crate::reply`], [`crate::delivery`], [`crate::conversation`] and [`crate::people`]. Use
+    /// [`serde::de::IgnoredAny`] to discard the reply.
     ///
     /// # Errors
     /// - [`Error::BadArgument`] for `hello`, `subscribe`, `unsubscribe`, `serve`, `unserve` and
@@ -520,13 +524,32 @@ impl Client {
             .send_now(|lines| shared.session.lock().unsubscribe(id, None, lines));
     }
 
-    /// Sends a direct message to the client named `NAME` or `NAME@SERVER`.
+    /// Sends a direct message to the client or account named `NAME` or `NAME@SERVER`.
+    ///
+    /// A message between two accounts is stored; see [`MsgReply::stored`].
     ///
     /// # Errors
     /// Returns [`Error::Rejected`] if the recipient is unknown or ambiguous.
     pub async fn send_direct(&self, to: &str, data: impl Serialize) -> Result<MsgReply, Error> {
-        let line = self.with_idempotency_key(Line::new("msg").text("to", to).value("data", data)?);
-        self.call("msg", line).await
+        self.send_direct_with(to, data, &Headers::default()).await
+    }
+
+    /// Sends a direct message with headers, such as `attachment`. The recipient gets the headers
+    /// only if the message is stored, on the conversation's [channel](Self::direct_channel).
+    ///
+    /// # Errors
+    /// See [`Self::send_direct`].
+    pub async fn send_direct_with(
+        &self,
+        to: &str,
+        data: impl Serialize,
+        headers: &Headers<'_>,
+    ) -> Result<MsgReply, Error> {
+        let mut line = Line::new("msg").text("to", to).value("data", data)?;
+        if !headers.is_none() {
+            line = line.value("headers", headers)?;
+        }
+        self.call("msg", self.with_idempotency_key(line)).await
     }
 
     /// Sends a request to a service and waits for the response, up to the command timeout.
@@ -633,7 +656,7 @@ impl Client {
         });
     }
 
-    /// Returns a stream of direct messages, notices, gaps and connection state changes.
+    /// Returns a stream of direct messages, amendments, notices, gaps and connection state changes.
     ///
     /// The first stream yields all events since the client connected. Later streams yield only new
     /// events.

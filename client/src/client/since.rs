@@ -63,6 +63,15 @@ impl Since {
             _ => self,
         }
     }
+
+    /// Formats the value as a boundary for `history` or `search`, which take a message ID in place
+    /// of a cursor.
+    pub(crate) fn to_boundary(self) -> String {
+        match self.cursor() {
+            Some(cursor) => cursor.id.to_string(),
+            None => self.to_string(),
+        }
+    }
 }
 
 impl From<MessageId> for Since {

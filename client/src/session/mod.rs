@@ -288,6 +288,7 @@ impl Session {
                 }
             }
             Incoming::Reply { re, result } => self.handle_reply(re.as_deref(), result, effects),
+            Incoming::Event(event::Event::Amended(message)) => self.emit(Event::Amended(message)),
             Incoming::Event(event::Event::Direct(direct)) => self.emit(Event::Direct(direct)),
             Incoming::Event(event::Event::Request(request)) => {
                 self.handle_request(request, &mut effects.lines)

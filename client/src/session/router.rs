@@ -17,8 +17,10 @@ use crate::events::{Delivery, Gap};
 use crate::queue::Queue;
 use crate::session::gaps::{SeqStatus, SeqTracker};
 use hubbub_shared::ProtocolError;
+use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::names::{Pattern, is_inbox};
+use hubbub_shared::names::direct::is_direct_channel;
+use hubbub_shared::names::{Pattern, is_inbox, is_system_channel};
 use hubbub_shared::protocol::event::Message;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -536,11 +538,16 @@ impl Target {
         subscriptions: &HashMap<SubscriptionId, SubscriptionState>,
     ) -> bool {
         // Each server publishes system events (`$…` channels) independently, so sequence numbers
-        // cannot deduplicate them. Skip the events up to the resume cursor instead.
+        // cannot deduplicate them. Skip the events up to the resume cursor instead. Direct
+        // conversations are sequenced like other channels, and transient messages are never
+        // replayed.
+        let is_system_event = is_system_channel(&message.channel)
+            && !is_direct_channel(&message.channel)
+            && message.seq != TRANSIENT_SEQ;
         let mut lower_bounds = self
             .start
             .into_iter()
-            .chain(resume_cursor.filter(|_| message.channel.starts_with('$')));
+            .chain(resume_cursor.filter(|_| is_system_event));
         match self.tracker {
             Some(_) => message
                 .id
@@ -987,6 +994,32 @@ mod tests {
         assert!(
             received(&mut jobs).is_empty(),
             "another member may have received it"
+        );
+    }
+
+    #[test]
+    fn only_system_events_are_deduplicated_by_resume_cursor() {
+        let mut router = Router::new(true);
+        let patterns = ["ops", "$sys.>", "$dm.a~1.*", "$account.a~1"];
+        let mut sub = subscribe(&mut router, 1, &patterns, None);
+        router.deliver(message_with_id(10, 1, "ops", 1));
+        router.on_disconnected(false);
+
+        // These come from a server whose clock is behind the cursor.
+        for (channel, seq) in [
+            ("$sys.clients", 1),
+            ("$dm.a~1.b~2", 1),
+            ("$dm.a~1.b~2", 1),
+            ("$account.a~1", TRANSIENT_SEQ),
+            ("$account.a~1", TRANSIENT_SEQ),
+        ] {
+            let mut message = message(channel, "b", seq);
+            message.id = Some(MessageId { hlc: 9, server: 2 });
+            assert_eq!(router.deliver(message), None);
+        }
+        assert_eq!(
+            received(&mut sub),
+            ["ops 1", "$dm.a~1.b~2 1", "$account.a~1 0", "$account.a~1 0"]
         );
     }
 

@@ -1,7 +1,7 @@
 //! Formats incoming items for the line-based front ends.
 
 use crate::inbox::{Incoming, ServiceRequest};
-use hubbub_client::Event;
+use hubbub_client::{Event, Message};
 use hubbub_console::output::{OutputFormat, push_json};
 use hubbub_console::render;
 use hubbub_console::style::Style;
@@ -18,14 +18,26 @@ pub(crate) fn push_incoming(
     match incoming {
         Incoming::Message(message) => render::push_message(message, format, style, out),
         Incoming::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),
+        Incoming::Event(Event::Amended(message)) => push_amended(message, format, style, out),
         Incoming::Event(event) => push_event(event, format, style, out),
         Incoming::Request(request) => push_request(request, format, out),
         Incoming::Unsubscribed(pattern) => {
             let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
             push_notice("error", &message, format, style, out);
         }
-        Incoming::Closed => {}
+        Incoming::Change(_) | Incoming::Closed => {}
     }
+}
+
+/// Appends the new form of a message. Its text form says that it was edited or deleted.
+fn push_amended(message: &Message, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    if format != OutputFormat::Json {
+        return render::push_message(message, format, style, out);
+    }
+    let mut object = Vec::new();
+    json::push_amended(&message.to_ref(), &mut object);
+    push_json(&String::from_utf8_lossy(&object), out);
+    out.push(b'\n');
 }
 
 fn push_event(event: &Event, format: OutputFormat, style: Style, out: &mut Vec<u8>) {

@@ -43,6 +43,34 @@ impl History {
             self.file = None;
         }
     }
+
+    /// Removes the lines that sent the message `text`.
+    pub(crate) fn forget(&mut self, text: &str) {
+        let (Some(file), Some(dir)) = (&mut self.file, state_dir()) else {
+            return;
+        };
+        let lines = read_lines(&dir.join("history"));
+        let kept = lines.iter().filter(|line| !sends_text(line, text));
+        let kept: Vec<String> = kept.map(|line| format!("{line}\n")).collect();
+        if kept.len() == lines.len() {
+            return;
+        }
+
+        // Rewrite the file in place, because other clients may have it open for appending.
+        let written = file
+            .set_len(0)
+            .and_then(|()| file.write_all(kept.concat().as_bytes()));
+        if written.is_err() {
+            self.file = None;
+        }
+    }
+}
+
+/// Returns `true` if the input line `line` is `text`, or a command whose last words are `text`.
+pub(crate) fn sends_text(line: &str, text: &str) -> bool {
+    line.strip_suffix(text).is_some_and(|start| {
+        matches!(start, "" | "/") || (start.starts_with('/') && start.ends_with(' '))
+    })
 }
 
 /// Returns `true` if `line` is a command that may contain a password, a token or a route's target.
@@ -52,7 +80,7 @@ pub(crate) fn contains_secret(line: &str) -> bool {
         .trim_start_matches('/')
         .split_ascii_whitespace();
     match words.next().and_then(CommandSpec::find).map(|spec| spec.op) {
-        Some(Op::Login | Op::Account | Op::Password) => true,
+        Some(Op::Login | Op::Account | Op::Password | Op::Signup) => true,
         // Any argument with a colon may be a target, even in a mistyped command.
         Some(Op::Route) => words.any(|word| word.contains(':') && !word.starts_with("person:")),
         _ => false,

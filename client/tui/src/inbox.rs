@@ -1,8 +1,12 @@
 //! Merges a session's subscriptions, service requests and connection events into one stream.
 
+use crate::account::AccountFeeds;
 use futures::StreamExt;
+use hubbub_client::conversation::ConversationChange;
+use hubbub_client::direct::is_direct_channel;
 use hubbub_client::{
-    Client, Delivery, Event, Events, Gap, IncomingRequest, Message, Notice, Requests, Subscription,
+    Client, Delivery, Event, Events, Gap, IncomingRequest, Message, MessageId, Notice, Requests,
+    Subscription,
 };
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::encoding::escape::escape_text;
@@ -17,6 +21,10 @@ use std::task::{Context, Poll};
 const MAX_OPEN_REQUESTS: usize = 1_000;
 /// Maximum number of consecutive messages read from one subscription before polling the next.
 const MAX_BURST: usize = 256;
+/// Maximum number of amendments that wait for the subscriptions' queues to drain.
+const MAX_HELD_AMENDMENTS: usize = 64;
+/// The number of recent direct messages whose ids are remembered, to drop their second copies.
+const MAX_DIRECT_IDS: usize = 256;
 
 /// An item yielded by the [`Inbox`].
 #[derive(Debug)]
@@ -25,8 +33,11 @@ pub(crate) enum Incoming {
     Message(Message),
     /// Messages of a channel were lost.
     Gap(Gap),
-    /// A connection event or direct message.
+    /// A connection event, a direct message, or an amendment. An amendment follows the message
+    /// that it changes.
     Event(Event),
+    /// A change to the conversations that the hub stores for the account.
+    Change(ConversationChange),
     /// A request to a service that this session provides.
     Request(ServiceRequest),
     /// The subscription to this pattern has ended, because the hub rejected it after a reconnect.
@@ -60,6 +71,10 @@ pub(crate) struct Inbox {
     /// A `Reconnected` event, and the number of subscriptions that are still replaying missed
     /// messages. The event is held back until those messages have been yielded.
     pending_reconnect: Option<(Event, usize)>,
+    /// The amendments whose original messages may still be in a subscription's queue.
+    amendments: VecDeque<Event>,
+    /// The ids of the most recent stored direct messages.
+    direct_ids: VecDeque<MessageId>,
     closed: bool,
     /// The error that the hub sent, if that was the most recent event. If the connection closes
     /// next, this error is reported as the reason.
@@ -69,6 +84,8 @@ pub(crate) struct Inbox {
 struct JoinedPattern {
     pattern: Pattern,
     subscription: Subscription,
+    /// Whether this is one of the account's channels, rather than one that the user has joined.
+    is_feed: bool,
 }
 
 impl Inbox {
@@ -80,6 +97,8 @@ impl Inbox {
             services: Vec::new(),
             requests: VecDeque::new(),
             pending_reconnect: None,
+            amendments: VecDeque::new(),
+            direct_ids: VecDeque::new(),
             closed: false,
             last_error: None,
         }
@@ -107,15 +126,37 @@ impl Inbox {
 
     /// Returns the subscribed patterns, oldest first.
     pub(crate) fn joined(&self) -> impl DoubleEndedIterator<Item = &Pattern> {
-        self.subscriptions.iter().map(|joined| &joined.pattern)
+        let joined = self.subscriptions.iter().filter(|joined| !joined.is_feed);
+        joined.map(|joined| &joined.pattern)
     }
 
-    /// Adds a subscription.
+    /// Adds a subscription, unless there already is one for `pattern`.
     pub(crate) fn join(&mut self, pattern: Pattern, subscription: Subscription) {
-        self.subscriptions.push(JoinedPattern {
-            pattern,
-            subscription,
-        });
+        if !self.is_joined(pattern.as_str()) {
+            self.subscriptions.push(JoinedPattern {
+                pattern,
+                subscription,
+                is_feed: false,
+            });
+        }
+    }
+
+    /// Replaces the subscriptions to the account's channels.
+    pub(crate) fn set_feeds(&mut self, feeds: AccountFeeds) {
+        self.subscriptions.retain(|joined| !joined.is_feed);
+        let feeds = feeds
+            .into_iter()
+            .map(|(pattern, subscription)| JoinedPattern {
+                pattern,
+                subscription,
+                is_feed: true,
+            });
+        self.subscriptions.splice(..0, feeds);
+    }
+
+    /// Returns `true` if the session is subscribed to its account's channels.
+    pub(crate) fn has_feeds(&self) -> bool {
+        self.subscriptions.iter().any(|joined| joined.is_feed)
     }
 
     /// Removes a subscription.
@@ -123,7 +164,7 @@ impl Inbox {
         let index = self
             .subscriptions
             .iter()
-            .position(|joined| joined.pattern == *pattern)?;
+            .position(|joined| !joined.is_feed && joined.pattern == *pattern)?;
         Some(self.subscriptions.remove(index).subscription)
     }
 
@@ -161,7 +202,7 @@ impl Inbox {
         // Do not read further events while `Reconnected` is held back. If the event stream has
         // ended, `Closed` is yielded only after all buffered messages and requests.
         let event = if self.pending_reconnect.is_none() {
-            self.events.poll_next_unpin(cx)
+            self.poll_events(cx)
         } else {
             Poll::Pending
         };
@@ -203,6 +244,9 @@ impl Inbox {
         if let Poll::Ready(incoming) = self.poll_subscriptions(cx, closed) {
             return Poll::Ready(incoming);
         }
+        if let Some(event) = self.amendments.pop_front() {
+            return Poll::Ready(Incoming::Event(event));
+        }
         if let Some((event, _)) = self.pending_reconnect.take() {
             return Poll::Ready(Incoming::Event(event));
         }
@@ -213,6 +257,42 @@ impl Inbox {
         } else {
             Poll::Pending
         }
+    }
+
+    /// Polls the event stream. Holds back amendments, and drops the direct messages that a
+    /// subscription delivers too.
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Event>> {
+        loop {
+            match self.events.poll_next_unpin(cx) {
+                Poll::Ready(Some(event @ Event::Amended(_))) => {
+                    self.amendments.push_back(event);
+                    if self.amendments.len() > MAX_HELD_AMENDMENTS {
+                        return Poll::Ready(self.amendments.pop_front());
+                    }
+                }
+                Poll::Ready(Some(Event::Direct(direct))) if direct.id.is_some() => {
+                    if !self.has_feeds() && self.is_first_copy(direct.id) {
+                        return Poll::Ready(Some(Event::Direct(direct)));
+                    }
+                }
+                other => return other,
+            }
+        }
+    }
+
+    /// Records the id of a stored direct message. Returns `false` if it was recorded before.
+    fn is_first_copy(&mut self, id: Option<MessageId>) -> bool {
+        let Some(id) = id else {
+            return true;
+        };
+        if self.direct_ids.contains(&id) {
+            return false;
+        }
+        if self.direct_ids.len() == MAX_DIRECT_IDS {
+            self.direct_ids.pop_front();
+        }
+        self.direct_ids.push_back(id);
+        true
     }
 
     fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<ServiceRequest> {
@@ -257,9 +337,11 @@ impl Inbox {
                     }
                 }
                 Poll::Ready(None) if !closed => {
-                    return Poll::Ready(Incoming::Unsubscribed(
-                        self.subscriptions.remove(index).pattern,
-                    ));
+                    let ended = self.subscriptions.remove(index);
+                    if !ended.is_feed {
+                        return Poll::Ready(Incoming::Unsubscribed(ended.pattern));
+                    }
+                    empty_polls = 0;
                 }
                 Poll::Ready(None) | Poll::Pending => {
                     empty_polls += 1;
@@ -273,15 +355,24 @@ impl Inbox {
     /// Returns `true` if the subscription at `index` is the first that matches `channel`, or if
     /// none matches.
     fn is_first_match(&self, index: usize, channel: &str) -> bool {
-        self.joined()
-            .position(|pattern| pattern.matches(channel))
+        self.subscriptions
+            .iter()
+            .position(|joined| joined.pattern.matches(channel))
             .is_none_or(|first| first == index)
     }
 
     /// Converts a delivery from the subscription at `index`. Returns `None` if it should not be
     /// yielded.
     fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
+        let is_feed = self.subscriptions[index].is_feed;
         match delivery {
+            Delivery::Message(message) if is_feed && is_direct_channel(&message.channel) => self
+                .is_first_copy(message.id)
+                .then_some(Incoming::Message(message)),
+            // A change of a kind that this version does not know is ignored.
+            Delivery::Message(message) if is_feed => serde_json::from_str(message.data.get())
+                .ok()
+                .map(Incoming::Change),
             // The library delivers a message or gap to every matching subscription, so keep only
             // the first subscription's copy. A gap that summarizes several channels matches no
             // subscription and is always kept.

@@ -3,6 +3,7 @@
 //! Three front ends share one command parser and `Session`: a full-screen interface (`full`), a
 //! line editor (`plain`) and a non-interactive mode for scripts (`piped`).
 
+mod account;
 mod alerts;
 mod format;
 mod full;
@@ -16,6 +17,7 @@ mod reply;
 mod session;
 #[cfg(test)]
 mod tests;
+mod upload;
 
 use clap::Args;
 use hubbub_console::connect::Globals;

@@ -2,6 +2,8 @@
 //! hub. Parsing, help and completion are derived from this table.
 
 use crate::full::input::completion::ArgType;
+use hubbub_client::conversation::NotifyLevel;
+use hubbub_shared::protocol::command::CommandSpec;
 
 /// Identifies a [`LocalCommand`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +21,15 @@ pub(crate) enum LocalOp {
     /// Clears the scrollback.
     Clear,
     /// Searches the scrollback.
-    Search,
+    Find,
+    /// Shows or sets the notification level of a conversation.
+    Notify,
+    /// Edits the selected message, or the user's last one.
+    Edit,
+    /// Deletes the selected message, or the user's last one.
+    Redact,
+    /// Sends a file.
+    Upload,
     /// Shows the key bindings.
     Keys,
 }
@@ -66,11 +76,17 @@ pub(crate) const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "start a direct conversation", &[ArgType::User, ArgType::Text], false),
     row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "switch to a conversation", &[ArgType::Channel], true),
     row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute or unmute a conversation", &[ArgType::Channel], true),
+    row(LocalOp::Notify, "notify", &[], "[LEVEL]",
+        "show or set which messages of this conversation notify you: all, mentions or muted",
+        &[ArgType::Choice(&NotifyLevel::NAMES)], true),
+    row(LocalOp::Edit, "edit", &[], "[TEXT…]", "edit your last message here, or replace it with TEXT", &[ArgType::Text], true),
+    row(LocalOp::Redact, "redact", &[], "", "delete your last message here", &[], true),
+    row(LocalOp::Upload, "upload", &["attach"], "PATH [TEXT…]", "send a file", &[ArgType::Other, ArgType::Text], false),
     row(LocalOp::Away, "away", &["back"], "[TEXT…]",
         "set an away message until your next key press; shown in /whois and to users who message \
          you", &[ArgType::Text], true),
     row(LocalOp::Clear, "clear", &[], "", "clear this conversation", &[], true),
-    row(LocalOp::Search, "search", &["find"], "TEXT…", "search this conversation", &[], true),
+    row(LocalOp::Find, "find", &[], "TEXT…", "find text in the loaded messages of this conversation", &[], true),
     row(LocalOp::Keys, "keys", &["bindings"], "", "show the key bindings", &[], true),
 ];
 
@@ -81,6 +97,12 @@ impl LocalCommand {
         LOCAL_COMMANDS
             .iter()
             .find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
+    }
+
+    /// Returns `true` if this is the full-screen interface's short form of the hub command with the
+    /// same name.
+    pub(crate) fn shortens_hub_command(&self) -> bool {
+        CommandSpec::find(self.name).is_some()
     }
 
     /// Returns `true` if the command has a required argument. In the synopsis, a required argument
@@ -101,7 +123,6 @@ impl LocalCommand {
 mod tests {
     use super::*;
     use crate::tests::check_guide_section;
-    use hubbub_shared::protocol::command::CommandSpec;
 
     #[test]
     fn guide_lists_every_command() {
@@ -126,12 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn local_commands_do_not_shadow_hub_commands() {
+    fn only_short_forms_shadow_hub_commands() {
         for local in LOCAL_COMMANDS {
             for name in std::iter::once(&local.name).chain(local.aliases) {
-                assert!(
-                    CommandSpec::find(name).is_none(),
-                    "{name} shadows a hub command"
+                assert_eq!(
+                    CommandSpec::find(name).is_some(),
+                    matches!(local.op, LocalOp::Edit | LocalOp::Redact),
+                    "{name}"
                 );
                 assert_eq!(
                     LocalCommand::find(&name.to_uppercase()).map(|l| l.op),

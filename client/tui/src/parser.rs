@@ -4,10 +4,12 @@
 
 use crate::alerts;
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand, LocalOp};
+use crate::upload::split_path;
 use hubbub_shared::encoding::text;
 use hubbub_shared::names::{ChannelName, ClientName, Pattern, closest_match, quote};
 use hubbub_shared::protocol::command::{
-    COMMANDS, Command, CommandSpec, Encodings, Op, RequiredAccess, Value as Raw, two_word_aliases,
+    ArgKind, COMMANDS, Command, CommandSpec, Encodings, Op, RequiredAccess, Value as Raw,
+    two_word_aliases,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde_json::{Map, Value};
@@ -38,15 +40,6 @@ pub(crate) struct ParseContext<'a> {
     pub mode: InputMode,
     /// The subscribed patterns.
     pub joined: &'a [String],
-}
-
-impl<'a> ParseContext<'a> {
-    fn channel(self) -> Option<&'a str> {
-        match self.target {
-            Some(Target::Channel(name)) => Some(name),
-            _ => None,
-        }
-    }
 }
 
 /// A parsed input line.
@@ -92,6 +85,12 @@ pub(crate) enum Action {
     /// Closes the direct conversation with a user.
     CloseDirect {
         user: String,
+    },
+    /// Sends the file at `path` to `target`, with the message `text`.
+    Upload {
+        target: Target,
+        path: String,
+        text: String,
     },
     /// A command that only the full-screen interface implements, and its arguments.
     Local(LocalOp, String),
@@ -159,7 +158,8 @@ pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action
         };
     }
 
-    match LocalCommand::find(word.trim_start_matches('/')) {
+    let local = LocalCommand::find(word.trim_start_matches('/'));
+    match local.filter(|local| !local.shortens_hub_command()) {
         Some(local) => local_action(local, line.trim_start()[word.len()..].trim(), context),
         None if context.mode == InputMode::Interactive && command_op(line).is_none() => {
             Err(unknown_command(word))
@@ -228,14 +228,15 @@ fn first_word(line: &str) -> &str {
 }
 
 fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
-    match context.target {
-        Some(target) => send_action(target, text),
-        None => {
-            let message = "no recipient: switch to a channel with /join CHANNEL, or to a user with \
-                           /query NAME";
-            Err(ProtocolError::new(Code::NotSubscribed, message))
-        }
-    }
+    send_action(require_target(context)?, text)
+}
+
+fn require_target(context: ParseContext<'_>) -> Result<&Target, ProtocolError> {
+    context.target.ok_or_else(|| {
+        let message = "no recipient: switch to a channel with /join CHANNEL, or to a user with \
+                       /query NAME";
+        ProtocolError::new(Code::NotSubscribed, message)
+    })
 }
 
 /// Returns the action that sends `text` to `target`.
@@ -281,6 +282,14 @@ fn local_action(
             Action::SwitchTarget {
                 target: Target::User(parse_user(name)?),
                 text,
+            }
+        }
+        LocalOp::Upload => {
+            let (path, text) = split_path(rest);
+            Action::Upload {
+                target: require_target(context)?.clone(),
+                path: path.to_owned(),
+                text: text.to_owned(),
             }
         }
         op => Action::Local(op, rest.to_owned()),
@@ -364,19 +373,26 @@ fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action,
 /// Inserts the current channel into a command that omits it, such as `/who`, `/topic TEXT`,
 /// `/history 20` or `/alert ack`.
 fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<String> {
-    let current = context
-        .channel()
+    let target = context
+        .target
         .filter(|_| context.mode == InputMode::Interactive)?;
-    let channel = text::quoted(current);
     let mut words = text::split_arguments(line);
     let (command, first) = (words.next()?, words.next());
     let op = command_op(command)?;
+    let current = match target {
+        Target::Channel(name) => name.clone(),
+        Target::User(name) if matches!(op, Op::History | Op::MarkRead) => format!("@{name}"),
+        Target::User(_) => return None,
+    };
+    let channel = text::quoted(&current);
     let limit = first.filter(|word| op == Op::History && word.bytes().all(|b| b.is_ascii_digit()));
     match (op, first, limit, words.next()) {
-        (Op::Who | Op::Topic | Op::History, None, ..) => Some(format!("{command} {channel}")),
+        (Op::Who | Op::Members | Op::Topic | Op::History | Op::MarkRead, None, ..) => {
+            Some(format!("{command} {channel}"))
+        }
         (_, _, Some(number), None) => Some(format!("{command} {channel} {number}")),
         (Op::Ack | Op::Alert | Op::Silence, ..) => {
-            alerts::expand(op, text::split_command(line).2, current, context.joined)
+            alerts::expand(op, text::split_command(line).2, &current, context.joined)
         }
         // As on IRC: `/topic We are late today` sets the topic of the current channel.
         (Op::Topic, Some(first), _, Some(_))
@@ -427,10 +443,12 @@ fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
             .parse::<u64>()
             .ok()
             .filter(|_| NUMERIC_ARGS.contains(&arg.name));
-        args.insert(
-            arg.name.to_owned(),
-            number.map_or_else(|| Value::from(*text), Value::from),
-        );
+        let value = match number {
+            Some(number) => Value::from(number),
+            None if arg.kind == ArgKind::Words => text::split_arguments(text).collect(),
+            None => Value::from(*text),
+        };
+        args.insert(arg.name.to_owned(), value);
     }
     args
 }

@@ -70,6 +70,8 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
                 .boxed_local(),
         );
     }
+    let opened = session.open_account();
+    in_flight.push(opened.map(|outcome| (false, outcome)).boxed_local());
     let mut interrupted_at: Option<Instant> = None;
     let mut pending_login: Option<String> = None;
     let exit = 'main: loop {

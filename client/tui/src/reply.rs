@@ -1,7 +1,13 @@
 //! Converts the hub's JSON replies to the text that it would send to a text-protocol client.
 
 use crate::parser::HubCommand;
-use hubbub_client::reply::{Done, HelpReply, PublishedReply, Reply};
+use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
+use hubbub_client::people::RuleReply;
+use hubbub_client::reply::SearchReply;
+use hubbub_client::reply::{Done, HelpReply, HistoryReply, PublishedReply, Reply};
+use hubbub_console::ansi::strip_colors;
+use hubbub_console::qr;
+use hubbub_console::render::channel_label;
 use hubbub_shared::encoding::text;
 use hubbub_shared::protocol::command::{CommandSpec, Encodings, Op};
 use serde_json::value::RawValue;
@@ -20,7 +26,9 @@ pub(crate) fn push_reply(
             out,
         );
     } else {
-        text::push_ok(&parse_reply(command, raw)?, out);
+        let mut reply = parse_reply(command, raw)?;
+        make_readable(&mut reply);
+        text::push_ok(&reply, out);
     }
     Ok(())
 }
@@ -33,6 +41,39 @@ pub(crate) fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
         }),
         out,
     );
+}
+
+/// Replaces the parts of `reply` that only programs can use: the channel names of direct
+/// conversations, and the digits of a QR code.
+fn make_readable(reply: &mut Reply) {
+    let is_joined = |name: &String| !is_direct_channel(name) && !name.starts_with(ACCOUNT_PREFIX);
+    match reply {
+        Reply::History(HistoryReply { messages, .. })
+        | Reply::Search(SearchReply { messages, .. }) => {
+            for message in messages {
+                message.channel = channel_label(&message.channel).into_owned();
+            }
+        }
+        Reply::Conversations(list) => {
+            for conversation in &mut list.conversations {
+                if let Some(name) = conversation.with.take() {
+                    conversation.channel = format!("@{name}");
+                    conversation.mentions = 0;
+                }
+            }
+        }
+        Reply::Whoami(client) => client.channels.retain(is_joined),
+        Reply::Clients(list) => {
+            for client in &mut list.clients {
+                client.channels.retain(is_joined);
+            }
+        }
+        Reply::Qr(code) => {
+            let drawing = qr::render(&code.rows);
+            code.rows = strip_colors(&drawing).lines().map(str::to_owned).collect();
+        }
+        _ => {}
+    }
 }
 
 fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json::Error> {
@@ -48,6 +89,40 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Servers => Reply::Servers(serde_json::from_str(raw)?),
         Op::Channels => Reply::Channels(serde_json::from_str(raw)?),
         Op::History => Reply::History(serde_json::from_str(raw)?),
+        Op::Search => Reply::Search(serde_json::from_str(raw)?),
+        Op::Edit => return done("edited the message".into()),
+        Op::Redact => return done("deleted the message".into()),
+        Op::Conversation if command.text("action").eq_ignore_ascii_case("remove") => {
+            return done(format!(
+                "removed {}",
+                channel_label(command.text("channel"))
+            ));
+        }
+        Op::Conversation | Op::Conversations => Reply::Conversations(serde_json::from_str(raw)?),
+        Op::MarkRead => {
+            return done(format!(
+                "marked {} as read",
+                channel_label(command.text("channel"))
+            ));
+        }
+        Op::People | Op::Profile => Reply::People(serde_json::from_str(raw)?),
+        Op::Private | Op::Members => Reply::Members(serde_json::from_str(raw)?),
+        Op::Invite if command.text("action").eq_ignore_ascii_case("delete") => {
+            return done(format!("deleted invitation {}", command.text("label")));
+        }
+        Op::Invite => Reply::Invite(serde_json::from_str(raw)?),
+        Op::Invites => Reply::Invites(serde_json::from_str(raw)?),
+        Op::Qr => Reply::Qr(serde_json::from_str(raw)?),
+        Op::Signup => {
+            return done(match command.text("name") {
+                "" => "the invitation is valid".into(),
+                name => format!("created the account {name}; log in with /login {name}"),
+            });
+        }
+        Op::Allow | Op::Deny => Reply::Rule(RuleReply {
+            summary: format!("{}: done", command.name),
+            ..serde_json::from_str(raw)?
+        }),
         Op::Import => Reply::Import(serde_json::from_str(raw)?),
         Op::Schedule => Reply::Schedule(serde_json::from_str(raw)?),
         Op::Schedules => Reply::Schedules(serde_json::from_str(raw)?),
@@ -124,15 +199,9 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
                 command.text("key")
             ));
         }
-        Op::Group
-        | Op::Account
-        | Op::Password
-        | Op::Token
-        | Op::Allow
-        | Op::Deny
-        | Op::Kick
-        | Op::Ban
-        | Op::Unban => return done(format!("{}: done", command.name)),
+        Op::Group | Op::Account | Op::Password | Op::Token | Op::Kick | Op::Ban | Op::Unban => {
+            return done(format!("{}: done", command.name));
+        }
         Op::Drain | Op::Shutdown => return done("draining".into()),
         // These commands either have an empty reply or never reach this function.
         Op::Hello
@@ -216,6 +285,20 @@ mod tests {
         assert_eq!(render("/create ops", "{}"), "ok created ops\n");
         assert_eq!(render("/reverse abc", r#"{"text":"cba"}"#), "ok cba\n");
         assert_eq!(render("/clients", r#"{"clients":[]}"#), "ok 0 clients\n");
+    }
+
+    #[test]
+    fn replies_show_warnings_and_hide_direct_channels() {
+        assert_eq!(
+            render("/deny ann ops", r#"{"warning":"ann is an admin"}"#),
+            "  warning: ann is an admin\nok deny: done\n"
+        );
+        let direct = r#"{"conversations":[{"channel":"$dm.ann~1.bob~2","with":"ann",
+            "notify":"mentions","read":"000000000000","unread":2,"mentions":2,"revision":0}]}"#;
+        assert_eq!(
+            render("/unread", direct),
+            "  @ann: 2 unread\nok 1 conversation\n"
+        );
     }
 
     #[test]

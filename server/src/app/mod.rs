@@ -19,7 +19,7 @@ use crate::files::data_dir::Marker;
 use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
-use crate::operations::Server;
+use crate::operations::{InvitationDefaults, Server};
 use crate::protocols::Protocols;
 use crate::{delivery, engine, rt};
 
@@ -123,7 +123,11 @@ async fn serve(
         Store::start(database, marker_dir.as_deref().map(Marker::new), hub)
             .map_err(add_recovery_hint)?,
     );
-    let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
+    let mut server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
+    server.invitation_defaults = InvitationDefaults {
+        base_url: config.web.base_url.clone(),
+        channels: config.web.default_channels.clone(),
+    };
     let server = Arc::new(if has_shared_state {
         server
     } else {
@@ -178,6 +182,7 @@ async fn serve(
     if let Ok(engine) = server.engine() {
         server.acl.start(engine, &writer);
         server.channel_sync.start(engine, &writer);
+        server.conversations.start(engine, &writer).await?;
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }
     let dispatcher = start_delivery(

@@ -2,12 +2,13 @@
 //!
 //! Only committed changes are applied to it, through [`super::AccessControl`].
 
-use super::records::{Account, Ban, Changes, Token, Version};
+use super::records::{Account, Ban, Changes, EVERYONE, Invitation, PrivateChannel, Token, Version};
 use super::reserved_names::ReservedNames;
 use super::rules;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::ops::Bound;
 
 /// The accounts, tokens, rules and bans of one [`Version`] of the database.
 #[derive(Debug, Default)]
@@ -23,7 +24,11 @@ pub struct AclCache {
     tokens_by_expiry: BTreeSet<(i64, String)>,
     /// The rules of each account and of `everyone`, in order of precedence.
     pub(super) rules: HashMap<String, Vec<Rule>>,
+    /// The rules that follow a member's own. See [`rules::for_members`].
+    pub(super) member_rules: Vec<Rule>,
     bans: BTreeMap<String, Ban>,
+    invitations: BTreeMap<String, Invitation>,
+    pub(super) private_channels: BTreeMap<String, PrivateChannel>,
     pub(super) welcome: String,
 }
 
@@ -59,11 +64,21 @@ impl AclCache {
         for (id, token) in changes.tokens {
             self.set_token(id, token);
         }
+        let affects_everyone = changes.rules.keys().any(|(grantee, _)| grantee == EVERYONE);
         for ((grantee, subject), access) in changes.rules {
             rules::set(self.rules.entry(grantee).or_default(), subject, access);
         }
+        if affects_everyone || self.member_rules.is_empty() {
+            self.member_rules = rules::for_members(self.rules_of(EVERYONE));
+        }
         for (target, ban) in changes.bans {
             upsert_or_remove(&mut self.bans, target, ban);
+        }
+        for (id, invitation) in changes.invitations {
+            upsert_or_remove(&mut self.invitations, id, invitation);
+        }
+        for (name, channel) in changes.private_channels {
+            upsert_or_remove(&mut self.private_channels, name, channel);
         }
         if let Some(welcome) = changes.welcome {
             self.welcome = welcome;
@@ -126,6 +141,14 @@ impl AclCache {
     /// Iterates over all accounts, sorted by name.
     pub fn accounts(&self) -> impl Iterator<Item = &Account> {
         self.accounts.values()
+    }
+
+    /// Returns the first account whose name sorts after `name`, ignoring case.
+    pub fn account_after(&self, name: &str) -> Option<&Account> {
+        let key = fold_case(name);
+        let later = (Bound::Excluded(&*key), Bound::Unbounded);
+        let (_, account) = self.accounts.range::<str, _>(later).next()?;
+        Some(account)
     }
 
     /// Returns whether an account has this name, or once had it.
@@ -220,8 +243,28 @@ impl AclCache {
         self.bans.iter().map(|(target, ban)| (target.as_str(), ban))
     }
 
-    /// Adds the deletion of an account, its rules and its ban to `changes`. The name remains
-    /// reserved.
+    /// Looks up an invitation by id. It may have expired.
+    pub fn invitation(&self, id: &str) -> Option<&Invitation> {
+        self.invitations.get(id)
+    }
+
+    /// Iterates over all invitations, including expired ones, sorted by id.
+    pub fn invitations(&self) -> impl Iterator<Item = (&str, &Invitation)> {
+        self.invitations.iter().map(|(id, row)| (id.as_str(), row))
+    }
+
+    /// Looks up a private channel by its exact name.
+    pub fn private_channel(&self, name: &str) -> Option<&PrivateChannel> {
+        self.private_channels.get(name)
+    }
+
+    /// Iterates over all private channels.
+    pub fn private_channels(&self) -> impl ExactSizeIterator<Item = &PrivateChannel> {
+        self.private_channels.values()
+    }
+
+    /// Adds the deletion of an account, its rules, its ban and its memberships to `changes`. The
+    /// name remains reserved.
     ///
     /// Call [`AclCache::revoke_orphans`] to delete the account's tokens as well.
     pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut Changes) {
@@ -234,6 +277,15 @@ impl AclCache {
         changes
             .bans
             .extend(self.ban(name).map(|_| (key.clone(), None)));
+        for (channel, private) in &self.private_channels {
+            if private.members.contains(&key) || private.owner.as_ref() == Some(&key) {
+                let pending = changes.private_channels.entry(channel.clone());
+                if let Some(private) = pending.or_insert_with(|| Some(private.clone())) {
+                    private.members.remove(&key);
+                    private.owner.take_if(|owner| *owner == key);
+                }
+            }
+        }
         changes.names.insert(key.clone(), Some(now_ms));
         changes.accounts.insert(key, None);
     }

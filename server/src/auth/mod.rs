@@ -6,7 +6,9 @@
 
 mod cache;
 pub(crate) mod operator;
+mod personal;
 mod principals;
+mod private;
 mod read_filter;
 pub mod records;
 mod reserved_names;
@@ -16,6 +18,7 @@ pub(crate) mod throttle;
 mod visibility;
 
 pub use cache::{AclCache, TokenUsage};
+pub use personal::{account_key, changes_channel};
 pub use read_filter::{AUTHORIZATION_COST, ReadFilter};
 pub use secrets::{
     digest, hash_password, new_ping_key, new_token, random_secret, token_id_and_hash,
@@ -25,7 +28,7 @@ pub use visibility::Visibility;
 
 use event_listener::Event;
 use hubbub_hub::quota::TenantLimits;
-use hubbub_hub::{Client, Login, Principal};
+use hubbub_hub::{Client, Login, Principal, PrivateChannels};
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote,
 };
@@ -64,6 +67,8 @@ pub struct AccessControl {
     anonymous: AnonymousPolicy,
     /// The resource limits that apply to each tenant.
     pub quota: TenantLimits,
+    /// The names of the private channels in the cache, shared with the code that matches patterns.
+    pub private: Arc<PrivateChannels>,
     cache: RwLock<AclCache>,
     /// Incremented whenever permissions may have changed.
     version: AtomicU32,
@@ -95,6 +100,7 @@ impl AccessControl {
             allow_shutdown: false,
             anonymous,
             quota: TenantLimits::default(),
+            private: Arc::default(),
             cache: RwLock::default(),
             version: AtomicU32::new(0),
             is_open: AtomicBool::new(anonymous == AnonymousPolicy::Open),
@@ -138,6 +144,9 @@ impl AccessControl {
         // Creating a token does not affect the permissions of existing connections.
         let affects_permissions =
             changes.affects_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
+        for (name, channel) in &changes.private_channels {
+            self.private.set(name, channel.is_some());
+        }
         cache.apply(version, changes);
         if affects_permissions {
             self.is_open.store(false, Ordering::Release);
@@ -173,6 +182,9 @@ impl AccessControl {
         if has_acl || cache.has_accounts() || cache.row_count() > 0 {
             self.is_open.store(false, Ordering::Release);
         }
+        let private = cache.private_channels.keys();
+        self.private
+            .replace(private.map(|name| name.as_str().into()).collect());
         std::mem::swap(&mut *current, &mut cache);
         self.version.fetch_add(1, Ordering::AcqRel);
         drop(current);
@@ -277,6 +289,9 @@ impl AccessControl {
             return false;
         };
         let cache = self.cache();
+        if cache.is_outsider(login, &subject) {
+            return false;
+        }
         cache.token_restrictions(login).is_none_or(|token_rules| {
             rules::grants_any_part(token_rules.iter(), Permission::Read, &subject)
         }) && (cache.has_admin_role(login)
@@ -288,7 +303,7 @@ impl AccessControl {
     }
 
     /// Returns `Ok` with the rule that allows the access. Otherwise returns `Err` with the rule
-    /// that denies it, or `Err(None)` if no rule applies.
+    /// that denies it, or `Err(None)` if no rule applies or the channel is private to others.
     fn evaluate<'a>(
         &self,
         cache: &'a AclCache,
@@ -301,6 +316,9 @@ impl AccessControl {
         }
         if cache.has_admin_role(login) {
             return Ok(&ALLOW_ALL[0]);
+        }
+        if cache.is_outsider(login, subject) {
+            return Err(None);
         }
         rules::evaluate(self.effective_rules(cache, login), permission, subject)
     }
@@ -321,10 +339,15 @@ impl AccessControl {
         let account_rules = login
             .and_then(Login::account)
             .map(|name| lookup(&fold_case(name)));
+        let shared_rules = if cache.is_member(login.and_then(Login::account)) {
+            cache.member_rules.as_slice()
+        } else {
+            lookup(EVERYONE)
+        };
         account_rules
             .unwrap_or_default()
             .iter()
-            .chain(lookup(EVERYONE))
+            .chain(shared_rules)
             .chain(self.default_rules(cache))
     }
 
@@ -352,6 +375,14 @@ impl AccessControl {
         subject: &Subject,
         denied_by: Option<&Rule>,
     ) -> ProtocolError {
+        if login.and_then(Login::account).is_some() && cache.is_outsider(login, subject) {
+            let message = format!(
+                "permission denied: {} is private; one of its members can add you",
+                quote(&subject.pattern)
+            );
+            return ProtocolError::denied(DenialReason::AccessDenied, message);
+        }
+
         let action = match (subject.kind, permission) {
             (SubjectKind::Channel, Permission::Read) => "reading",
             (SubjectKind::Channel, Permission::Write) => "publishing to",
@@ -387,7 +418,7 @@ impl AccessControl {
         ProtocolError::denied(reason, message)
     }
 
-    /// Authorizes access to the system channels: `$inbox`, `$sys` and `$dead`.
+    /// Authorizes access to the system channels: `$inbox`, `$sys`, `$dead`, `$dm` and `$account`.
     fn authorize_system_channel(
         &self,
         login: Option<&Login>,
@@ -441,6 +472,7 @@ impl AccessControl {
                 );
                 Err(ProtocolError::denied(DenialReason::AccessDenied, message))
             }
+            Some("dm" | "account") => self.authorize_personal_channel(login, pattern),
             Some("inbox") if !self.has_any_permission(login, None) => {
                 self.require_any_permission(login)
             }
@@ -579,6 +611,9 @@ impl AccessControl {
             return (true, format!("{grantee} is an admin"));
         }
 
+        if cache.is_outsider(login.as_ref(), subject) {
+            return (false, format!("{subject} is private to its members"));
+        }
         let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
@@ -589,7 +624,13 @@ impl AccessControl {
             .rules
             .get(&*fold_case(grantee))
             .is_some_and(|rules| rules.contains(rule));
-        let rule_owner = if is_own { grantee } else { EVERYONE };
+        let rule_owner = if is_own {
+            grantee
+        } else if cache.is_member(Some(grantee)) && !cache.rules_of(EVERYONE).contains(rule) {
+            "a member"
+        } else {
+            EVERYONE
+        };
         (
             is_allowed,
             format!("{rule_owner} has {} on {}", rule.access, rule.subject),
@@ -611,7 +652,10 @@ impl AccessControl {
                 .collect(),
         };
         names.sort_unstable();
-        names.push(EVERYONE);
+        let is_member = cache.is_member(grantee);
+        if !is_member {
+            names.push(EVERYONE);
+        }
 
         let lookup = |name: &&str| {
             let rules = cache
@@ -625,6 +669,13 @@ impl AccessControl {
                 .collect::<Vec<_>>()
         };
         let mut rules: Vec<_> = names.iter().flat_map(lookup).collect();
+        if let Some(member) = grantee.filter(|_| is_member) {
+            rules.extend(cache.member_rules.iter().map(|rule| {
+                let is_shared = cache.rules_of(EVERYONE).contains(rule);
+                let grantee = if is_shared { EVERYONE } else { member };
+                (grantee.to_owned(), rule.clone())
+            }));
+        }
         rules.extend(
             self.default_rules(&cache)
                 .iter()
@@ -705,6 +756,11 @@ impl AclCache {
     /// Returns `true` if the caller is the operator, or an admin whose token is unrestricted.
     fn is_admin(&self, login: Option<&Login>) -> bool {
         self.has_admin_role(login) && self.token_restrictions(login).is_none()
+    }
+
+    fn is_member(&self, account: Option<&str>) -> bool {
+        let account = account.and_then(|name| self.account(name));
+        account.is_some_and(|account| account.role == Role::Member)
     }
 
     fn has_admin_role(&self, login: Option<&Login>) -> bool {

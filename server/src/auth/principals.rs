@@ -4,7 +4,7 @@
 //! A token records the principal that issued it, and is valid only while that principal is valid.
 //! Revoking a credential therefore revokes everything derived from it.
 
-use super::records::{Account, Changes, Role, Token};
+use super::records::{Account, Changes, Invitation, Role, Token};
 use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
@@ -86,7 +86,7 @@ impl<'a> Overlay<'a> {
                 || if is_same_account {
                     self.is_logged_out(&issuer)
                 } else {
-                    role == Some(Role::User)
+                    role.is_some_and(|role| role != Role::Admin)
                 }
         };
         if self.issuers(principal).skip(1).any(is_issuer_revoked) {
@@ -115,8 +115,8 @@ impl AclCache {
         Overlay::committed(self).check_credential_exists(principal)
     }
 
-    /// Adds to `changes` the deletion of each token that they orphan by revoking its account or its
-    /// issuer.
+    /// Adds to `changes` the deletion of each token and invitation that they orphan by revoking its
+    /// account or its issuer.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
         let with_changes = Overlay {
             cache: self,
@@ -155,7 +155,21 @@ impl AclCache {
             .filter(is_orphan)
             .map(|id| (id.to_owned(), None))
             .collect();
+
+        let is_admin = |id: &AccountId| {
+            let account = with_changes.account(&id.name);
+            account.is_some_and(|account| account.role == Role::Admin)
+        };
+        let invitations: Vec<_> = self
+            .invitations()
+            .filter(|(_, Invitation { issued_by, .. })| {
+                with_changes.check_chain(issued_by).is_err()
+                    || !issued_by.account().is_none_or(is_admin)
+            })
+            .map(|(id, _)| (id.to_owned(), None))
+            .collect();
         changes.tokens.extend(orphans);
+        changes.invitations.extend(invitations);
     }
 }
 
@@ -182,6 +196,19 @@ impl AccessControl {
             .token(id)
             .filter(|token| secrets::constant_time_eq(&token.hash, &hash) && !token.logged_out)?;
         Some(self.login(token.principal(id)))
+    }
+
+    /// Returns the id and the contents of the invitation with this secret, unless it has expired or
+    /// its issuer is banned.
+    pub fn find_invitation(&self, secret: &str, now_ms: i64) -> Option<(String, Invitation)> {
+        let (id, hash) = secrets::token_id_and_hash(secret.trim());
+        let invitation = self.cache().invitation(&id)?.clone();
+        let is_usable = secrets::constant_time_eq(&invitation.hash, &hash)
+            && invitation.expires_ms > now_ms
+            && self
+                .check_not_revoked(&invitation.issued_by, now_ms)
+                .is_ok();
+        is_usable.then_some((id, invitation))
     }
 
     /// Returns the hash of an account's password, and the principal that this password

@@ -1,7 +1,8 @@
-//! Accounts, tokens and bans, and the [`Changes`] that a transaction makes to them and to the
-//! rules.
+//! Accounts, tokens, bans, invitations and private channels, and the [`Changes`] that a transaction
+//! makes to them and to the rules.
 
 use hubbub_hub::{AccountId, Credential, Principal};
+use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,15 +17,25 @@ pub const EVERYONE: &str = "everyone";
 pub enum Role {
     /// Has only the permissions that rules grant.
     User,
+    /// May use all channels, message all people and call all services, unless a rule denies it.
+    Member,
     /// Has all permissions.
     Admin,
 }
 
 impl Role {
+    /// Parses the result of [`Role::as_str`].
+    pub fn parse(text: &str) -> Option<Role> {
+        [Role::User, Role::Member, Role::Admin]
+            .into_iter()
+            .find(|role| role.as_str() == text)
+    }
+
     /// Returns the role's name as used in commands, replies and the database.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::User => "user",
+            Role::Member => "member",
             Role::Admin => "admin",
         }
     }
@@ -53,6 +64,9 @@ pub struct Account {
     /// The creation time in milliseconds since the Unix epoch, or 0 if unknown.
     #[serde(default)]
     pub created_ms: i64,
+    /// The name that clients show, in any script.
+    #[serde(default)]
+    pub display_name: Option<String>,
 }
 
 impl Account {
@@ -159,6 +173,38 @@ pub struct Ban {
     pub reason: String,
 }
 
+/// An unused invitation to create an account.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Invitation {
+    /// The SHA-256 hash of the secret, in hexadecimal.
+    pub hash: String,
+    /// A note on whom the invitation is for.
+    pub label: String,
+    /// The channels and patterns that the new account starts with.
+    pub channels: Vec<String>,
+    /// The admin or the operator. The invitation is revoked together with this principal.
+    pub issued_by: Principal,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub expires_ms: i64,
+}
+
+/// The accounts that may use a private channel. Their names are case-folded.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PrivateChannel {
+    /// The creator, whose quota the channel counts toward, and who manages it while being a member.
+    pub owner: Option<String>,
+    pub members: BTreeSet<String>,
+}
+
+impl PrivateChannel {
+    /// Returns `true` if an account is a member, ignoring case.
+    pub fn has_member(&self, account: &str) -> bool {
+        self.members.contains(&*fold_case(account))
+    }
+}
+
 /// A position in the database's log of ACL changes. The default value represents an empty log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Version {
@@ -186,23 +232,33 @@ pub struct Changes {
     pub rules: BTreeMap<(String, Subject), Option<Access>>,
     /// Bans, by account name or address.
     pub bans: BTreeMap<String, Option<Ban>>,
+    /// Invitations, by id.
+    pub invitations: BTreeMap<String, Option<Invitation>>,
+    /// Private channels, by name.
+    pub private_channels: BTreeMap<String, Option<PrivateChannel>>,
+    /// The conversations to add, as pairs of account and channel. They are not cached.
+    pub followed: BTreeSet<(String, String)>,
+    /// The conversations to remove, likewise.
+    pub unfollowed: BTreeSet<(String, String)>,
     /// The new welcome message of the hub.
     pub welcome: Option<String>,
 }
 
 impl Changes {
-    /// Returns whether an account, a rule or a ban changes.
+    /// Returns whether an account, a rule, a ban or a private channel changes.
     pub fn affects_acl(&self) -> bool {
         !(self.names.is_empty()
             && self.accounts.is_empty()
             && self.rules.is_empty()
-            && self.bans.is_empty())
+            && self.bans.is_empty()
+            && self.private_channels.is_empty())
     }
 
-    /// Returns whether a token is deleted or logged out.
+    /// Returns whether a token is deleted or logged out, or an invitation is deleted.
     pub fn revokes_token(&self) -> bool {
         self.tokens
             .values()
             .any(|token| token.as_ref().is_none_or(|token| token.logged_out))
+            || self.invitations.values().any(Option::is_none)
     }
 }

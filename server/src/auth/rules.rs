@@ -1,9 +1,10 @@
 //! ACL rule evaluation.
 //!
 //! The first matching rule wins. An account's rules precede those for `everyone`, and within each
-//! list more specific rules come first.
+//! list more specific rules come first. For a member, [`for_members`] replaces the second list.
 
-use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject};
+use hubbub_shared::names::is_system_channel;
+use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject, SubjectKind};
 use std::collections::HashSet;
 
 /// Maximum number of candidates that [`widest_allowed`] evaluates. Each costs a pass over all
@@ -35,6 +36,47 @@ pub(crate) fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access
     }
 }
 
+/// Returns the rules that follow the own rules of an account with the role `member`.
+///
+/// They grant everything but offering services, except where a rule for everyone restricts it. A rule
+/// restricts if it is `none`, or if it grants less than a wider rule for everyone. The rule for `>`
+/// does not, because it is the default for strangers. Nor does a rule that only opens a channel or
+/// a person to strangers, such as `write=alerts`: it would deny members the rest.
+pub(crate) fn for_members(everyone: &[Rule]) -> Vec<Rule> {
+    let defaults = ["write=service:>", "read-write=>"]
+        .map(|text| text.parse::<Rule>().expect("the default rules are valid"));
+    let specific = || {
+        let catch_all = &defaults[1].subject;
+        everyone
+            .iter()
+            .filter(move |rule| rule.subject != *catch_all)
+    };
+    let narrows = |rule: &Rule, wider: &Rule| {
+        let is_withdrawn =
+            |permission| wider.access.grants(permission) && !rule.access.grants(permission);
+        wider.subject.covers(&rule.subject)
+            && [Permission::Read, Permission::Write]
+                .into_iter()
+                .any(is_withdrawn)
+    };
+    let denials: Vec<_> = specific()
+        .filter(|rule| {
+            rule.access == Access::None || everyone.iter().any(|wider| narrows(rule, wider))
+        })
+        .collect();
+
+    let applies = |Rule { subject, .. }: &&Rule| {
+        subject.kind == SubjectKind::Service
+            || is_system_channel(&subject.pattern)
+            || denials.iter().any(|denial| denial.subject.covers(subject))
+    };
+    specific()
+        .filter(applies)
+        .chain(&defaults)
+        .cloned()
+        .collect()
+}
+
 /// Returns `Ok` with the rule that grants `permission` on `subject`. Otherwise returns `Err` with
 /// the rule that denies it, or `Err(None)` if no rule applies.
 ///
@@ -48,7 +90,15 @@ pub(crate) fn evaluate<'a>(
     // A rule that denies part of `subject` has no effect if an earlier rule has allowed that part.
     // Track the allowed subjects in a set, and the allowed wildcards in a list that can be scanned.
     let (mut allowed, mut wildcards) = (HashSet::new(), Vec::new());
-    for rule in rules.filter(|rule| rule.subject.overlaps(subject)) {
+    // As a request, `>` stands for all channels, so rules for services and people are irrelevant.
+    let is_relevant = |rule: &&Rule| {
+        if rule.subject.kind == subject.kind {
+            rule.subject.overlaps(subject)
+        } else {
+            rule.subject.covers(subject)
+        }
+    };
+    for rule in rules.filter(is_relevant) {
         let grants = rule.access.grants(permission);
         if rule.subject.covers(subject) {
             return if grants { Ok(rule) } else { Err(Some(rule)) };
@@ -119,7 +169,6 @@ pub(crate) fn widest_allowed<'a>(
 mod tests {
     use super::*;
     use hubbub_shared::names::Pattern;
-    use hubbub_shared::protocol::access::SubjectKind;
     use proptest::prelude::*;
 
     /// Parses an account's rules and those for `everyone`, in order of precedence.
@@ -166,6 +215,15 @@ mod tests {
                 expected,
                 "{permission} {subject}"
             );
+        }
+    }
+
+    #[test]
+    fn members_keep_restrictions_but_not_openings() {
+        for (everyone, may_write) in [("read-write=> read=news", false), ("read=news", true)] {
+            let rules = for_members(&rules("", everyone));
+            let decision = decision(&rules, Permission::Write, "news");
+            assert_eq!(decision.starts_with("yes"), may_write, "{everyone}");
         }
     }
 

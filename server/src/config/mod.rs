@@ -24,6 +24,7 @@ pub use sources::Source;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
 pub use web::WebConfig;
+pub(crate) use web::parse_channels;
 
 use crate::logging::LogFormat;
 

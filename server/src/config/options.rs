@@ -109,6 +109,8 @@ options! {
         "NATS listener, such as 127.0.0.1:4222";
     "base-url" "URL" ["none"]
         "Public URL of this server, such as https://hub.example.org";
+    "default-channels" "CHANNEL" ["general"] (many)
+        "Channels that an invited person starts with, unless the invitation names others";
     "allow-origin" "URL" ["none"] (many)
         "Origins whose web pages may use the hub without logging in, such as \
          https://status.example.org; * allows all";

@@ -1,9 +1,10 @@
-//! HTTP options: the public URL, allowed origins, trusted proxies and the storage limit for
-//! attachments.
+//! HTTP options: the public URL, the channels of invitation links, allowed origins, trusted proxies
+//! and the storage limit for attachments.
 
 use super::Resolver;
 use super::values::{self, ParseResult};
-use hubbub_shared::names::quote;
+use hubbub_shared::names::{Pattern, is_system_channel, quote};
+use hubbub_shared::protocol::limits::MAX_INVITATION_CHANNELS;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,6 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub struct WebConfig {
     /// The hub's public URL, without a trailing slash.
     pub base_url: Option<String>,
+    /// The channels and patterns that an invited account starts with.
+    pub default_channels: Vec<String>,
     /// The origins allowed to make cross-origin requests. `*` allows all.
     pub allow_origin: Vec<String>,
     /// The networks whose `X-Forwarded-For` header is trusted.
@@ -47,6 +50,12 @@ impl Resolver {
             None,
             |text| parse_origin(text).map(Some),
             |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
+        );
+        let default_channels = self.resolve(
+            "default-channels",
+            vec!["general".to_owned()],
+            parse_channels,
+            |items: &Vec<String>| format_list(items),
         );
         let parse_origins = |text: &str| {
             split_list(text)
@@ -85,11 +94,37 @@ impl Resolver {
         );
         WebConfig {
             base_url,
+            default_channels,
             allow_origin,
             trusted_proxies,
             max_attachment_bytes,
         }
     }
+}
+
+/// Parses the comma-separated channels and patterns that a new account starts with.
+pub(crate) fn parse_channels(text: &str) -> ParseResult<Vec<String>> {
+    let mut channels = Vec::new();
+    for item in split_list(text) {
+        let channel = Pattern::parse(item)
+            .map_err(|error| error.message)?
+            .to_string();
+        if is_system_channel(&channel) {
+            return Err(format!(
+                "{}: expected a channel such as general",
+                quote(item)
+            ));
+        }
+        if !channels.contains(&channel) {
+            channels.push(channel);
+        }
+        if channels.len() > MAX_INVITATION_CHANNELS {
+            return Err(format!(
+                "expected at most {MAX_INVITATION_CHANNELS} channels"
+            ));
+        }
+    }
+    Ok(channels)
 }
 
 pub(super) fn format_list(list: &[impl ToString]) -> String {

@@ -3,18 +3,18 @@
 
 use super::Routes;
 use super::job::{self, Delivery, EncodedJob, Subject};
-use super::mentions;
 use super::route::{Path, Route};
 use super::table::RouteTable;
 use super::wakeups::Wakeups;
 use crate::auth::AccessControl;
 use crate::engine::Envelope;
 use hubbub_hub::Item;
-use hubbub_shared::encoding::PayloadBuf;
-use hubbub_shared::message::id::MessageId;
+use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
-use hubbub_shared::message::{Headers, alert};
+use hubbub_shared::message::{Headers, alert, mentions};
+use hubbub_shared::names::direct::other_participant;
 use hubbub_shared::names::is_system_channel;
+use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_HOPS;
 use hubbub_store::repository::routes::RouteId;
 use hubbub_store::{Error, Transaction};
@@ -26,6 +26,9 @@ const MAX_DISPLAYED_BYTES: usize = 16 << 10;
 /// The number of jobs into which one batch of messages to a person is collapsed. The dispatcher
 /// would collapse any further ones anyway.
 const MAX_PERSONAL_BATCH: usize = 16;
+
+/// Replaces a direct message between accounts on a route that its recipient does not own.
+const WITHHELD_TEXT: &str = "You have a new direct message.";
 
 /// A delivery that has not been encoded yet.
 struct Pending<'a> {
@@ -56,6 +59,10 @@ pub(crate) struct DirectMessage {
     /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     pub payload: PayloadBuf<'static>,
+    /// Whether the message is between two accounts, so that nobody else may read it.
+    pub is_confidential: bool,
+    /// Where the message is stored, if it is.
+    pub stored: Option<StoredDirect>,
 }
 
 /// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
@@ -114,7 +121,7 @@ pub(crate) fn enqueue_messages(
             let key = (path.last.id, matches!(subject, Subject::Mention));
             let delivery = Delivery {
                 message: envelope.clone(),
-                notification_id: format!("msg_{}", envelope.id),
+                notification_id: job::message_job_key(envelope.id),
                 subject,
                 via: path.first.id,
                 more: 0,
@@ -151,7 +158,7 @@ pub(crate) fn enqueue_direct(
     except: Option<RouteId>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let mut destinations = HashSet::new();
+    let (stored, mut destinations) = (message.stored.as_ref(), HashSet::new());
     for route in table.routes_of(&message.to) {
         let path = Path::direct(route);
         if Some(route.id) == except
@@ -164,9 +171,8 @@ pub(crate) fn enqueue_direct(
         }
 
         let delivery = Delivery {
-            // A direct message has neither an id nor a sequence number.
             message: Envelope {
-                id: MessageId::default(),
+                id: stored.map(|stored| stored.id).unwrap_or_default(),
                 origin: String::new(),
                 seq: 0,
                 at_ms: message.at_ms,
@@ -178,8 +184,44 @@ pub(crate) fn enqueue_direct(
             via: route.id,
             more: 0,
         };
-        let job = delivery.encode(None, fit(&Item::new(message.payload.get()), route));
+        // Whoever adds a route chooses its target, and must not learn what two others write.
+        let payload = if !message.is_confidential || route.is_for(&route.owner.principal) {
+            message.payload.get()
+        } else {
+            Payload::Text(WITHHELD_TEXT)
+        };
+        let channel = stored.map(|stored| &*stored.channel);
+        let job = delivery.encode(channel, fit(&Item::new(payload), route));
         write(transaction, route.id, &[job], wakeups)?;
+    }
+    Ok(())
+}
+
+/// Enqueues the deliveries of new messages in the direct conversation `channel`.
+pub(crate) fn enqueue_stored_direct(
+    transaction: &mut dyn Transaction,
+    table: &RouteTable,
+    channel: &str,
+    messages: &[(Envelope, Item<'_>)],
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    for (envelope, item) in messages {
+        let Some(recipient) = other_participant(channel, &envelope.from) else {
+            continue;
+        };
+        let message = DirectMessage {
+            to: recipient.into(),
+            from: envelope.from.clone(),
+            notification_id: job::message_job_key(envelope.id),
+            at_ms: envelope.at_ms,
+            payload: item.payload.to_buf(),
+            is_confidential: true,
+            stored: Some(StoredDirect {
+                channel: channel.to_owned(),
+                id: envelope.id,
+            }),
+        };
+        enqueue_direct(transaction, table, &message, None, wakeups)?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use crate::engine::Envelope;
 use hubbub_hub::Item;
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::protocol::delivery::DeliveryReason;
@@ -64,6 +65,13 @@ impl Delivery {
             Subject::Alert(notice) => Some(notice),
             _ => None,
         }
+    }
+
+    /// Returns the channel that the notification is from. A direct message has none, although its
+    /// job may name the channel in which it is stored.
+    pub(crate) fn source<'a>(&self, job: &'a Job) -> Option<&'a str> {
+        let channel = job.channel.as_deref();
+        channel.filter(|_| !matches!(self.subject, Subject::Direct))
     }
 
     /// Encodes the delivery of `item`. A delivery about an alert sorts before all others.
@@ -138,4 +146,9 @@ pub(crate) fn truncate(payload: Payload<'_>, max_bytes: usize) -> Payload<'_> {
             Payload::Text(&text[..text.floor_char_boundary(max_bytes)])
         }
     }
+}
+
+/// Returns the key of the jobs that notify of a message. It is also the id of the notification.
+pub(crate) fn message_job_key(id: MessageId) -> String {
+    format!("msg_{id}")
 }

@@ -11,27 +11,27 @@ pub(crate) mod dispatcher;
 mod enqueue;
 pub(crate) mod hours;
 pub(crate) mod job;
-mod mentions;
 pub(crate) mod metrics;
 mod route;
 mod sending;
 mod table;
 mod wakeups;
 
-pub(crate) use enqueue::{DirectMessage, enqueue_direct, enqueue_messages};
+pub(crate) use enqueue::{DirectMessage, enqueue_direct, enqueue_messages, enqueue_stored_direct};
 pub(crate) use route::{Endpoint, Path, Route, Source};
 pub(crate) use sending::send;
 pub(crate) use table::{RouteTable, SigningKeys};
 pub(crate) use wakeups::Wakeups;
 
-use crate::auth::AccessControl;
+use crate::auth::records::Account;
+use crate::auth::{AccessControl, changes_channel};
 use crate::cluster::ClusterView;
-use crate::engine::{Barrier, Engine, SYNC_TIMEOUT};
+use crate::engine::{Barrier, Engine};
 use crate::net::writer::Writer;
-use crate::rt;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Channel, Item, Now};
+use hubbub_hub::{Channel, Hub, Item, Now};
 use hubbub_notify::{Sender, Settings};
+use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::routes;
 use hubbub_store::{Error, Sql};
@@ -39,11 +39,11 @@ use parking_lot::RwLock;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 /// A server's cache of the routes, and its means of sending.
 pub struct Routes {
     pub(crate) access: Arc<AccessControl>,
+    hub: Arc<Hub>,
     cluster: Arc<ClusterView>,
     table: RwLock<Arc<RouteTable>>,
     /// Changes whenever `table` is replaced. It is 0 until the hub has had a route.
@@ -88,11 +88,12 @@ impl Summary {
 
 impl Routes {
     /// Creates an empty cache. [`Routes::start`] fills it.
-    pub(crate) fn new(cluster: Arc<ClusterView>) -> Routes {
+    pub(crate) fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>) -> Routes {
         Routes {
+            hub,
             access: cluster.access.clone(),
+            table: RwLock::new(RouteTable::empty(cluster.access.private.clone()).into()),
             cluster,
-            table: RwLock::default(),
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
             sender: OnceLock::new(),
@@ -162,18 +163,11 @@ impl Routes {
 
     /// Waits until all servers have applied a committed change to the routes or silences.
     pub(crate) async fn propagate(self: &Arc<Self>, engine: &Engine) {
-        let deadline = Instant::now() + SYNC_TIMEOUT;
-        let peers = async {
-            if let Some(barrier) = self.barrier.get() {
-                barrier.wait(SYNC_TIMEOUT).await;
-            }
+        // If this server cannot read the change now, its next poll applies it.
+        let _ = match self.barrier.get() {
+            Some(barrier) => barrier.propagate(self.refresh(engine)).await,
+            None => self.refresh(engine).await,
         };
-        let (refreshed, ()) = futures::join!(self.refresh(engine), peers);
-
-        // A server that has missed the change sees it when it next polls the database.
-        if refreshed.is_err() || !self.cluster.all_targets().missing.is_empty() {
-            rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
-        }
     }
 
     /// Returns the number of targets that may receive a channel's messages or alerts.
@@ -210,6 +204,13 @@ impl Routes {
         if !wakeups.routes.is_empty() {
             let _ = self.wakeups.0.try_send(wakeups);
         }
+    }
+
+    /// Returns `true` if the person with this name has a client open, on any server, that keeps
+    /// their read markers up to date.
+    fn is_present(&self, person: &str) -> bool {
+        let account = self.access.cache().account(person).map(Account::id);
+        account.is_some_and(|id| self.hub.channels.is_subscribed(&changes_channel(&id)))
     }
 
     fn mentions_anyone(&self, channel: &str, items: &[Item<'_>]) -> bool {

@@ -176,6 +176,12 @@ impl Route {
         access: &AccessControl,
         now_ms: i64,
     ) -> Result<(), String> {
+        if let (Source::Channels(source), Some(channel)) = (&self.source, channel)
+            && source.as_str() != channel
+            && access.is_private(channel)
+        {
+            return Err("wildcards do not match a private channel".to_owned());
+        }
         self.authorize_with(access, now_ms, |reader| {
             channel.is_none_or(|channel| {
                 access.allows(

@@ -2,7 +2,7 @@
 
 use super::route::{Endpoint, Path, Route, Source};
 use crate::auth::AccessControl;
-use hubbub_hub::PatternTree;
+use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, VapidKey};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::routes::{self, RouteId};
@@ -30,6 +30,8 @@ pub(crate) struct RouteTable {
     by_channel: PatternTree<PatternRoutes>,
     by_person: HashMap<Box<str>, Vec<Arc<Route>>>,
     silences: Vec<(Pattern, Silence)>,
+    /// The channels that a silence with wildcards does not cover. Not part of the snapshot.
+    private: Arc<PrivateChannels>,
 }
 
 /// The routes whose source is one pattern.
@@ -68,6 +70,14 @@ impl SigningKeys {
 }
 
 impl RouteTable {
+    /// Creates a table that has not been read yet.
+    pub(super) fn empty(private: Arc<PrivateChannels>) -> RouteTable {
+        RouteTable {
+            private,
+            ..RouteTable::default()
+        }
+    }
+
     /// Reads a table. Routes that are unchanged in `previous` are not parsed again.
     pub(super) fn load(sql: &mut dyn Sql, previous: &RouteTable) -> Result<RouteTable, Error> {
         // Read the version first. If the rows are newer, the next refresh reads them again.
@@ -83,7 +93,7 @@ impl RouteTable {
                 .into_iter()
                 .filter_map(|silence| Some((Pattern::parse(&silence.pattern).ok()?, silence)))
                 .collect(),
-            ..RouteTable::default()
+            ..RouteTable::empty(previous.private.clone())
         };
 
         // A key caches the tokens that it has signed, and push services want those reused.
@@ -218,7 +228,7 @@ impl RouteTable {
     /// the Unix epoch.
     pub(crate) fn silenced_until(&self, channel: &str, now_ms: i64) -> Option<i64> {
         self.silences(now_ms)
-            .filter(|(pattern, _)| pattern.matches(channel))
+            .filter(|(pattern, _)| self.private.matches(pattern, channel))
             .map(|(_, silence)| silence.until_ms)
             .max()
     }

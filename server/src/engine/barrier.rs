@@ -33,6 +33,11 @@ impl Barrier {
         })))
     }
 
+    /// Returns `true` if the cluster has members to which this server has no link.
+    pub(super) fn has_unreachable_peers(&self) -> bool {
+        !self.0.cluster.all_targets().missing.is_empty()
+    }
+
     /// Asks every connected peer to perform the step. Waits until each has done so or disconnected,
     /// but at most for `timeout`.
     pub async fn wait(&self, timeout: Duration) {

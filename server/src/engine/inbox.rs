@@ -199,13 +199,21 @@ async fn send(
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let is_queued = can_receive(&client, account)
         && jobs.iter().all(|job| match envelope::decode(job) {
-            Ok((Envelope { from, at_ms }, message)) => {
+            Ok((
+                Envelope {
+                    from,
+                    at_ms,
+                    stored,
+                },
+                message,
+            )) => {
                 let (at, payload) = (Timestamp::from_unix_ms(at_ms), message.payload.get());
                 let direct = DirectRef {
                     from: &from,
                     origin: &hub.origin,
                     at: at.as_str(),
                     payload,
+                    stored: stored.as_ref(),
                 };
                 hub.send_direct(&client, direct, &mut turn).is_ok()
             }

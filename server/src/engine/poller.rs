@@ -66,6 +66,22 @@ impl Poller {
 }
 
 impl Barrier {
+    /// Waits until all servers have applied a committed change to a cache, and returns the result
+    /// of `refresh`, which updates the cache of this server.
+    pub(crate) async fn propagate(
+        &self,
+        refresh: impl Future<Output = Result<(), ProtocolError>>,
+    ) -> Result<(), ProtocolError> {
+        let deadline = Instant::now() + SYNC_TIMEOUT;
+        let (refreshed, ()) = futures::join!(refresh, self.wait(SYNC_TIMEOUT));
+
+        // A server that has missed the change sees it when it next polls the database.
+        if refreshed.is_err() || self.has_unreachable_peers() {
+            rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
+        }
+        refreshed
+    }
+
     /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs whenever a
     /// peer requests it, and once per [`POLL_INTERVAL`].
     pub(crate) fn start_for_cache<

@@ -253,7 +253,9 @@ impl TaskContext {
             .await?;
         let has_backfills = !backfills.is_empty();
         for backfill in backfills {
-            self.engine.advance_backfill(backfill, tenant).await?;
+            self.engine
+                .advance_backfill(backfill, &self.server.access.private, tenant)
+                .await?;
         }
         Ok(store
             .transact_without_fsync(|sql| groups::purge(sql, PURGE_BATCH))

@@ -1,6 +1,6 @@
 //! Audit logging of failed logins and access control changes. Secrets are never logged.
 
-use hubbub_hub::{Client, LogLimit};
+use hubbub_hub::{Client, LogLimit, Principal};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -28,8 +28,8 @@ pub(crate) fn login_succeeded(method: &'static str) {
         .inc();
 }
 
-/// Counts a failed login and logs it, subject to a rate limit. `method` is `password`, `token` or
-/// `certificate`.
+/// Counts a failed login and logs it, subject to a rate limit. `method` is `password`, `token`,
+/// `certificate` or `invitation`.
 pub(crate) fn login_failed(
     client: &Client,
     method: &'static str,
@@ -64,9 +64,14 @@ pub(crate) fn login_failed(
 /// Logs an access control change made by `client`, such as editing an account, token, rule or ban,
 /// or closing a connection. Not rate-limited.
 pub(crate) fn access_changed(client: &Client, object: &str, change: &str) {
-    let account = client.account();
+    let principal = client.principal();
+    let by = match &principal {
+        Principal::Account(account, _) => &*account.name,
+        Principal::Operator => "$operator",
+        Principal::Anonymous => "$anonymous",
+    };
     log::info!(
-        by = account.as_deref().unwrap_or("$operator"),
+        by,
         addr:% = client.ip(),
         object,
         change;

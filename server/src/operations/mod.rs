@@ -9,12 +9,15 @@ mod broker_compat;
 mod channels;
 mod clients;
 mod context;
+mod conversations;
 mod delivery;
 mod groups;
 mod mqtt;
+mod people;
 mod publish;
 mod replay;
 mod schedules;
+mod search;
 mod server;
 mod services;
 
@@ -25,8 +28,8 @@ pub use channels::metadata::ChannelUpdate;
 pub use context::suspended::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
-    Call, Caller, Continuation, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
-    validate_short_text,
+    Call, Caller, Continuation, InvitationDefaults, Outcome, RequestContext, Result, Server,
+    reply_done, spawn_then, validate_short_text,
 };
 pub use delivery::links::{LinkedAlert, acknowledge_link};
 pub use delivery::pings::publish_ping;
@@ -75,7 +78,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Connected => clients::connected,
         Op::Whois => clients::whois,
         Op::Clients => clients::clients,
-        Op::Msg => clients::msg,
+        Op::Msg => clients::direct::msg,
         Op::Welcome => clients::welcome,
         Op::Servers => server::servers,
         Op::Ping => server::ping,
@@ -104,6 +107,20 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Group => groups::group,
         Op::Who => channels::who,
         Op::History => channels::history,
+        Op::Conversations => conversations::list::conversations,
+        Op::Conversation => conversations::conversation,
+        Op::MarkRead => conversations::read,
+        Op::Edit => conversations::amend::edit,
+        Op::Redact => conversations::amend::redact,
+        Op::Search => search::search,
+        Op::People => people::directory::people,
+        Op::Profile => people::directory::profile,
+        Op::Private => people::private::private,
+        Op::Members => people::private::members,
+        Op::Invite => people::invitations::invite,
+        Op::Invites => people::invitations::invites,
+        Op::Signup => people::invitations::signup,
+        Op::Qr => people::invitations::qr,
         Op::Retained => mqtt::retained,
         Op::Unretain => mqtt::unretain,
         Op::Sessions => mqtt::sessions,
@@ -183,6 +200,8 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     let has_content = match command.spec.op {
         Op::Login => return Ok(()),
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
+        Op::Edit | Op::Redact | Op::Conversation | Op::Private => true,
+        Op::Profile => command.value("display_name").is_some(),
         Op::Route | Op::Alert | Op::Silence | Op::Heartbeat => true,
         Op::Topic => command.value("topic").is_some(),
         Op::Welcome => command.value("text").is_some(),

@@ -1,10 +1,15 @@
-//! Admin commands that list and delete MQTT's retained messages and persistent sessions.
+//! Commands that list and delete MQTT's retained messages and persistent sessions.
 
 use super::context::{Call, Outcome, Result, Server, reply_done, spawn_then};
+use crate::auth::Visibility;
+use crate::cluster::rpc::lists::literal_prefix;
 use crate::engine::Hint;
 use crate::store::Store;
 use hubbub_hub::Timestamp;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Headers;
 use hubbub_shared::names::{Pattern, quote, validate_channel_name};
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{
@@ -15,45 +20,83 @@ use std::sync::Arc;
 
 /// Estimated upper bound on the size of one row in a list reply, in bytes.
 const ROW_BYTES: usize = 512;
+/// The number of retained messages that one query lists.
+const PAGE_ROWS: usize = 1_000;
 
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
-    let pattern = call
-        .command
-        .text("match")?
-        .map(|text| Pattern::parse(&text))
-        .transpose()?;
-    let limit = max_rows(&call)?;
-    let rows = store(call.server)?.query(call.server.tenant_of(call.caller).id, move |sql| {
-        let (mut rows, mut after) = (Vec::new(), String::new());
-        while rows.len() <= limit {
-            let page = retained::list(sql, &after, MAX_LIST_ROWS)?;
-            let Some(last) = page.last() else {
+    let pattern = call.command.text("match")?;
+    let pattern = pattern.as_deref().map(Pattern::parse).transpose()?;
+    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
+    let (store, tenant) = (store(call.server)?, call.server.tenant_of(call.caller).id);
+    let (store, limit) = (store.clone(), max_rows(&call)?);
+
+    let list = async move {
+        let mut list = RetainedReply::default();
+        let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
+        let mut after = String::new();
+        // The queries of other tenants can run between pages.
+        while list.retained.len() <= limit {
+            let (pattern, visibility, prefix) =
+                (pattern.clone(), visibility.clone(), prefix.clone());
+            let page = store.query(tenant, move |sql| {
+                let page = retained::list(sql, &prefix, &after, PAGE_ROWS)?;
+                let last = page.last().map(|row| row.channel.clone());
+                let mut rows = Vec::new();
+                for row in page {
+                    let name = row.channel.as_str();
+                    let is_exact = pattern.as_ref().is_some_and(|exact| exact.as_str() == name);
+                    if pattern.as_ref().is_none_or(|pattern| pattern.matches(name))
+                        && visibility.includes(SubjectKind::Channel, name)
+                    {
+                        let content = if is_exact {
+                            retained::get(sql, name)?
+                        } else {
+                            None
+                        };
+                        rows.push(retained_info(row, content, limit * ROW_BYTES));
+                    }
+                }
+                Ok((rows, last))
+            });
+            let (rows, Some(last)) = page.await? else {
                 break;
             };
-            after.clone_from(&last.channel);
-            rows.extend(page.into_iter().filter(|row| {
-                pattern
-                    .as_ref()
-                    .is_none_or(|pattern| pattern.matches(&row.channel))
-            }));
+            list.retained.extend(rows);
+            after = last;
         }
-        Ok(rows)
-    });
-
-    spawn_then(call.into_context(), rows, move |_, rows| {
-        let rows = rows?;
-        let truncated = rows.len() > limit;
-        let retained = rows.into_iter().take(limit).map(|row| RetainedInfo {
-            channel: row.channel,
-            bytes: row.bytes,
-            at: format_time(row.updated_ms),
-            expires_at: row.expires_ms.map(format_time),
-        });
-        Ok(Outcome::Reply(Reply::Retained(RetainedReply {
-            retained: retained.collect(),
-            truncated,
-        })))
+        list.truncated = list.retained.len() > limit;
+        list.retained.truncate(limit);
+        Ok(list)
+    };
+    spawn_then(call.into_context(), list, |_, list: Result<_>| {
+        Ok(Outcome::Reply(Reply::Retained(list?)))
     })
+}
+
+/// Describes a retained message, with its whole `content` or else with its preview. A payload
+/// is omitted if it takes more than `max_bytes` as JSON.
+fn retained_info(
+    row: retained::Summary,
+    content: Option<retained::Retained>,
+    max_bytes: usize,
+) -> RetainedInfo {
+    let (data, headers) = match content {
+        Some(retained::Retained { message, .. }) => {
+            (message.payload.get().to_json(), message.headers)
+        }
+        None => (
+            row.preview.and_then(|text| Payload::Text(&text).to_json()),
+            Headers::default(),
+        ),
+    };
+    RetainedInfo {
+        channel: row.channel,
+        bytes: row.bytes,
+        at: format_time(row.updated_ms),
+        expires_at: row.expires_ms.map(format_time),
+        data: data.filter(|json| json.get().len() <= max_bytes),
+        headers,
+    }
 }
 
 pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {

@@ -270,7 +270,8 @@ pub async fn list_scheduled(
         caller.login.clone(),
     );
     let filter = move |channel: &str| {
-        patterns.iter().any(|pattern| pattern.matches(channel))
+        let is_match = |pattern| access.private.matches(pattern, channel);
+        patterns.iter().any(is_match)
             && access
                 .authorize(
                     login.as_deref(),

@@ -1,4 +1,5 @@
-//! The access control tables: accounts, tokens, rules, bans and the welcome message.
+//! The access control tables: accounts, tokens, rules, bans and the welcome message, and those of
+//! [`super::people`].
 //!
 //! Every transaction that modifies them holds the hub-wide database lock and appends the changed
 //! keys to the `acl_change` log. A cache catches up by rereading those rows. If the log does not
@@ -9,6 +10,7 @@
 //! In the schema, `who` is the grantee of a rule, `whom` is the target of a ban, and `can` holds
 //! the restrictions of a token.
 
+use super::people;
 use crate::auth::new_ping_key;
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
 use crate::auth::{AccessControl, AclCache};
@@ -39,11 +41,16 @@ struct ChangedKeys {
     tokens: BTreeSet<String>,
     rules: BTreeSet<(String, String)>,
     bans: BTreeSet<String>,
+    #[serde(default)]
+    invitations: BTreeSet<String>,
+    #[serde(default)]
+    private_channels: BTreeSet<String>,
 }
 
 impl ChangedKeys {
     fn len(&self) -> usize {
-        self.accounts.len() + self.tokens.len() + self.rules.len() + self.bans.len()
+        let people = self.invitations.len() + self.private_channels.len();
+        self.accounts.len() + self.tokens.len() + self.rules.len() + self.bans.len() + people
     }
 }
 
@@ -109,6 +116,7 @@ pub(crate) fn write(
     write_tokens(sql, &changes.tokens)?;
     delete_logged_out_devices(sql, cache, changes)?;
     write_rules_and_bans(sql, changes)?;
+    people::write(sql, changes)?;
     if changes.affects_acl() || changes.welcome.is_some() {
         write_state(
             sql,
@@ -133,6 +141,8 @@ pub(crate) fn write(
             .map(|(grantee, subject)| (grantee.clone(), subject.to_string()))
             .collect(),
         bans: changes.bans.keys().cloned().collect(),
+        invitations: changes.invitations.keys().cloned().collect(),
+        private_channels: changes.private_channels.keys().cloned().collect(),
     };
     let keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
     let version = Version {
@@ -206,6 +216,7 @@ pub(crate) fn notify_admins(
         let envelope = inbox::Envelope {
             from: "$hub".to_owned(),
             at_ms: repository::now_ms(sql)?,
+            stored: None,
         };
         let message = (
             envelope,
@@ -333,6 +344,8 @@ fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>
         merged.tokens.extend(keys.tokens);
         merged.rules.extend(keys.rules);
         merged.bans.extend(keys.bans);
+        merged.invitations.extend(keys.invitations);
+        merged.private_channels.extend(keys.private_channels);
     }
     Ok((merged.len() <= MAX_KEYS).then_some(merged))
 }
@@ -373,6 +386,12 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
         changes
             .bans
             .extend(keys.bans.iter().map(|key| (key.clone(), None)));
+        changes
+            .invitations
+            .extend(keys.invitations.iter().map(|key| (key.clone(), None)));
+        changes
+            .private_channels
+            .extend(keys.private_channels.iter().map(|key| (key.clone(), None)));
         for (grantee, subject) in &keys.rules {
             changes.rules.insert(
                 (
@@ -395,8 +414,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     ));
     changes.accounts.extend(rows!(
         "account",
-        "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms \
-         FROM account",
+        "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms, \
+         display_name FROM account",
         "key",
         |keys| list(&keys.accounts),
         |row| decode_account(row).map(Some)
@@ -419,6 +438,20 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
             until_ms: row.get(1)?,
             reason: row.get(2)?
         }))
+    ));
+    changes.invitations.extend(rows!(
+        "invitation",
+        "SELECT id, hash, label, channels, issued_by, created_ms, expires_ms FROM invitation",
+        "id",
+        |keys| list(&keys.invitations),
+        |row| people::decode_invitation(row).map(Some)
+    ));
+    changes.private_channels.extend(rows!(
+        "private_channel",
+        "SELECT name, owner, members FROM private_channel",
+        "name",
+        |keys| list(&keys.private_channels),
+        |row| people::decode_private_channel(row).map(Some)
     ));
     let rules = rows!(
         "acl_rule",
@@ -451,11 +484,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
 }
 
 fn decode_account(row: &Row) -> Result<Account, Error> {
-    let role = match row.get::<&str>(3)? {
-        "user" => Role::User,
-        "admin" => Role::Admin,
-        other => return Err(Error::new(ErrorKind::Corrupt, other)),
-    };
+    let role: &str = row.get(3)?;
+    let role = Role::parse(role).ok_or_else(|| Error::new(ErrorKind::Corrupt, role))?;
     Ok(Account {
         name: row.get(1)?,
         serial: row.get::<i64>(2)? as u64,
@@ -464,6 +494,7 @@ fn decode_account(row: &Row) -> Result<Account, Error> {
         password_version: row.get::<i64>(5)? as u64,
         name_reused_ms: row.get(6)?,
         created_ms: row.get(7)?,
+        display_name: row.get(8)?,
     })
 }
 
@@ -499,6 +530,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
         };
         queue::delete_by_owner(sql, &account.password_principal().namespace())?;
         inbox::delete(sql, key)?;
+        repository::conversations::expire_abandoned(sql, key)?;
         let (owner, operator) = (stored_owner(account), Principal::Operator.to_json());
         let is_banned = cache
             .check_not_banned(key, repository::now_ms(sql)?)
@@ -515,11 +547,12 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
     }
 
     let upsert = "INSERT INTO account
-            (key, name, serial, role, password, password_version, name_reused_ms, created_ms)
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+            (key, name, serial, role, password, password_version, name_reused_ms, created_ms,
+            display_name)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
         ON CONFLICT (key) DO UPDATE
         SET role = excluded.role, password = excluded.password,
-            password_version = excluded.password_version";
+            password_version = excluded.password_version, display_name = excluded.display_name";
     let rows = upserted(&changes.accounts).map(|(key, account)| {
         vec![
             key.to_param(),
@@ -530,6 +563,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
             Param::Int(account.password_version as i64),
             account.name_reused_ms.to_param(),
             account.created_ms.to_param(),
+            account.display_name.to_param(),
         ]
     });
     execute_all(sql, upsert, rows)
@@ -712,10 +746,10 @@ fn deleted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = &K> {
         .map(|(key, _)| key)
 }
 
-fn to_json<T: Serialize>(value: &T) -> String {
+pub(super) fn to_json<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("rules, principals and keys serialize to JSON")
 }
 
-fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
+pub(super) fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
     serde_json::from_str(json).map_err(|error| Error::new(ErrorKind::Corrupt, error.to_string()))
 }

@@ -7,7 +7,7 @@
 use super::Callback;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
-use hubbub_store::repository::{history, retention};
+use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
 };
@@ -50,6 +50,11 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_DELETED: usize = 2_000;
 /// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
+/// Interval between checks for a batch of messages to add to the search index.
+const INDEX_INTERVAL: Duration = Duration::from_secs(2);
+/// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing uses up to 50% of the
+/// thread's time on a quiet server, 20% on a busy one, and 2% under heavy load.
+const INDEX_PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (10_000.0, 4), (f64::INFINITY, 49)];
 /// Maximum attempts for a transaction that conflicts with another server.
 const MAX_ATTEMPTS: usize = 3;
 
@@ -61,7 +66,7 @@ pub(super) struct NextTick {
     pub on_change: Option<Instant>,
 }
 
-/// Flushes buffered channel history to the database and deletes expired messages.
+/// Flushes buffered channel history to the database, indexes it, and deletes expired messages.
 pub(super) struct HistoryWriter {
     pub database: Box<dyn Database>,
     pub hub: Arc<Hub>,
@@ -73,8 +78,10 @@ pub(super) struct HistoryWriter {
     /// Limits the average flush rate to one per [`FLUSH_INTERVAL`] while allowing short bursts.
     /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
-    /// The time of the last flush and the publish counter at that time.
-    last_flush: (Instant, u64),
+    flush_pacer: Pacer,
+    /// When to update the search index next.
+    next_index: Instant,
+    index_pacer: Pacer,
     /// The earliest time for the next sweep.
     next_sweep: Instant,
     /// The bytes flushed since the last sweep, or `None` if no sweep is needed. `Some(0)` means
@@ -100,7 +107,9 @@ impl HistoryWriter {
             last_error: None,
             next_flush: Instant::now(),
             paced_until: Instant::now(),
-            last_flush: (Instant::now(), 0),
+            flush_pacer: Pacer::new(&PAUSE_FACTORS),
+            next_index: Instant::now(),
+            index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
             next_sweep: Instant::now(),
             unswept_bytes: Some(0),
             next_cleanup: Instant::now(),
@@ -108,7 +117,7 @@ impl HistoryWriter {
         }
     }
 
-    /// Performs any cleanup, flush and sync that is due, and returns when to run again.
+    /// Performs any cleanup, flush, sync and indexing that is due, and returns when to run again.
     pub(super) fn tick(&mut self) -> NextTick {
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
@@ -116,6 +125,7 @@ impl HistoryWriter {
             self.flush_slice();
         }
         self.sync();
+        self.index();
         if self
             .unswept_bytes
             .is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8)
@@ -125,7 +135,8 @@ impl HistoryWriter {
 
         let next_maintenance = self
             .next_sync
-            .map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup));
+            .map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup))
+            .min(self.next_index);
         if self.hub.channels.history.request_notification() {
             NextTick {
                 at: next_maintenance.min(self.next_flush),
@@ -144,16 +155,7 @@ impl HistoryWriter {
         let started = Instant::now();
         let result = self.flush_until(started + TIME_SLICE);
 
-        let (now, published) = (Instant::now(), self.hub.counters.messages_in.get());
-        let (previous_time, previous_published) =
-            std::mem::replace(&mut self.last_flush, (now, published));
-        let rate = published.saturating_sub(previous_published) as f64
-            / (now - previous_time).as_secs_f64();
-        let factor = PAUSE_FACTORS
-            .iter()
-            .find(|(max_rate, _)| rate <= *max_rate)
-            .map_or(1, |(_, factor)| *factor);
-        let pause = ((now - started) * factor).min(MAX_PAUSE);
+        let (now, pause) = (Instant::now(), self.flush_pacer.pause(started, &self.hub));
         self.next_flush = match result {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => now + pause,
@@ -180,6 +182,27 @@ impl HistoryWriter {
                 self.record_result(&result);
             }
         }
+    }
+
+    /// Adds a batch of messages to the search index if that is due.
+    fn index(&mut self) {
+        let started = Instant::now();
+        if self.next_index > started {
+            return;
+        }
+
+        // Searches also find messages that are not indexed, so a failure only makes them slower.
+        let has_more = self.last_error.is_none()
+            && search::index(&mut *self.database)
+                .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
+                .unwrap_or(false);
+        let pause = self.index_pacer.pause(started, &self.hub);
+        self.next_index = Instant::now()
+            + if has_more {
+                pause
+            } else {
+                pause.max(INDEX_INTERVAL)
+            };
     }
 
     /// Deletes a batch of obsolete messages if a cleanup is due. Cleanup has to keep up with the
@@ -407,6 +430,38 @@ impl HistoryWriter {
             );
         });
         let _ = self.callbacks.send_blocking(vec![publish_event]);
+    }
+}
+
+/// Limits the share of the writer thread's time that a background task uses, depending on the load.
+struct Pacer {
+    /// Pairs of a maximum publish rate and a pause factor. See [`PAUSE_FACTORS`].
+    factors: &'static [(f64, u32)],
+    /// The time at which the task last ran, and the publish counter at that time.
+    last_run: (Instant, u64),
+}
+
+impl Pacer {
+    fn new(factors: &'static [(f64, u32)]) -> Pacer {
+        Pacer {
+            factors,
+            last_run: (Instant::now(), 0),
+        }
+    }
+
+    /// Returns the pause after a run of the task that has lasted from `started` until now.
+    fn pause(&mut self, started: Instant, hub: &Hub) -> Duration {
+        let (now, published) = (Instant::now(), hub.counters.messages_in.get());
+        let (previous_time, previous_published) =
+            std::mem::replace(&mut self.last_run, (now, published));
+        let rate = published.saturating_sub(previous_published) as f64
+            / (now - previous_time).as_secs_f64();
+        let factor = self
+            .factors
+            .iter()
+            .find(|(max_rate, _)| rate <= *max_rate)
+            .map_or(1, |(_, factor)| *factor);
+        ((now - started) * factor).min(MAX_PAUSE)
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod acl;
 mod archive;
 mod health;
 mod history_writer;
+mod people;
 mod retention_policy;
 mod transaction;
 

@@ -172,7 +172,14 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
                 } else {
                     Payload::Text(&payload)
                 });
-                let stored = (inbox::Envelope { from, at_ms }, item.to_message());
+                let stored = (
+                    inbox::Envelope {
+                        from,
+                        at_ms,
+                        stored: None,
+                    },
+                    item.to_message(),
+                );
                 message(Some((sender.parse().unwrap_or(0), stored)))?
             }
             ("inbox", None, _) => message(None)?,

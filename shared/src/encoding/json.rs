@@ -9,6 +9,7 @@ use super::{DirectRef, MessageRef, Payload, PublishedRef};
 use crate::names::quote;
 use crate::protocol::command::{Command, CommandSpec, Encodings, MAX_ARGS, Value};
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::event::StoredDirect;
 use crate::protocol::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
 use crate::protocol::reply::Reply;
 use std::borrow::Cow;
@@ -206,6 +207,14 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     push_after_payload(message, out);
 }
 
+/// Appends an `amended` event, which has the fields of a `message` event.
+pub fn push_amended(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    let start = out.len();
+    push_message(message, out);
+    let name = start..start + br#"{"event":"message""#.len();
+    out.splice(name, *br#"{"event":"amended""#);
+}
+
 /// Appends a work-queue job: a `message` event that also has a delivery id and an attempt number.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
     push_message(message, out);
@@ -341,6 +350,9 @@ pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(direct.at.as_bytes());
     out.extend_from_slice(br#"","data":"#);
     push_payload(direct.payload, out);
+    if let Some(StoredDirect { channel, id }) = direct.stored {
+        out.extend_from_slice(format!(r#","channel":"{channel}","id":"{id}""#).as_bytes());
+    }
     out.push(b'}');
 }
 

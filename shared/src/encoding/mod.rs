@@ -16,6 +16,7 @@ mod utf8;
 use crate::message::id::MessageId;
 use crate::protocol::command::Command;
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
 use crate::protocol::reply::Reply;
 
@@ -73,6 +74,8 @@ pub struct DirectRef<'a> {
     pub at: &'a str,
     /// The message body.
     pub payload: Payload<'a>,
+    /// Where the hub has stored the message, if it has.
+    pub stored: Option<&'a StoredDirect>,
 }
 
 /// A borrowed reply to `publish`, for encoding.
@@ -93,6 +96,8 @@ pub struct PublishedRef<'a> {
 pub enum Outgoing<'a> {
     /// A direct message.
     Direct(DirectRef<'a>),
+    /// The new form of a message that was edited or deleted.
+    Amended(&'a Message),
     /// A request to a service provider: request id, service, caller and payload.
     Request(&'a str, &'a str, &'a str, Payload<'a>),
     /// A job that must be acknowledged: message, delivery id and attempt number.
@@ -285,6 +290,7 @@ fn is_blank(text: &str) -> bool {
 fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
     match item {
         Outgoing::Direct(direct) => text::push_direct(direct, out),
+        Outgoing::Amended(message) => text::push_amended(message, out),
         Outgoing::Request(id, service, from, payload) => {
             text::push_request(id, service, from, *payload, out)
         }
@@ -326,6 +332,7 @@ fn service_revoked(service: &str) -> String {
 fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
     match item {
         Outgoing::Direct(direct) => json::push_direct(direct, out),
+        Outgoing::Amended(message) => json::push_amended(&message.to_ref(), out),
         Outgoing::Request(id, service, from, payload) => {
             json::push_request(id, service, from, *payload, out)
         }

@@ -4,10 +4,12 @@
 //! fan-out and history.
 
 pub mod alert;
+pub mod amendment;
 pub mod cursor;
 pub(crate) mod encode;
 pub mod headers;
 pub mod id;
+pub mod mentions;
 pub mod notification;
 
 pub use encode::push_batch;

@@ -3,6 +3,7 @@
 //! `docs/reference/protocol.md` defines the grammars. Valid names contain no characters that need
 //! escaping in JSON or text, so they are copied to the wire verbatim.
 
+pub mod direct;
 pub mod token;
 
 use crate::protocol::error::{Code, ProtocolError};

@@ -227,13 +227,45 @@ commands! {
     Who "who" ["names"] "CHANNEL" "list a channel's subscribers"
         [req("channel", Word)] Read(Channel);
     Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
-        [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)]
-        Write(Person);
+        [req("to", Word), req("data", Data), opt("headers", JsonOnly), opt("once", JsonOnly),
+         opt("repeat", JsonOnly)] Write(Person);
     History "history" [] "CHANNEL [N]"
         "show a channel's latest messages; after=WHEN shows the first messages after a message \
-         id, a time or an age"
-        [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)]
-        Read(Channel);
+         id, a time or an age, and before=WHEN the last ones before it"
+        [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag),
+         opt("before", Flag)] Read(Channel);
+    Search "search" [] "[channel=PATTERN] [from=NAME] [since=WHEN] [before=WHEN] WORDS…"
+        "find the messages that contain all WORDS, newest first, in the channels that you may read"
+        [opt("channel", Flag), opt("from", Flag), opt("since", Flag), opt("before", Flag),
+         opt("limit", Flag), req("text", RestOfLine)] AnyPermission;
+    Edit "edit" [] "CHANNEL MESSAGE_ID TEXT…" "replace the text of a message that you sent"
+        [req("channel", Word), req("message_id", Word), req("data", Data)] AnyPermission;
+    Redact "redact" [] "CHANNEL MESSAGE_ID"
+        "delete a message that you sent, and its attachment; admins can delete any message"
+        [req("channel", Word), req("message_id", Word)] AnyPermission;
+    Conversations "conversations" ["unread"] "[CHANNEL]"
+        "list your account's conversations with their unread counts"
+        [opt("channel", Word), opt("markers", JsonOnly)] AnyPermission;
+    Conversation "conversation" [] "add|remove CHANNEL [notify=all|mentions|muted]"
+        "add a channel or pattern to your account's conversations, set its notification level, or \
+         remove it"
+        [req("action", Choice(&["add", "remove"])), req("channel", Word), opt("notify", Flag),
+         opt("read", JsonOnly)] AnyPermission;
+    MarkRead "read" [] "CHANNEL [MESSAGE_ID]"
+        "mark a conversation as read on all your devices, up to a message or entirely"
+        [req("channel", Word), opt("message_id", Word)] Read(Channel);
+    People "people" ["list people"] "[NAME]" "list the accounts, and whether they are online"
+        [opt("name", Word)] AnyPermission;
+    Profile "profile" [] "[account=NAME] [DISPLAY_NAME…]"
+        "show or set your display name; admins can set that of another account"
+        [opt("account", Flag), opt("display_name", RestOfLine)] AnyPermission;
+    Private "private" [] "create|add|remove|off CHANNEL [NAME…]"
+        "create a channel that only its members can read, add or remove members, or make it public"
+        [req("action", Choice(&["create", "add", "remove", "off"])), req("channel", Word),
+         opt("members", Words)] AnyPermission;
+    Members "members" [] "CHANNEL"
+        "list the members of a private channel, or the accounts that follow a public one"
+        [req("channel", Word)] Read(Channel);
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
         "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such \
          as 20m"
@@ -316,6 +348,17 @@ commands! {
         "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag),
          opt("can", Flag), opt("password", RestOfLine)] Admin;
+    Invite "invite" [] "create|delete [expires=TIME] [channels=A,B] [LABEL…|ID]"
+        "create a single-use invitation to sign up for an account, or delete one by its id"
+        [req("action", Choice(&["create", "delete"])), opt("expires", Flag), opt("channels", Flag),
+         opt("label", RestOfLine)] Admin;
+    Invites "invites" ["list invites"] "" "list the unused invitations" [] Admin;
+    Signup "signup" [] "TOKEN [NAME PASSWORD]"
+        "create an account with the token of an invitation; with the token alone, check it"
+        [req("token", Word), opt("name", Word), opt("password", RestOfLine),
+         opt("display_name", JsonOnly)] Public;
+    Qr "qr" [] "TEXT…" "encode a short text, such as an invitation link, as a QR code"
+        [req("text", RestOfLine)] Admin;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create or delete an access token; can=write=builds.> restricts the token to that \
@@ -334,7 +377,7 @@ commands! {
         [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
     Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("whom", Word)] Admin;
     Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
-        [opt("match", Word)] Admin;
+        [opt("match", Word)] AnyPermission;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel"
         [req("channel", Word)] Admin;
     Sessions "sessions" ["list sessions"] "[NAME]"
@@ -470,6 +513,11 @@ impl<'a> Command<'a> {
         index.and_then(|i| self.values[i])
     }
 
+    /// Returns `true` if an argument is present and is not JSON's `null`.
+    pub fn has(&self, name: &str) -> bool {
+        !matches!(self.value(name), None | Some(Value::Json("null")))
+    }
+
     /// Returns an optional string argument, unescaped.
     pub fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProtocolError> {
         match self.value(name) {
@@ -547,7 +595,7 @@ impl<'a> Command<'a> {
         let Some(last) = self.spec.args.last() else {
             return Ok(());
         };
-        let has_value = !matches!(self.value(last.name), None | Some(Value::Json("null")));
+        let has_value = self.has(last.name);
         let first = spelling.split_ascii_whitespace().next().unwrap_or_default();
         let name = self.spec.name;
 

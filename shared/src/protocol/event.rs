@@ -3,12 +3,14 @@
 //! The server encodes the same objects directly through [`crate::encoding`], without these types.
 
 use crate::encoding::{MessageRef, Payload};
+use crate::message::amendment;
 use crate::message::headers::Headers;
 use crate::message::id::MessageId;
 use crate::message::notification::Notification;
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 
 /// An object received by a JSON or frame client: either a command reply or an event.
 #[derive(Debug)]
@@ -31,6 +33,8 @@ pub enum Incoming {
 pub enum Event {
     /// A message published to a subscribed channel.
     Message(Message),
+    /// The new form of a message that was edited or deleted. See [`crate::message::amendment`].
+    Amended(Message),
     /// A direct message to this client.
     Direct(Direct),
     /// A request to a service that this client provides.
@@ -84,6 +88,7 @@ impl Incoming {
 
         Ok(Incoming::Event(match event.as_str() {
             "message" => Event::Message(serde_json::from_slice(json)?),
+            "amended" => Event::Amended(serde_json::from_slice(json)?),
             "direct" => Event::Direct(serde_json::from_slice(json)?),
             "request" => Event::Request(serde_json::from_slice(json)?),
             "notice" => Event::Notice(serde_json::from_slice(json)?),
@@ -159,6 +164,17 @@ impl Message {
     /// Parses the message's notification headers.
     pub fn notification(&self) -> Notification<'_> {
         Notification::from_headers(&self.headers)
+    }
+
+    /// Returns `true` if the message was edited after it was published.
+    pub fn is_edited(&self) -> bool {
+        self.headers.get(amendment::EDITED).is_some()
+    }
+
+    /// Returns the name of whoever deleted the message, or `None` if it is not a tombstone.
+    pub fn deleted_by(&self) -> Option<Cow<'_, str>> {
+        let name = self.headers.get(amendment::DELETED_BY)?;
+        (self.data.get() == r#""""#).then_some(name)
     }
 
     /// Borrows the message for encoding.
@@ -271,6 +287,23 @@ pub struct Direct {
     pub at: String,
     /// The payload: any JSON value, exactly as sent.
     pub data: Box<RawValue>,
+    /// The channel of the conversation, if the hub has stored the message. A client that subscribes
+    /// to that channel receives the message there too.
+    #[serde(default)]
+    pub channel: Option<String>,
+    /// The id of the stored message.
+    #[serde(default)]
+    pub id: Option<MessageId>,
+}
+
+/// The location of a direct message between two accounts in the hub's history.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StoredDirect {
+    /// The channel of the conversation.
+    pub channel: String,
+    /// The message's id.
+    pub id: MessageId,
 }
 
 /// A request to a service.

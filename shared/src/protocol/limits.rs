@@ -32,6 +32,25 @@ pub const MAX_SHORT_TEXT_BYTES: usize = 1024;
 /// Maximum number of connections per server that receive a copy of a direct message. If the
 /// recipient has more connections, the most recent ones are chosen.
 pub const MAX_RECIPIENTS: usize = 100;
+/// Maximum number of channels and patterns among an account's conversations (`too-many`). It also
+/// has at most one direct conversation with each account.
+pub const MAX_CONVERSATIONS: usize = 1_000;
+/// Maximum number of patterns among an account's conversations (`too-many`).
+pub const MAX_CONVERSATION_PATTERNS: usize = 64;
+/// Maximum number of channels whose unread messages are counted for one pattern.
+pub const MAX_COUNTED_CHANNELS: usize = 10_000;
+/// Maximum size in bytes of the stored messages of a direct conversation. Beyond it, the oldest
+/// messages are deleted.
+pub const MAX_DIRECT_HISTORY_BYTES: u64 = 16 << 20;
+/// Maximum number of different words in a search (`too-many`).
+pub const MAX_SEARCH_WORDS: usize = 64;
+/// Maximum number of messages in a page of search results. A greater `limit` is lowered to this.
+pub const MAX_SEARCH_RESULTS: usize = 200;
+/// A search sees only this many leading bytes of a message's text, title and file name.
+pub const MAX_SEARCHED_BYTES: usize = 8 << 10;
+/// Maximum bytes of direct messages that a non-admin account stores per day and server. Further
+/// messages are delivered without being stored.
+pub const MAX_DIRECT_BYTES_PER_DAY: u64 = 4 << 20;
 /// Maximum number of headers in a message (`too-many`).
 pub const MAX_HEADERS: usize = 64;
 /// Maximum number of rows in a list reply. A list is marked `truncated` if it reaches this many
@@ -100,6 +119,28 @@ pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// Maximum length of a chain of tokens in which each token was used to create the next. Bounds the
 /// cost of validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
+/// Maximum number of unused invitations per hub (`too-many`).
+pub const MAX_INVITATIONS: usize = 500;
+/// How long an invitation is valid unless it specifies `expires`.
+pub const DEFAULT_INVITATION_TTL: Duration = Duration::from_secs(7 * 86_400);
+/// Maximum number of channels in an invitation and in `--default-channels` (`bad-argument`).
+pub const MAX_INVITATION_CHANNELS: usize = 50;
+/// Maximum size in bytes of the text of a QR code (`too-large`). Larger codes are hard to scan.
+pub const MAX_QR_BYTES: usize = 512;
+/// Maximum length of an account's display name, in Unicode code points (`too-large`).
+pub const MAX_DISPLAY_NAME_CHARS: usize = 64;
+/// Maximum number of private channels per hub (`too-many`). Every server caches all of them.
+pub const MAX_PRIVATE_CHANNELS: usize = 5_000;
+/// Maximum number of private channels that one account has created (`too-many`). Admins are exempt.
+pub const MAX_PRIVATE_CHANNELS_PER_ACCOUNT: usize = 100;
+/// Maximum number of members of a private channel (`too-many`).
+pub const MAX_PRIVATE_MEMBERS: usize = 500;
+/// The retention in bytes that a private channel gets unless it is already durable. Beyond it, the
+/// oldest messages are deleted.
+pub const MAX_PRIVATE_HISTORY_BYTES: u64 = 256 << 20;
+/// Maximum number of changes to display names and private channels that an account may make per day
+/// on each server (`too-many`). Each one re-authorizes all clients. Admins are exempt.
+pub const MAX_PEOPLE_CHANGES_PER_DAY: u64 = 1_000;
 /// How long a work queue is retained while it has no members.
 pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum total size of a group's dead letters (jobs that are no longer retried). The oldest are

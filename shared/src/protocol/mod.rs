@@ -2,8 +2,10 @@
 
 pub mod access;
 pub mod command;
+pub mod conversation;
 pub mod delivery;
 pub mod error;
 pub mod event;
 pub mod limits;
+pub mod people;
 pub mod reply;

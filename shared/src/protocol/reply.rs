@@ -7,12 +7,16 @@ use crate::fingerprint::Fingerprint;
 use crate::message::headers::Headers;
 use crate::message::id::MessageId;
 use crate::protocol::access::{Access, Rule};
+use crate::protocol::conversation::ConversationsReply;
 use crate::protocol::delivery::{
     AlertReply, AlertsReply, HeartbeatReply, HeartbeatsReply, PushKeyReply, RouteReply,
     RouteTestReply, RoutesReply, SilencesReply,
 };
-use crate::protocol::event::Message;
+use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
+use crate::protocol::people::{
+    InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply, RuleReply,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -35,6 +39,14 @@ pub enum Reply {
     Published(PublishedReply),
     Msg(MsgReply),
     History(HistoryReply),
+    Conversations(ConversationsReply),
+    Search(SearchReply),
+    People(PeopleReply),
+    Invite(Box<InviteReply>),
+    Invites(InvitesReply),
+    Qr(QrReply),
+    Members(MembersReply),
+    Rule(RuleReply),
     Import(ImportReply),
     Schedule(ScheduleReply),
     Schedules(SchedulesReply),
@@ -270,7 +282,7 @@ pub struct StoreInfo {
 }
 
 /// A channel's metadata and statistics.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ChannelInfo {
     /// The channel's name.
@@ -291,6 +303,16 @@ pub struct ChannelInfo {
     /// slashes, such as `30days/4.0MiB/10000msgs`.
     #[serde(default)]
     pub retention: String,
+    /// Whether only the channel's members and admins can read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
+    /// The number of accounts that have the channel among their conversations.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub followers: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The reply to `channels`.
@@ -358,11 +380,15 @@ pub struct PublishedReply {
 }
 
 /// The reply to `msg`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MsgReply {
     /// The ids of the receiving clients.
     pub delivered_to: Vec<String>,
+    /// Where the message is stored. Present if it is between two accounts, unless the database is
+    /// unavailable or the sender has exceeded the daily quota.
+    #[serde(flatten)]
+    pub stored: Option<StoredDirect>,
     /// The recipient's name, used only in the text form.
     #[serde(skip)]
     pub to: String,
@@ -378,12 +404,32 @@ pub struct HistoryReply {
     /// are more messages.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub until: Option<MessageId>,
+    /// The `before` argument for the next older page. Present only if the request had `before` and
+    /// there are older messages.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub older: Option<MessageId>,
+    /// Whether the channel once had older messages, which are no longer retained. Set only on the
+    /// oldest page of a request with `before`.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub expired: bool,
     /// Whether older messages were omitted to limit the size of the reply.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,
     /// The servers that timed out, whose results are missing.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub missing: Vec<String>,
+}
+
+/// The reply to `search`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SearchReply {
+    /// The matching messages, newest first.
+    pub messages: Vec<Message>,
+    /// The `before` argument for the next page. Absent if there are no more matches. A page can be
+    /// short, or empty, and still have a next one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<MessageId>,
 }
 
 /// The reply to `import`.
@@ -464,6 +510,13 @@ pub struct RetainedInfo {
     /// When the message expires (RFC 3339).
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub expires_at: Option<String>,
+    /// The payload, as in a message event. In the reply for a pattern, only short text payloads are
+    /// included.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub data: Option<Box<RawValue>>,
+    /// The headers that go with `data`.
+    #[serde(default, skip_serializing_if = "Headers::is_none")]
+    pub headers: Headers<'static>,
 }
 
 /// The reply to `retained`.

@@ -221,6 +221,7 @@ impl Hub {
             password_version: 0,
             name_reused_ms: None,
             created_ms: 0,
+            display_name: None,
         };
         let secret = new_token().unwrap();
         let (id, hash) = token_id_and_hash(&secret);

@@ -262,9 +262,20 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
         }),
         "msg" => Reply::Msg(reply::MsgReply {
             delivered_to: deserialize(&ok["delivered_to"]),
+            stored: None,
             to: argument("to"),
         }),
         "history" => Reply::History(deserialize(ok)),
+        "search" => Reply::Search(deserialize(ok)),
+        "conversations" | "conversation" if ok["conversations"].is_array() => {
+            Reply::Conversations(deserialize(ok))
+        }
+        "people" | "profile" => Reply::People(deserialize(ok)),
+        "private" | "members" => Reply::Members(deserialize(ok)),
+        "invite" if ok["token"].is_string() => Reply::Invite(deserialize(ok)),
+        "invites" => Reply::Invites(deserialize(ok)),
+        "qr" => Reply::Qr(deserialize(ok)),
+        "allow" | "deny" => Reply::Rule(deserialize(ok)),
         "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),
         "import" => Reply::Import(deserialize(ok)),
         "schedule" => Reply::Schedule(deserialize(ok)),
@@ -331,12 +342,14 @@ fn render_event(event: &event::Event) -> String {
                 None => text::push_message(&message, &mut out),
             }
         }
+        event::Event::Amended(message) => text::push_amended(message, &mut out),
         event::Event::Direct(d) => text::push_direct(
             &DirectRef {
                 from: &d.from,
                 origin: &d.origin,
                 at: &d.at,
                 payload: Payload::Json(d.data.get()),
+                stored: None,
             },
             &mut out,
         ),

@@ -5,10 +5,10 @@ use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub};
 use std::path::Path;
 
-const PASSWORD: &str = "horse battery staple";
+pub(crate) const PASSWORD: &str = "horse battery staple";
 
 /// Runs `hubbub` with `home` as the home directory and `input` on standard input.
-fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
+pub(crate) fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
     let mut command = hubbub_command();
     command
         .env("HOME", home)
@@ -26,7 +26,7 @@ fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
 
 /// Runs `hubbub` as the operator, who is authenticated by having access to the server's runtime
 /// directory.
-fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
+pub(crate) fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
     let run_dir = hub.run_dir().to_str().unwrap();
     run_as_user(
         hub.dir(),

@@ -6,6 +6,7 @@
 mod accounts;
 mod alerts;
 mod bench;
+mod conversations;
 mod interactive;
 mod legacy;
 mod publish;

@@ -145,6 +145,10 @@ fn single_results_are_printed_as_lines() {
         "created fresh\n"
     );
     assert_eq!(
+        hubbub(&hub, ["create", "fresh"]).ok(),
+        "fresh already exists\n"
+    );
+    assert_eq!(
         hubbub(&hub, ["create", "alerts", "keep=1d", "what", "broke"]).ok(),
         "alerts is durable, with the retention 1d\n"
     );

@@ -27,6 +27,8 @@ fn valid_arguments(command: &str) -> &'static str {
         "whois" => "bob",
         "create" => "fresh a topic",
         "topic" | "who" | "history" => "ops",
+        "members" => "ops",
+        "search" => "some text",
         "subscribe" => "ops a.* group=g",
         "unsubscribe" => "ops",
         "publish" => "ops some text",
@@ -89,6 +91,24 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                     admin.call("ban 10.1.2.3").ok();
                     admin.call(format!("{word} {arguments}").trim()).ok();
                     admin.call("account delete root").ok();
+                }
+                // These need accounts, which the `conversations` suite has.
+                "profile" | "invites" => assert_eq!(bob.call(word).code(), "not-allowed"),
+                "private" | "invite" | "signup" => {
+                    let line = format!("{word} create leads");
+                    assert_eq!(bob.call(&line).code(), "not-allowed")
+                }
+                "conversation" => {
+                    assert_eq!(bob.call("conversation add ops").code(), "not-allowed")
+                }
+                "read" => assert_eq!(bob.call("read ops").code(), "not-allowed"),
+                "edit" | "redact" => {
+                    let text = if *word == "edit" { "new text" } else { "" };
+                    let line = format!("{word} ops 000000000001 {text}");
+                    assert_eq!(bob.call(line.trim()).code(), "bad-argument")
+                }
+                "qr" => {
+                    hub.operator().call("qr https://hub.example.org").ok();
                 }
                 "password" => assert_eq!(bob.call("password something else").code(), "not-allowed"),
                 "discard" | "unretain" => {

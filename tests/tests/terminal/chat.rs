@@ -65,17 +65,17 @@ fn direct_messages_open_conversations() {
     wait_for_sidebar_entry(&ann, 3, "@bob");
 
     ann.type_line("/query bob");
-    wait_for_conversation(&ann, "bob");
+    wait_for_conversation(&ann, "@bob");
     ann.wait_for_text("ann │ psst");
     ann.type_line("are you there?");
     wait_for_sidebar_entry(&bob, 4, "@ann 2!");
 
     // Alt-A jumps to the next conversation with unread messages.
     bob.press("alt-a");
-    wait_for_conversation(&bob, "build");
+    wait_for_conversation(&bob, "@build");
     bob.wait_for_text("build │ disk is full");
     bob.press("alt-a");
-    wait_for_conversation(&bob, "ann");
+    wait_for_conversation(&bob, "@ann");
     bob.wait_for_text("ann │ are you there?");
     wait_for_sidebar_entry(&bob, 4, "@ann");
     bob.type_line("yes");
@@ -86,7 +86,7 @@ fn direct_messages_open_conversations() {
     assert_eq!(build.line(), "<bob> I know");
 
     bob.type_line("/query nobody-there hello?");
-    wait_for_conversation(&bob, "nobody-there");
+    wait_for_conversation(&bob, "@nobody-there");
     bob.wait_for_text("! │ no-such-client");
     bob.type_line("/part");
     bob.wait_for("the conversation to leave the sidebar", |screen| {

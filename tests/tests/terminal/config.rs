@@ -119,7 +119,7 @@ fn previous_session_is_restored() {
     bob.type_line("/mute");
     wait_for_status(&bob, "muted noise");
     bob.type_line("/query eve");
-    wait_for_conversation(&bob, "eve");
+    wait_for_conversation(&bob, "@eve");
     bob.press("alt-3");
     wait_for_conversation(&bob, "ops");
     bob.type_line("/quit");

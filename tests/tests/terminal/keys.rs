@@ -239,7 +239,7 @@ fn copy_mode_copies_to_clipboard() {
     publish_numbered(&mut eve, "ops", "line", 3);
     bob.wait_for_text("line 2");
     bob.press("alt-c");
-    wait_for_status(&bob, "copy: arrows move");
+    wait_for_status(&bob, "copy: Space starts a range");
     assert!(
         !bob.modes().mouse,
         "copy mode must release the mouse for native selection"

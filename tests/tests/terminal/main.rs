@@ -5,6 +5,7 @@
 mod attack_corpus;
 mod chat;
 mod config;
+mod conversations;
 mod escape_injection;
 mod failover;
 mod harness;

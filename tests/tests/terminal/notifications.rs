@@ -50,13 +50,13 @@ fn mentions_ring_bell_and_update_title() {
     eve.call("publish dev nothing of note").ok();
     wait_for_sidebar_entry(&bob, 3, "dev 1");
     assert_eq!(bob.bells(), 0);
-    eve.call("publish dev Bob?").ok();
+    eve.call("publish dev @Bob?").ok();
     wait_for_bells(&bob, 1);
     wait_for_title(&bob, "(1) ops · hubbub");
     eve.call("publish dev an OUTAGE").ok();
-    // The entry shows three unread messages, of which two need attention (`!`).
-    wait_for_sidebar_entry(&bob, 3, "dev 3 2!");
-    wait_for_title(&bob, "(2) ops · hubbub");
+    // The entry shows three unread messages, of which one is a mention (`!`).
+    wait_for_sidebar_entry(&bob, 3, "dev 3 1!");
+    wait_for_title(&bob, "(1) ops · hubbub");
     bob.press("alt-3");
     wait_for_title(&bob, "dev · hubbub");
     eve.call("msg bob psst").ok();
@@ -87,7 +87,7 @@ fn bell_settings_all_and_never_are_honored() {
         wait_for_conversation(terminal, "ops");
     }
     let mut eve = text_client(&hub, "eve");
-    eve.call("publish dev nothing of note, silent").ok();
+    eve.call("publish dev nothing of note, @silent").ok();
     wait_for_bells(&loud, 1);
     wait_for_sidebar_entry(&silent, 3, "dev 1!");
     eve.call("msg silent psst").ok();
@@ -103,14 +103,14 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     assert!(bob.modes().focus);
     bob.type_text("x");
     bob.wait_for_input("› x");
-    eve.call("publish ops bob, this is seen").ok();
+    eve.call("publish ops bob: this is seen").ok();
     bob.wait_for_text("this is seen");
     assert_eq!(bob.bells(), 0);
 
     // Send the focus-out sequence, then publish until the UI has processed it.
     bob.send(b"\x1b[O");
     wait::until("the bell", || {
-        eve.call("publish ops bob, is this seen?").ok();
+        eve.call("publish ops bob: is this seen?").ok();
         (bob.bells() > 0).then_some(())
     });
 
@@ -119,8 +119,8 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     bob.type_text("y");
     bob.wait_for_input("› xy");
     let bells_before = bob.bells();
-    eve.call("publish ops bob, now?").ok();
-    bob.wait_for_text("bob, now?");
+    eve.call("publish ops bob: now?").ok();
+    bob.wait_for_text("bob: now?");
     assert_eq!(bob.bells(), bells_before);
 
     bob.press("alt-3");
@@ -129,7 +129,7 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     wait_for_status(&bob, "muted dev");
     bob.press("alt-2");
     wait_for_conversation(&bob, "ops");
-    eve.call("publish dev bob, in a silent place").ok();
+    eve.call("publish dev bob: in a silent place").ok();
     wait_for_sidebar_entry(&bob, 3, "dev 1");
     assert_eq!(
         (bob.bells(), bob.title().as_str()),
@@ -163,7 +163,7 @@ fn high_priority_notification_rings_and_shows_details() {
     assert_eq!(bob.bells(), 0);
     publish("high", "disk full");
     wait_for_bells(&bob, 1);
-    wait_for_sidebar_entry(&bob, 3, "dev 2 1!");
+    wait_for_sidebar_entry(&bob, 3, "dev 2");
     bob.press("alt-3");
     bob.wait_for_text("eve │ db1: disk at 80 % #disk https://db1.example");
     bob.wait_for_text("eve │ db1: disk full #disk https://db1.example");
@@ -207,7 +207,7 @@ fn only_a_new_alert_rings_and_ack_applies_to_current_channel() {
     wait_for_bells(&bob, 1);
     eve.call("alert open dev key=db1 priority=5 bob, the disk is full")
         .ok();
-    wait_for_sidebar_entry(&bob, 3, "dev 2 1!");
+    wait_for_sidebar_entry(&bob, 3, "dev 2");
 
     bob.press("alt-3");
     bob.wait_for_text("[alert db1 open] disk full");

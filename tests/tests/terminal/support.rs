@@ -77,8 +77,8 @@ pub(crate) fn wait_for_header(terminal: &Terminal, text: &str) {
 
 /// Waits until the sidebar entry `number` reads `text`.
 ///
-/// For example, `dev 3 2!` is the conversation `dev` with three unread messages, of which two need
-/// attention, such as mentions.
+/// For example, `dev 3 2!` is the conversation `dev` with three unread messages, of which two are
+/// mentions.
 #[track_caller]
 pub(crate) fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");

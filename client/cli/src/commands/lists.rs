@@ -1,15 +1,10 @@
-//! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services`, `groups` and
-//! `history`.
+//! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services` and `groups`.
 
-use crate::commands::messaging::transfer;
 use clap::{Args, ValueEnum};
-use hubbub_client::Message;
-use hubbub_client::reply::{
-    ChannelsReply, ClientsReply, GroupsReply, HistoryReply, ServersReply, ServicesReply,
-};
+use hubbub_client::reply::{ChannelsReply, ClientsReply, GroupsReply, ServersReply, ServicesReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, OutputFormat, print_error, print_notice};
+use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::render;
 use hubbub_console::table::{Align, Table};
 use hubbub_shared::encoding::escape::escape_text;
@@ -158,8 +153,9 @@ pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<()
                 ("TOPIC", Align::Left),
             ]);
             for channel in &list.channels {
+                let note = if channel.private { " (private)" } else { "" };
                 table.add_row([
-                    channel.name.clone(),
+                    format!("{}{note}", render::channel_label(&channel.name)),
                     channel.subscribers.to_string(),
                     channel.messages.to_string(),
                     format!(
@@ -330,74 +326,6 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
         .await
 }
 
-/// Print the recent messages of a channel
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  hubbub history ops
-  hubbub history ops 5 --raw
-  hubbub history ops --since 10m
-  hubbub history ops --export > ops.jsonl
-  hubbub history ops --json | jq -c '.messages[].data'")]
-pub(crate) struct HistoryArgs {
-    /// Channel name
-    channel: String,
-    /// Print only the last N messages
-    #[arg(value_name = "N")]
-    limit: Option<u64>,
-    /// Print only messages after a sequence number, a time such as 2026-05-01T09:30:00Z, or an age
-    /// such as 10m
-    #[arg(long, value_name = "SEQ|TIME|AGE")]
-    since: Option<String>,
-    /// Print only the payloads, unescaped
-    #[arg(long, conflicts_with = "json")]
-    raw: bool,
-    /// Print all retained messages as JSON Lines, for hubbub import
-    #[arg(long, conflicts_with_all = ["limit", "raw"])]
-    export: bool,
-}
-
-/// Runs `hubbub history`.
-pub(crate) async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure> {
-    if args.export {
-        return transfer::export(globals, &args.channel, args.since).await;
-    }
-    let mut params = serde_json::Map::new();
-    params.insert("channel".into(), json!(args.channel));
-    if let Some(limit) = args.limit {
-        params.insert("limit".into(), json!(limit));
-    }
-    if let Some(since) = args.since {
-        params.insert("since".into(), json!(since));
-    }
-
-    let format = globals.output_format(args.raw);
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    globals
-        .run_command_on(client, "history", params, |list: &HistoryReply, out| {
-            let mut lines = Vec::new();
-            for message in &list.messages {
-                push_history_line(message, format, out, &mut lines);
-            }
-            let empty = lines.is_empty();
-            out.bytes(&lines)?;
-            warn_missing_servers(&list.missing);
-            if list.truncated {
-                print_notice("older messages omitted; use --export to get all of them");
-            }
-            report_empty(empty, "no messages")
-        })
-        .await
-}
-
-fn push_history_line(message: &Message, format: OutputFormat, out: &Output, lines: &mut Vec<u8>) {
-    if format == OutputFormat::Human {
-        lines
-            .extend_from_slice(format!("{} ", out.style.dim(&escape_text(&message.at))).as_bytes());
-    }
-    render::push_message(message, format, out.style, lines);
-}
-
 /// Prints a rendered table, with notices on standard error if it is incomplete or empty.
 ///
 /// `truncated` means that the hub omitted rows, and `missing_servers` names the servers that did
@@ -418,7 +346,7 @@ pub(crate) fn print_list(
 }
 
 /// Warns about servers that did not respond. A partial list does not fail the command.
-fn warn_missing_servers(servers: &[String]) {
+pub(crate) fn warn_missing_servers(servers: &[String]) {
     if let Some(warning) = render::missing_servers_warning(servers) {
         print_error(&warning);
     }
@@ -426,7 +354,7 @@ fn warn_missing_servers(servers: &[String]) {
 
 /// Prints `empty_notice` if the list is empty and standard output is a terminal. Scripts get no
 /// output.
-fn report_empty(empty: bool, empty_notice: &str) -> Result<(), Failure> {
+pub(crate) fn report_empty(empty: bool, empty_notice: &str) -> Result<(), Failure> {
     if empty && std::io::stdout().is_terminal() {
         print_notice(empty_notice);
     }

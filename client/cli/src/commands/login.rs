@@ -36,7 +36,6 @@ pub(crate) struct LoginArgs {
 pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let has_server_arg = args.hub.is_some();
     let mut globals = with_server(globals, args.hub);
-    let previous = credentials::find(&globals.addresses(None).join(","))?;
     let client = if args.with_token {
         let token = prompt::read_secret("Token")?;
         globals.token = Some(token.trim().to_owned());
@@ -55,25 +54,38 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
             .connect_with(OnDisconnect::Exit, |options| options.login(name, password))
             .await?
     };
+    save_login(&globals, client, !args.with_token, has_server_arg).await
+}
+
+/// Saves a token for the account that `client` is logged in to, and closes the client.
+///
+/// `from_password` is set if it logged in with a password. With `make_default`, its server becomes
+/// the default for later commands.
+pub(crate) async fn save_login(
+    globals: &Globals,
+    client: Client,
+    from_password: bool,
+    make_default: bool,
+) -> Result<(), Failure> {
     let Some(account) = client.account() else {
         let message = "cannot save the operator token, which changes whenever the server starts; \
                        create an account with hubbub account add NAME --admin";
         return Err(Failure::usage(message));
     };
 
-    let from_password = !args.with_token;
+    let previous = credentials::find(&globals.addresses(None).join(","))?;
     let saved = match &previous {
         // If an earlier password login saved a token that is still valid, keep that token.
         // Replacing it would revoke it, along with all tokens that were created using it.
         Some(previous)
             if from_password
                 && previous.from_password
-                && is_login_valid(&globals, previous, &account).await =>
+                && is_login_valid(globals, previous, &account).await =>
         {
             previous.clone()
         }
         _ => SavedLogin {
-            token: create_machine_token(&globals, &client, &account).await?,
+            token: create_machine_token(globals, &client, &account).await?,
             account,
             from_password,
         },
@@ -96,10 +108,10 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
         .filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
     {
         // Ignore errors, because the previous token may already be invalid.
-        let _ = revoke_token(&globals, &previous).await;
+        let _ = revoke_token(globals, &previous).await;
     }
 
-    if has_server_arg {
+    if make_default {
         credentials::set_default_server(Some(&globals.server))?;
         print_notice(&match std::env::var("HUBBUB_SERVER") {
             Ok(env_server) if env_server != globals.server => {

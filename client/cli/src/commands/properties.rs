@@ -144,9 +144,15 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         params["keep"] = json!(keep);
     }
 
-    // The channel may have existed already, so a change of its retention is confirmed instead.
+    // The reply to `create` is the same for a new channel and an existing one.
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    let lookup = client.command::<Value>("topic", json!({ "channel": args.channel }));
+    let exists = lookup.await.is_ok();
+
     let channel = escape_text(&args.channel);
     let confirmation = match keep {
+        None if exists && args.topic.is_empty() => format!("{channel} already exists\n"),
+        None if exists => format!("{channel} already exists; its topic was set\n"),
         None => format!("created {channel}\n"),
         Some("none") => format!("{channel} has no retention setting of its own\n"),
         Some(keep) => format!(
@@ -155,7 +161,9 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         ),
     };
     globals
-        .run_command("create", params, |_: &Value, out| out.text(&confirmation))
+        .run_command_on(client, "create", params, |_: &Value, out| {
+            out.text(&confirmation)
+        })
         .await
 }
 

@@ -18,13 +18,14 @@ use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
 use crossterm::event::{Event, EventStream, KeyEventKind};
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hubbub_client::Event as ClientEvent;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_notice;
+use hubbub_console::render::label_direct_channels;
 use hubbub_shared::names::Pattern;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -47,8 +48,11 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// as one event per character.
 const MAX_INPUT_EVENTS: usize = 512;
 
-/// Maximum number of background queries in flight. The limit matters because every joined channel
-/// needs two queries, and the hub forwards each query to all servers.
+/// Time allowed for sending the read markers on exit.
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of background queries in flight. The limit matters because importing a list takes
+/// one query per conversation.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// An executed input line and its outcome.
@@ -66,6 +70,14 @@ struct CompletedLine {
 }
 
 type LineFuture = LocalBoxFuture<'static, CompletedLine>;
+
+/// What the interface has subscribed to without a command from the user.
+enum Subscribed {
+    /// Channels that are among the account's conversations.
+    Channels(Vec<Pattern>),
+    /// The account's own channels.
+    Feeds,
+}
 
 /// Runs until the user quits.
 pub(crate) async fn run(
@@ -88,14 +100,24 @@ pub(crate) async fn run(
         .await?;
     let session = Session::new_full_screen(client, &globals);
 
-    let (store, saved) = StateStore::open(&globals.server);
+    let (store, mut saved) = StateStore::open(&globals.server);
+    if saved.account.is_some() && saved.account != session.client().account() {
+        // The conversations are a copy of those of another account.
+        saved = SavedState {
+            anonymous: saved.anonymous,
+            ..SavedState::default()
+        };
+    }
     let (channels, cli_channels) = startup_channels(&config, join, &saved)?;
     let name = |pattern: &Pattern| pattern.as_str().to_owned();
     let cli_channel = cli_channels.last().map(name);
+    // An account's direct conversations appear only once the hub has listed them. Opening another
+    // conversation in the meantime would mark its messages as read.
+    let fallback = channels.first().filter(|_| saved.account.is_none());
     let initial_labels = cli_channel
         .into_iter()
         .chain(saved.active.clone())
-        .chain(channels.first().map(name))
+        .chain(fallback.map(name))
         .collect();
 
     let theme = Theme::new(config.theme, |name| std::env::var(name).ok());
@@ -103,7 +125,12 @@ pub(crate) async fn run(
         mouse: config.mouse,
         title: config.title,
     };
+    let is_cached = |pattern: &&Pattern| {
+        saved.account.is_some() && !config.join.contains(pattern) && !cli_channels.contains(pattern)
+    };
+    let cached: Vec<Pattern> = channels.iter().filter(is_cached).cloned().collect();
     let mut app = App::new(config, theme, identity(&session), now());
+    app.expect_listed(&cached);
     app.greet(&session.client().server_info().version);
     app.restore_anonymous(&saved.anonymous);
     let (history, input_history) = History::open();
@@ -122,6 +149,7 @@ pub(crate) async fn run(
         unjoined: Vec::new(),
         queued_lines: VecDeque::new(),
         running_lines: FuturesUnordered::new(),
+        subscribing: FuturesUnordered::new(),
         queued_queries: VecDeque::new(),
         running_queries: FuturesUnordered::new(),
         exclusive_running: false,
@@ -133,6 +161,7 @@ pub(crate) async fn run(
     event_loop.join(channels);
 
     let result = event_loop.run().await;
+    event_loop.report_markers().await;
     event_loop.save_state();
 
     let EventLoop {
@@ -147,13 +176,16 @@ pub(crate) async fn run(
     drop(screen);
     // Print unsent lines after the terminal is restored, so that they remain visible.
     for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
-        print_notice(&format!("possibly not sent: {line}"));
+        print_notice(&format!(
+            "possibly not sent: {}",
+            label_direct_channels(line)
+        ));
     }
     for (line, ..) in queued_lines
         .iter()
         .filter(|(line, ..)| !contains_secret(line))
     {
-        print_notice(&format!("not sent: {line}"));
+        print_notice(&format!("not sent: {}", label_direct_channels(line)));
     }
 
     if !app.closed {
@@ -201,7 +233,6 @@ fn identity(session: &Session) -> Identity {
         name: info.name,
         account: info.account,
         server: info.server,
-        origin: info.origin,
     }
 }
 
@@ -241,11 +272,12 @@ struct EventLoop {
     saved: SavedState,
     /// Labels of the conversations to activate at startup, in order of preference.
     initial_labels: Vec<String>,
-    /// Channels that could not be joined at startup. They are saved so that the next session
-    /// retries them.
+    /// Channels that could not be joined at startup. Unless the hub stores the conversations, they
+    /// are saved so that the next session retries them.
     unjoined: Vec<Pattern>,
     queued_lines: VecDeque<(String, Option<Target>, ConversationKind)>,
     running_lines: FuturesUnordered<LineFuture>,
+    subscribing: FuturesUnordered<LocalBoxFuture<'static, (Subscribed, Outcome)>>,
     queued_queries: VecDeque<Query>,
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
     /// Whether an exclusive line is running. Later lines must wait until it completes.
@@ -311,6 +343,7 @@ impl EventLoop {
                     None => return Ok(()),
                 },
                 completed = self.running_lines.select_next_some() => self.finish_line(completed),
+                (what, outcome) = self.subscribing.select_next_some() => self.finish_subscribing(what, outcome),
                 result = self.running_queries.select_next_some() => {
                     self.app.set_now(now());
                     self.app.handle_query_result(result);
@@ -366,7 +399,55 @@ impl EventLoop {
     /// added conversation, if any.
     fn sync_channels(&mut self) -> Option<usize> {
         let joined: Vec<Pattern> = self.session.inbox.joined().cloned().collect();
+        self.app.set_has_feeds(self.session.inbox.has_feeds());
         self.app.sync_channels(&joined)
+    }
+
+    fn finish_subscribing(&mut self, what: Subscribed, mut outcome: Outcome) {
+        self.app.set_now(now());
+        self.dirty = true;
+        self.session.apply(&mut outcome);
+        self.sync_channels();
+        match what {
+            Subscribed::Feeds => self
+                .app
+                .handle_feeds_subscribed(self.session.inbox.has_feeds()),
+            Subscribed::Channels(patterns) => self.app.handle_subscribed(&patterns),
+        }
+
+        let result = LineResult {
+            failures: outcome
+                .failures
+                .into_iter()
+                .map(|failure| failure.message)
+                .collect(),
+            ..LineResult::default()
+        };
+        self.app
+            .handle_line_result(&ConversationKind::Hub, "", result);
+    }
+
+    /// Sends the read markers and the other changes that the hub has not received yet.
+    async fn report_markers(&mut self) {
+        self.app.save_markers(true);
+        if self.app.closed || self.app.connection.lost_at.is_some() {
+            return;
+        }
+        let pending = self
+            .app
+            .take_effects()
+            .into_iter()
+            .filter_map(|effect| match effect {
+                Effect::Query(query) => Some(query),
+                _ => None,
+            });
+        let changes = self
+            .queued_queries
+            .drain(..)
+            .chain(pending)
+            .filter(Query::is_change);
+        let sent = join_all(changes.map(|query| run_query(self.session.client().clone(), query)));
+        select(sent, Timer::after(FINAL_REPORT_TIMEOUT)).await;
     }
 
     fn tick(&mut self) {
@@ -406,8 +487,8 @@ impl EventLoop {
 
     fn draw(&mut self) -> io::Result<()> {
         let start = Instant::now();
-        self.dirty = false;
         self.screen.draw(&mut self.app)?;
+        self.dirty = self.app.mark_frame_read();
         let frame_interval =
             Duration::from_secs(1) / u32::from(self.app.config.max_frame_rate.max(1));
         // Lower the frame rate on a slow terminal, so that drawing takes at most half of the time.
@@ -424,6 +505,7 @@ impl EventLoop {
                 return Ok(false);
             }
             self.dirty = true;
+            let has_unsubscribed = effects.iter().any(|e| matches!(e, Effect::Unsubscribe(_)));
             for effect in effects {
                 match effect {
                     Effect::Execute {
@@ -442,15 +524,37 @@ impl EventLoop {
                             .unwrap_or(self.queued_queries.len());
                         self.queued_queries.insert(index, query);
                     }
-                    Effect::CancelQueries => self.queued_queries.clear(),
+                    Effect::CancelQueries => {
+                        for query in std::mem::take(&mut self.queued_queries) {
+                            self.app
+                                .handle_query_result(QueryResult::Failed(query, None));
+                        }
+                    }
+                    Effect::Subscribe(patterns) => {
+                        let joined = self.session.join_in_background(patterns.clone());
+                        let done = joined.map(|outcome| (Subscribed::Channels(patterns), outcome));
+                        self.subscribing.push(done.boxed_local());
+                    }
+                    Effect::SubscribeFeeds(patterns) => {
+                        let joined = self.session.subscribe_feeds(patterns);
+                        let done = joined.map(|outcome| (Subscribed::Feeds, outcome));
+                        self.subscribing.push(done.boxed_local());
+                    }
+                    Effect::Unsubscribe(pattern) => {
+                        self.session.inbox.leave(&pattern);
+                    }
                     Effect::Bell => self.screen.ring_bell()?,
                     Effect::Copy(text) => self.screen.copy(&text)?,
                     Effect::SaveHistory(line) => self.history.add(&line),
+                    Effect::ForgetHistory(text) => self.history.forget(&text),
                     Effect::CaptureMouse(on) => self.screen.set_mouse_capture(on)?,
                     Effect::Redraw => self.screen.invalidate(),
                     Effect::Suspend => self.screen.suspend()?,
                     Effect::Quit => return Ok(true),
                 }
+            }
+            if has_unsubscribed {
+                self.sync_channels();
             }
             while self.can_start_line() {
                 if self.start_line() {
@@ -466,9 +570,8 @@ impl EventLoop {
             let Some(query) = self.queued_queries.pop_front() else {
                 return;
             };
-            let (client, limit) = (self.session.client().clone(), self.app.config.history_limit);
-            self.running_queries
-                .push(run_query(client, query, limit).boxed_local());
+            let result = run_query(self.session.client().clone(), query);
+            self.running_queries.push(result.boxed_local());
         }
     }
 
@@ -524,9 +627,11 @@ impl EventLoop {
         self.dirty = true;
         let target_changed = self.session.target() != completed.target.as_ref();
         self.session.apply(&mut completed.outcome);
-        self.app.set_identity(identity(&self.session));
         if let Some(user) = &completed.outcome.closed_direct {
             self.app.close_direct(user);
+        }
+        for pattern in &completed.outcome.left {
+            self.app.unlist(pattern.as_str());
         }
 
         let added = self.sync_channels();
@@ -545,6 +650,7 @@ impl EventLoop {
             lines,
             failures,
             sent_direct,
+            published,
             ..
         } = completed.outcome;
         // After a timeout or disconnect, the hub may or may not have received the line. But if the
@@ -559,10 +665,12 @@ impl EventLoop {
                 .map(|failure| failure.message)
                 .collect(),
             sent_direct,
+            published,
         };
         if !self.restored {
             self.restore();
         }
+        self.app.set_identity(identity(&self.session));
         self.app
             .handle_line_result(&completed.source, &completed.line, result);
     }
@@ -570,6 +678,7 @@ impl EventLoop {
     /// Restores the previous session once the startup joins have completed.
     fn restore(&mut self) {
         self.restored = true;
+        self.app.handle_subscribed(&self.unjoined);
         let inbox = &self.session.inbox;
         self.unjoined
             .retain(|pattern| !inbox.is_joined(pattern.as_str()));
@@ -587,7 +696,9 @@ impl EventLoop {
             return;
         }
         let mut state = self.app.saved_state();
-        state.channels.extend(self.unjoined.iter().cloned());
+        if state.account.is_none() {
+            state.channels.extend(self.unjoined.iter().cloned());
+        }
         // A write error must not end the session.
         if let Err(error) = self.store.save(&state) {
             self.app.flash(error);

@@ -1,31 +1,47 @@
 //! Executes the background queries that [`App`](super::app::App) issues.
 //!
-//! Failed queries are not retried here. Periodic ones are simply issued again at their next
-//! interval.
+//! Failed queries are not retried here.
 
-use super::app::{Query, QueryResult};
+use super::app::{CountRequest, CountScope, PageRequest, Query, QueryResult};
 use super::model::conversation::Member;
+use super::model::paging::{Page, PageBounds};
+use crate::account::{find_person, resolve_channel_argument};
+use crate::upload::LocalFile;
+use hubbub_client::conversation::ConversationsReply;
+use hubbub_client::people::MembersReply;
 use hubbub_client::reply::{
-    ChannelsReply, ClientInfo, ClientsReply, HistoryReply, ServersReply, ServicesReply, TextReply,
-    TopicReply,
+    ChannelsReply, ClientInfo, ClientsReply, HistoryReply, RetainedInfo, RetainedReply,
+    ServersReply, ServicesReply, TextReply, TopicReply,
 };
-use hubbub_client::{Client, Code, Error};
+use hubbub_client::{Client, Code, Error, Message, Since};
+use hubbub_console::ansi::strip_colors;
+use hubbub_console::render::label_direct_channels;
+use hubbub_console::units::format_bytes;
+use hubbub_shared::encoding::json as wire;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::time::Instant;
 
-/// Executes `query`, returning [`QueryResult::NoData`] on failure. `history_limit` is the number of
-/// messages that a history query fetches.
-pub(super) async fn run_query(client: Client, query: Query, history_limit: u32) -> QueryResult {
-    let result = try_query(&client, &query, history_limit).await;
-    result.unwrap_or(QueryResult::NoData(query))
+/// Maximum size of the displayed part of a retained message: more than a row can show.
+const MAX_RETAINED_BYTES: usize = 400;
+
+/// Executes `query`, returning [`QueryResult::Failed`] on failure.
+pub(super) async fn run_query(client: Client, query: Query) -> QueryResult {
+    match try_query(&client, &query).await {
+        Ok(result) => result,
+        Err(Error::Rejected(error)) if error.code == Code::Storage => {
+            QueryResult::Failed(query, Some("database error".to_owned()))
+        }
+        Err(Error::Rejected(error)) => {
+            QueryResult::Failed(query, Some(label_direct_channels(&error.message)))
+        }
+        Err(Error::Timeout { .. } | Error::Disconnected { .. }) => QueryResult::Failed(query, None),
+        Err(error) => QueryResult::Failed(query, Some(error.to_string())),
+    }
 }
 
-async fn try_query(
-    client: &Client,
-    query: &Query,
-    history_limit: u32,
-) -> Result<QueryResult, Error> {
+async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error> {
     Ok(match query {
         Query::Ping => {
             let start = Instant::now();
@@ -52,37 +68,62 @@ async fn try_query(
             }
         }
         Query::Members(channel) => {
-            let reply: ClientsReply = command(client, "who", json!({ "channel": channel })).await?;
-            let members = reply
-                .clients
-                .iter()
-                .map(|c| Member::new(&c.name, &c.server))
-                .collect();
-            QueryResult::Members(channel.clone(), members)
+            QueryResult::Members(channel.clone(), members(client, channel).await?)
         }
         Query::Topic(channel) => {
             let reply: TopicReply = command(client, "topic", json!({ "channel": channel })).await?;
             QueryResult::Topic(channel.clone(), reply)
         }
-        Query::History(channel) => {
-            let args = json!({ "channel": channel, "limit": history_limit });
-            match command::<HistoryReply>(client, "history", args).await {
-                Ok(reply) => QueryResult::History(channel.clone(), reply.messages),
-                Err(Error::Rejected(error)) if error.code == Code::Storage => {
-                    QueryResult::HistoryUnavailable(channel.clone())
-                }
-                Err(error) => return Err(error),
-            }
+        Query::Retained(channel) => {
+            let reply: RetainedReply =
+                command(client, "retained", json!({ "match": channel })).await?;
+            QueryResult::Retained(channel.clone(), reply.retained.first().map(retained_text))
         }
+        Query::History(request) => {
+            let (messages, bounds) = history_page(client, request).await?;
+            QueryResult::History(request.clone(), messages, bounds)
+        }
+        Query::Counts(request) => {
+            QueryResult::Counts(request.clone(), counts(client, request).await?)
+        }
+        Query::Add {
+            channel,
+            notify,
+            read,
+        } => {
+            let args =
+                json!({ "action": "add", "channel": channel, "notify": notify, "read": read });
+            QueryResult::Added(
+                channel.clone(),
+                command(client, "conversation", args).await?,
+            )
+        }
+        Query::Remove(channel) => {
+            let args = json!({ "action": "remove", "channel": channel });
+            let _: IgnoredAny = command(client, "conversation", args).await?;
+            QueryResult::Done
+        }
+        Query::MarkRead(channel, id) => {
+            client.mark_read(channel, Some(*id)).await?;
+            QueryResult::Done
+        }
+        Query::Search(args) => {
+            let mut resolved = args.clone();
+            resolve_channel_argument(client, &mut resolved).await?;
+            QueryResult::Search(args.clone(), client.command("search", resolved).await?)
+        }
+        Query::Person(name) => QueryResult::Person(name.clone(), find_person(client, name).await?),
+        Query::People => QueryResult::People(client.people(None).await?.people),
+        Query::PreviewFile { path, args, label } => QueryResult::FilePreview {
+            args: args.clone(),
+            label: label.clone(),
+            file: LocalFile::read(path)
+                .map(|file| (file.summary(), file.preview()))
+                .map_err(|failure| failure.message),
+        },
         Query::Channels => {
             let reply: ChannelsReply = command(client, "channels", json!({})).await?;
-            QueryResult::Channels(
-                reply
-                    .channels
-                    .into_iter()
-                    .map(|channel| channel.name)
-                    .collect(),
-            )
+            QueryResult::Channels(reply.channels)
         }
         Query::Clients => {
             let reply: ClientsReply = command(client, "clients", json!({})).await?;
@@ -118,9 +159,105 @@ async fn try_query(
         }
         Query::SetWelcome(text) => {
             let _: TextReply = command(client, "welcome", json!({ "text": text })).await?;
-            QueryResult::NoData(query.clone())
+            QueryResult::Done
         }
     })
+}
+
+/// Lists the subscribers of `channel`, and the accounts that follow it without being subscribed.
+async fn members(client: &Client, channel: &str) -> Result<Vec<Member>, Error> {
+    let args = json!({ "channel": channel });
+    let ClientsReply { clients, .. } = command(client, "who", args.clone()).await?;
+    let mut members: Vec<Member> = clients
+        .iter()
+        .map(|c| Member::new(&c.name, &c.server))
+        .collect();
+
+    if client.account().is_some()
+        && let Ok(accounts) = command::<MembersReply>(client, "members", args).await
+    {
+        let present: HashSet<&String> = clients
+            .iter()
+            .map(|c| c.account.as_ref().unwrap_or(&c.name))
+            .collect();
+        let absent = accounts
+            .members
+            .iter()
+            .filter(|name| !present.contains(name));
+        members.extend(absent.map(|name| Member::new(name, "")));
+    }
+    Ok(members)
+}
+
+fn retained_text(retained: &RetainedInfo) -> String {
+    let Some(data) = retained
+        .data
+        .as_ref()
+        .filter(|_| !retained.headers.is_base64())
+    else {
+        return format!("(binary, {})", format_bytes(retained.bytes));
+    };
+    let text = wire::parse_string(data.get()).unwrap_or(data.get().into());
+    strip_colors(&text[..text.floor_char_boundary(MAX_RETAINED_BYTES)]).into_owned()
+}
+
+async fn counts(client: &Client, request: &CountRequest) -> Result<ConversationsReply, Error> {
+    match &request.scope {
+        CountScope::Account => client.conversations(None).await,
+        CountScope::One(channel) => client.conversations(Some(channel)).await,
+        CountScope::Markers => {
+            command(
+                client,
+                "conversations",
+                json!({ "markers": request.markers }),
+            )
+            .await
+        }
+    }
+}
+
+async fn history_page(
+    client: &Client,
+    request: &PageRequest,
+) -> Result<(Vec<Message>, PageBounds), Error> {
+    let (channel, limit) = (request.channel.as_str(), request.limit);
+    let before = |id: Option<_>, limit| client.history_before(channel, id.map(Since::from), limit);
+    let (older, newer) = match request.page {
+        Page::Latest => match before(None, limit).await {
+            // A cluster without a database cannot page backward.
+            Err(Error::Rejected(_)) => {
+                let args = json!({ "channel": channel, "limit": limit });
+                (
+                    command(client, "history", args).await?,
+                    HistoryReply::default(),
+                )
+            }
+            page => (page?, HistoryReply::default()),
+        },
+        Page::Before(id) => (before(Some(id), limit).await?, HistoryReply::default()),
+        Page::After(id) => (
+            HistoryReply::default(),
+            client.history_after(channel, id, limit).await?,
+        ),
+        Page::Around(id) => {
+            let newer = client.history_after(channel, id, limit).await?;
+            let first = newer.messages.first().and_then(|message| message.id);
+            match before(first, limit / 4).await {
+                Err(Error::Rejected(_)) => (HistoryReply::default(), newer),
+                context => (context?, newer),
+            }
+        }
+    };
+
+    let bounds = PageBounds {
+        older: older.older,
+        newer: newer.until,
+        expired: older.expired,
+    };
+    Ok((
+        older.messages.into_iter().chain(newer.messages).collect(),
+        bounds,
+    ))
 }
 
 async fn command<T: DeserializeOwned>(client: &Client, op: &str, args: Value) -> Result<T, Error> {

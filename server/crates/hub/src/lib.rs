@@ -44,6 +44,7 @@ pub use outbox::size::{check_size, escaped_len};
 pub use outbox::stream::Stream;
 pub use quota::log_limit::LogLimit;
 pub use routing::matcher::PatternTree;
+pub use routing::private::PrivateChannels;
 pub use routing::remote::{Interest, Remote};
 pub use sys_event::SysEvent;
 pub use time::{Now, Timestamp, seconds};
@@ -670,6 +671,7 @@ mod tests {
             client
         });
         let direct = DirectRef {
+            stored: None,
             from: "eve",
             origin: "a",
             at: "now",

@@ -36,6 +36,9 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/024_subscription_versions.sql"),
     include_str!("../migrations/025_publish_errors.sql"),
     include_str!("../migrations/026_delivery.sql"),
+    include_str!("../migrations/027_conversations.sql"),
+    include_str!("../migrations/028_search.sql"),
+    include_str!("../migrations/029_people.sql"),
     // Append here.
 ];
 
@@ -82,6 +85,10 @@ pub(crate) const TABLES: &[&str] = &[
     "alert",
     "alert_delivery",
     "monitor",
+    "conversation",
+    "amendment",
+    "invitation",
+    "private_channel",
     // Append here.
 ];
 

@@ -9,13 +9,14 @@ use hubbub_shared::message::id::MessageId;
 /// Expands to the start of a `SELECT` whose rows [`Page::push`] accepts. `$2` and `$3` are the
 /// fields of [`crate::Expiry`].
 macro_rules! select_messages {
-    () => {
+    ($($extra_column:literal)?) => {
         concat!(
             "SELECT (SELECT name FROM channel WHERE id = message.channel), ",
             is_live!(),
             ", place, server, seq, (SELECT name FROM origin WHERE id = message.origin),
-                at_ms, sender, is_json, payload, payload_bytes, headers, reply
-            FROM "
+                at_ms, sender, is_json, payload, payload_bytes, headers, reply",
+            $(", ", $extra_column,)?
+            " FROM "
         )
     };
 }

@@ -8,6 +8,7 @@
 //! | `= ANY($1)` | membership in a list parameter |
 //! | `FOR UPDATE`, `FOR UPDATE SKIP LOCKED` | row locks, which SQLite's single writer omits |
 //! | `COLLATE "C"` | bytewise text comparison |
+//! | `strpos(text, part)` | the position of a substring, or 0 |
 //! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
 //! | `message.bytes` | [`crate::Record::bytes`], which only PostgreSQL stores |
 //!
@@ -20,6 +21,9 @@ use crate::{Error, ErrorKind};
 /// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can
 /// only be rolled back.
 pub trait Sql {
+    /// Returns the backend's dialect, for the few statements that this crate cannot share.
+    fn dialect(&self) -> Dialect;
+
     /// Runs a statement and returns its rows.
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error>;
 
@@ -64,6 +68,13 @@ pub trait Sql {
             )
         })
     }
+}
+
+/// The SQL dialect of a backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    Sqlite,
+    Postgres,
 }
 
 /// A borrowed statement parameter.

@@ -3,6 +3,7 @@
 use crate::repository::groups::GroupId;
 use crate::repository::queue::NewJob;
 use crate::{Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql};
+use hubbub_shared::message::id::MessageId;
 use std::time::Duration;
 
 /// The durability guarantee of a commit.
@@ -194,6 +195,15 @@ pub trait Transaction: Sql {
         _max_messages: usize,
         _max_bytes: usize,
         _visit: &mut dyn FnMut(&str, Record<'_>),
+    ) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Records the new [`Record::bytes`] of a rewritten message, if the backend stores that size.
+    fn set_message_size(
+        &mut self,
+        _channel: &str,
+        _id: MessageId,
+        _size: u64,
     ) -> Result<(), Error> {
         Ok(())
     }

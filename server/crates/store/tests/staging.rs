@@ -5,7 +5,7 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::repository::{channels, retention};
+use hubbub_store::repository::{channels, retention, search};
 use hubbub_store::{
     Database, Durability, Expiry, HlcRange, Page, Payload, Record, Sqlite, Transaction, check,
 };
@@ -172,8 +172,23 @@ fn staged_messages_are_trimmed() {
     }
 }
 
+/// Returns a sensor reading of 100 bytes, whose values depend on `seed`.
+fn reading(seed: u64) -> String {
+    let n = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+    let (temperature, humidity, battery) = (n % 1_000, n / 1_000 % 90, n / 90_000 % 90);
+    format!(
+        r#"{{"temperature":2{}.{:02},"humidity":{},"battery":{},"state":"online","unit":"celsius","at":{}}}"#,
+        temperature / 100,
+        temperature % 100,
+        10 + humidity,
+        10 + battery,
+        seed >> 13,
+    )
+}
+
 /// Simulates ten messages per second in total, spread across 200 channels whose history is already
-/// full. Commits every two seconds, until the staging table has filled up and been merged once.
+/// full. Commits every two seconds, until the staging table has filled up and been merged and
+/// indexed once.
 #[test]
 #[cfg(target_os = "linux")]
 fn slow_publishing_writes_under_two_kilobytes_per_message() {
@@ -197,9 +212,14 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
         let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
         messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
         for (channel, record) in &messages {
-            transaction.save(channel, record).unwrap();
+            let text = reading(record.hlc);
+            let payload = Payload::Json(&text);
+            transaction
+                .save(channel, &Record { payload, ..*record })
+                .unwrap();
         }
     });
+    while search::index(&mut database).unwrap() {}
     database.checkpoint().unwrap();
 
     let before = bytes_written();
@@ -209,9 +229,17 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
     {
         commit(&mut database, |transaction| {
             for (channel, record) in (first..first + 20).map(message) {
-                save(transaction, &channel, record, HISTORY_LIMIT);
+                let text = reading(record.hlc);
+                let payload = Payload::Json(&text);
+                save(
+                    transaction,
+                    &channel,
+                    Record { payload, ..record },
+                    HISTORY_LIMIT,
+                );
             }
         });
+        while search::index(&mut database).unwrap() {}
     }
     database.checkpoint().unwrap();
 

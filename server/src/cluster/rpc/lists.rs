@@ -268,6 +268,7 @@ pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> List
                             },
                             retention::format,
                         ),
+                        ..ChannelInfo::default()
                     };
                     let bytes = channel_bytes(&row);
                     rows.push(row, bytes, &hub.limits, turn);
@@ -824,6 +825,7 @@ mod tests {
             created_at: created_at.into(),
             durable: false,
             retention: String::new(),
+            ..ChannelInfo::default()
         };
         let list = |channels| ChannelsReply {
             channels,

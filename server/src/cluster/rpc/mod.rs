@@ -18,6 +18,7 @@ use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_RECIPIENTS};
 use hubbub_shared::protocol::reply::ClientInfo;
 use serde::{Deserialize, Serialize};
@@ -123,6 +124,9 @@ pub(crate) struct ForwardedDirect {
     /// The sender's key for deduplicating retries, named `once` on the wire.
     #[serde(rename = "once")]
     pub idempotency_key: Option<String>,
+    /// Where the message is stored, if it is between two accounts.
+    #[serde(default)]
+    pub stored: Option<StoredDirect>,
 }
 
 /// The result of delivering a direct message on one server.
@@ -400,6 +404,7 @@ fn deliver_forwarded(
         at_ms,
         payload,
         idempotency_key,
+        stored,
     } = message;
     let clients = hub.clients.find(to);
     if clients.is_empty() {
@@ -422,6 +427,7 @@ fn deliver_forwarded(
         origin,
         at: at.as_str(),
         payload,
+        stored: stored.as_ref(),
     };
     deliver_direct(
         &clients,

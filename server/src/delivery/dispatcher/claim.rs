@@ -2,13 +2,17 @@
 
 use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
+use crate::delivery::Routes;
 use crate::delivery::job::{self, AlertNotice, Delivery, Subject, alert_job_key};
 use crate::delivery::route::{Path, Route};
 use hubbub_notify::{Kind, Notification};
 use hubbub_shared::message::Message;
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::names::overlap;
+use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
+use hubbub_store::repository::conversations::{self, Conversation};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job};
 use hubbub_store::repository::{alerts, envelope};
 use std::sync::Arc;
@@ -25,6 +29,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_ORDERING_DELAY_MS: i64 = 5_000;
 /// The interval at which such a page is checked.
 const ORDERING_POLL: Duration = Duration::from_millis(100);
+
+/// How long a person who has a client open has to read a message before their devices are notified.
+const READ_GRACE_MS: i64 = 5_000;
 
 /// A job that is ready to be sent.
 pub(super) struct Claimed {
@@ -51,6 +58,7 @@ enum Decision {
 /// Claims up to `max_jobs` of a route's jobs, and returns those that should be sent now.
 pub(super) fn claim(
     recorder: &mut Recorder<'_>,
+    routes: &Routes,
     route: &Arc<Route>,
     max_jobs: usize,
     buckets: &mut Buckets,
@@ -84,7 +92,11 @@ pub(super) fn claim(
             continue;
         }
 
-        match decide(recorder, route, job, &delivery, &message)? {
+        let decision = match check_read_marker(recorder, routes, route, job, &delivery)? {
+            Decision::Send => decide(recorder, route, job, &delivery, &message)?,
+            decision => decision,
+        };
+        match decision {
             Decision::Postpone(delay) => drop(queue::postpone(recorder.sql, &[job.lease], delay)?),
             Decision::Cancel(reason) => recorder.cancel(&attempt, reason.as_deref())?,
             Decision::Send => {
@@ -105,6 +117,46 @@ pub(super) fn claim(
     })
 }
 
+/// Cancels a notification to a person who has read its message or muted its conversation. If the
+/// person has a client open, the notification first waits for [`READ_GRACE_MS`].
+fn check_read_marker(
+    recorder: &mut Recorder<'_>,
+    routes: &Routes,
+    route: &Route,
+    job: &Job,
+    delivery: &Delivery,
+) -> Result<Decision, Error> {
+    // A collapsed notification also stands for messages of other conversations.
+    let is_single_message = delivery.alert().is_none() && delivery.more == 0;
+    let (Some(person), Some(channel), true) = (route.person(), &job.channel, is_single_message)
+    else {
+        return Ok(Decision::Send);
+    };
+    let mut containing = conversations::channel_and_patterns(recorder.sql, person, channel)?;
+    containing.retain(|conversation| {
+        let is_match = overlap(&conversation.channel, channel).is_some();
+        conversation.channel == *channel || is_match && !recorder.access.is_private(channel)
+    });
+    if containing.is_empty() {
+        return Ok(Decision::Send);
+    }
+
+    // The level of the channel itself takes precedence over those of patterns.
+    let is_muted = |conversation: &Conversation| conversation.notify == NotifyLevel::Muted;
+    let exact = containing.iter().find(|exact| exact.channel == *channel);
+    if exact.map_or_else(|| containing.iter().all(is_muted), is_muted)
+        || containing.iter().any(|any| any.read >= delivery.message.id)
+    {
+        return Ok(Decision::Cancel(None));
+    }
+    let remaining_ms = job.created_ms + READ_GRACE_MS - recorder.now_ms;
+    if (1..=READ_GRACE_MS).contains(&remaining_ms) && routes.is_present(person) {
+        let remaining = Duration::from_millis(remaining_ms as u64);
+        return Ok(Decision::Postpone(remaining));
+    }
+    Ok(Decision::Send)
+}
+
 fn decide(
     recorder: &mut Recorder<'_>,
     route: &Route,
@@ -112,7 +164,7 @@ fn decide(
     delivery: &Delivery,
     message: &Message<'_>,
 ) -> Result<Decision, Error> {
-    let (table, channel, now_ms) = (recorder.table, job.channel.as_deref(), recorder.now_ms);
+    let (table, channel, now_ms) = (recorder.table, delivery.source(job), recorder.now_ms);
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
     // Whoever received a page also learns how the alert ended, even after a rotation.
     let first = match follow_up {
@@ -163,7 +215,7 @@ fn find_path<'a, 'b: 'a>(
     delivery: &Delivery,
     message: &Message<'_>,
 ) -> Result<Path<'a>, Option<String>> {
-    let (channel, access, now_ms) = (job.channel.as_deref(), recorder.access, recorder.now_ms);
+    let (channel, access, now_ms) = (delivery.source(job), recorder.access, recorder.now_ms);
     let path = first.map(|first| Path { first, last: route });
     let reason = match path.map(|path| path.authorize(channel, access, now_ms).map(|()| path)) {
         Some(Ok(path)) => return Ok(path),
@@ -259,6 +311,7 @@ fn to_notification(
     delivery: Delivery,
     message: Message<'_>,
 ) -> Notification {
+    let channel = delivery.source(job).map(str::to_owned);
     let kind = match delivery.subject {
         Subject::Message => Kind::Message,
         Subject::Mention => Kind::Mention,
@@ -284,7 +337,7 @@ fn to_notification(
             .channel
             .as_ref()
             .map(|_| delivery.message.id.to_string()),
-        channel: job.channel.clone(),
+        channel,
         from: delivery.message.from,
         at_ms: delivery.message.at_ms,
         hops: job::hops(&message.headers).saturating_add(1),

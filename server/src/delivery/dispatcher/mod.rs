@@ -101,7 +101,7 @@ impl Batch {
         let mut claims = Vec::new();
         for &(id, max_jobs, mut buckets) in &self.claims {
             if let Some(route) = table.get(id).filter(|_| active.contains(&id)) {
-                let claim = claim::claim(&mut recorder, route, max_jobs, &mut buckets)?;
+                let claim = claim::claim(&mut recorder, cache, route, max_jobs, &mut buckets)?;
                 claims.push((id, claim, buckets));
             }
         }

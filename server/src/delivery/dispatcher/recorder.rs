@@ -303,6 +303,7 @@ impl<'a> Recorder<'a> {
             inbox::Envelope {
                 from: SENDER.to_owned(),
                 at_ms: self.now_ms,
+                stored: None,
             },
             Item::new(Payload::Text(text)).to_message(),
         );
@@ -319,6 +320,8 @@ impl<'a> Recorder<'a> {
                 notification_id: format!("msg_{}", digest(&[&key, &self.now_ms.to_string()])),
                 at_ms: self.now_ms,
                 payload: Payload::Text(text).to_buf(),
+                is_confidential: false,
+                stored: None,
             };
             enqueue_direct(
                 self.sql,

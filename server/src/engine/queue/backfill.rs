@@ -7,8 +7,8 @@
 use super::group_job::{Failure, GroupJob};
 use crate::cluster::peers::hints::Hint;
 use crate::engine::{Engine, HistoryEntry, Seek};
-use hubbub_hub::Now;
 use hubbub_hub::groups::ConsumerGroup;
+use hubbub_hub::{Now, PrivateChannels};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
@@ -22,6 +22,7 @@ impl Engine {
     pub async fn advance_backfill(
         &self,
         backfill: Backfill,
+        private: &PrivateChannels,
         tenant: u64,
     ) -> Result<(), ProtocolError> {
         let Backfill {
@@ -33,7 +34,7 @@ impl Engine {
         } = backfill;
         let pattern = Pattern::parse(&backfill.pattern)?;
         let (entries, next) = self
-            .read(pattern, Seek::after_hlc(after), PAGE_SIZE, tenant)
+            .read(pattern.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant)
             .await?;
         let next = match next {
             Some(Seek::After(cursor)) if cursor.id.hlc < until => Some(cursor.id.hlc),
@@ -48,6 +49,7 @@ impl Engine {
         } in entries
         {
             if envelope.id.hlc <= until
+                && private.matches(&pattern, &channel)
                 && server.is_none_or(|required| required == envelope.id.server)
             {
                 let mut job = GroupJob::encode(&channel, &envelope, message.item());
@@ -75,6 +77,7 @@ impl Engine {
     pub async fn retry_dead_letters(
         &self,
         group: Arc<ConsumerGroup>,
+        private: &PrivateChannels,
         tenant: u64,
     ) -> Result<usize, ProtocolError> {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
@@ -98,7 +101,7 @@ impl Engine {
             };
             let jobs: Vec<_> = letters
                 .into_iter()
-                .filter_map(|letter| dead_letter_to_job(letter, &group.key.0))
+                .filter_map(|letter| dead_letter_to_job(letter, &group.key.0, private))
                 .collect();
 
             let write = self.store.transact(move |sql| {
@@ -123,9 +126,10 @@ fn dead_letter_to_job(
         ..
     }: HistoryEntry,
     pattern: &Pattern,
+    private: &PrivateChannels,
 ) -> Option<GroupJob> {
     let (channel, headers) = Failure::remove_headers(&message.headers)
-        .filter(|(channel, _)| pattern.matches(channel))?;
+        .filter(|(channel, _)| private.matches(pattern, channel))?;
     message.headers = headers;
     Some(GroupJob::encode(&channel, &envelope, message.item()))
 }

@@ -5,7 +5,7 @@ use crate::auth::{AccessControl, AclCache};
 use crate::logging::audit;
 use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_hub::{Client, Credential, Login, Principal, Timestamp};
-use hubbub_shared::names::fold_case;
+use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use std::sync::Arc;
@@ -54,6 +54,18 @@ pub(crate) fn commit_then(
     plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
     finish: impl FnOnce(RequestContext<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
+    let change = commit_future(&ctx, plan)?;
+    spawn_then(ctx, change, finish)
+}
+
+/// Returns the future that [`commit`] waits for. Once polled, it must not be canceled.
+pub(crate) fn commit_future<P>(
+    ctx: &RequestContext<'_>,
+    plan: P,
+) -> Result<impl Future<Output = Result<()>> + Send + use<P>>
+where
+    P: Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
+{
     let (engine, client) = (ctx.server.engine()?.clone(), ctx.caller.client()?.clone());
     let (acl, access) = (ctx.server.acl.clone(), ctx.server.access.clone());
     let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);
@@ -77,14 +89,13 @@ pub(crate) fn commit_then(
         }
         Ok(changes)
     };
-    let change = async move {
+    Ok(async move {
         let on_commit = |changes: &Changes| {
             audit(&client, &access.cache(), changes);
             renew_login(&client, &access, changes);
         };
         acl.commit(&engine, validate, on_commit).await
-    };
-    spawn_then(ctx, change, finish)
+    })
 }
 
 fn adds_rows(
@@ -141,6 +152,12 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
 
     for (name, new) in &changes.accounts {
         let change = match (cache.account(name), new) {
+            (Some(old), Some(new)) if old.display_name != new.display_name => {
+                format!(
+                    "display name {}",
+                    quote(new.display_name.as_deref().unwrap_or(""))
+                )
+            }
             (Some(old), Some(Account { role, password, .. })) => {
                 let password = if old.password == *password {
                     ""
@@ -189,5 +206,32 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
             |ban| format!("banned{}", expiry_suffix(ban.until_ms)),
         );
         log(format!("ban/{target}"), &change);
+    }
+    for (id, new) in &changes.invitations {
+        let change = match (cache.invitation(id), new) {
+            (None, Some(new)) => format!("created{}", expiry_suffix(Some(new.expires_ms))),
+            (Some(_), None) => match changes
+                .accounts
+                .keys()
+                .find(|key| cache.account(key).is_none())
+            {
+                Some(account) => format!("used by {account}"),
+                None => "deleted".to_owned(),
+            },
+            _ => continue,
+        };
+        log(format!("invitation/{id}"), &change);
+    }
+    for (channel, new) in &changes.private_channels {
+        let change = new.as_ref().map_or_else(
+            || "made public".to_owned(),
+            |private| {
+                format!(
+                    "members {}",
+                    Vec::from_iter(private.members.iter().cloned()).join(" ")
+                )
+            },
+        );
+        log(format!("private/{channel}"), &change);
     }
 }

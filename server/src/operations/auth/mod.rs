@@ -9,8 +9,9 @@ pub(crate) mod enforce;
 pub(crate) mod login;
 pub(crate) mod ownership;
 pub(crate) mod passwords;
+mod rule_warning;
 
-use self::commit::{AclContext, commit, commit_then};
+use self::commit::{AclContext, commit, commit_future, commit_then};
 use super::context::task::BlockingTask;
 use super::context::{
     Call, Caller, Outcome, Result, parse_time, run_incrementally, spawn_then, validate_short_text,
@@ -33,6 +34,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MAX_TOKENS,
     MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
 };
+use hubbub_shared::protocol::people::RuleReply;
 use hubbub_shared::protocol::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
 };
@@ -44,7 +46,7 @@ use std::sync::Arc;
 /// Maximum password length in bytes. Hashing is not noticeably slower at this length.
 const MAX_PASSWORD_BYTES: usize = 1_000;
 
-fn text_reply(text: String) -> Reply {
+pub(super) fn text_reply(text: String) -> Reply {
     Reply::Done(Done { summary: text })
 }
 
@@ -58,7 +60,7 @@ fn cached_context<'a>(call: &'a Call<'_>) -> AclContext<'a> {
 }
 
 /// Commits a change that only admins may make.
-fn commit_as_admin(
+pub(super) fn commit_as_admin(
     call: Call<'_>,
     reply: Reply,
     plan: impl Fn(AclContext<'_>, &AclCache, &mut Changes) -> Result<()> + Send + 'static,
@@ -73,7 +75,7 @@ fn commit_as_admin(
 
 /// Parses an optional argument as a future time or a duration from now, into milliseconds since the
 /// Unix epoch.
-fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
+pub(super) fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
     let Some(text) = command.text(name)? else {
         return Ok(None);
     };
@@ -146,7 +148,7 @@ fn check_password(password: &str) -> Result<()> {
     )))
 }
 
-fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
+pub(super) fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
     let not_found = || {
         ProtocolError::new(
             Code::NoSuchClient,
@@ -159,16 +161,21 @@ fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
     cache.account(name).ok_or_else(not_found)
 }
 
-pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
-    let (command, now_ms) = (call.command, call.turn.now.unix_ms);
-    let name = command.required("name")?.into_owned();
-    ClientName::parse(&name)?;
+/// Parses the name of an account. Fails with `bad-name` if it is invalid or reserved.
+pub(super) fn parse_account_name(name: &str) -> Result<ClientName> {
+    let parsed = ClientName::parse(name)?;
     if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(ANONYMOUS_PREFIX) {
         return Err(ProtocolError::new(
             Code::BadName,
             format!("{name} is reserved and cannot be an account name"),
         ));
     }
+    Ok(parsed)
+}
+
+pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
+    let (command, now_ms) = (call.command, call.turn.now.unix_ms);
+    let name = parse_account_name(&command.required("name")?)?.to_string();
 
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
@@ -189,14 +196,8 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     }
 
     let is_new = action == Some("add");
-    let role = command.choice("role", &["user", "admin"])?;
-    let role = role.map(|role| {
-        if role == "admin" {
-            Role::Admin
-        } else {
-            Role::User
-        }
-    });
+    let role = command.choice("role", &["user", "member", "admin"])?;
+    let role = role.and_then(Role::parse);
     let rules = parse_rules(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
     let reply = text_reply(format!(
         "{} {name}",
@@ -218,7 +219,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         };
 
         account.role = role.unwrap_or(account.role);
-        if account.role == Role::User && !context.access.has_other_admin(&name) {
+        if account.role != Role::Admin && !context.access.has_other_admin(&name) {
             return Err(ProtocolError::new(
                 Code::NotAllowed,
                 "the first account must be an admin: add role=admin",
@@ -247,7 +248,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     }
 }
 
-fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
+pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
     let normalize = |name: &str| {
         name.trim_matches(|c: char| c.is_ascii_punctuation())
             .to_ascii_lowercase()
@@ -271,12 +272,13 @@ fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
         password_version: 0,
         name_reused_ms: cache.deleted_ms(name),
         created_ms: now_ms,
+        display_name: None,
     })
 }
 
 /// Hashes a password on the worker pool, and then commits the changes that `plan` builds from the
 /// hash.
-fn commit_with_password(
+pub(super) fn commit_with_password(
     password: &str,
     call: Call<'_>,
     reply: Reply,
@@ -544,15 +546,36 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         ));
     }
 
-    let text = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
-    commit_as_admin(call, text_reply(text), move |_, cache, changes| {
+    let summary = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
+    let (command, rule) = (call.command.spec.name, (grantee.clone(), subject.clone()));
+    let plan = move |context: AclContext<'_>| {
+        context.access.require_admin(context.login, command)?;
+        let ((grantee, subject), cache) = (&rule, context.access.cache());
         if !grantee.eq_ignore_ascii_case(EVERYONE) {
-            find_account(cache, &grantee)?;
+            find_account(&cache, grantee)?;
         }
-        changes
-            .rules
-            .insert((fold_case(&grantee).into(), subject.clone()), access);
-        check_rule_count(cache, &grantee, changes)
+        let changes = Changes {
+            rules: [((fold_case(grantee).into(), subject.clone()), access)].into(),
+            ..Changes::default()
+        };
+        check_rule_count(&cache, grantee, &changes).map(|()| changes)
+    };
+
+    let ctx = call.into_context();
+    let committed = commit_future(&ctx, plan)?;
+    let (acl, login) = (ctx.server.access.clone(), ctx.caller.login.clone());
+    let warning = async move {
+        committed.await?;
+        // The check may evaluate the rules of every account.
+        let check =
+            move || rule_warning::check(&acl, login.as_deref(), &grantee, &subject, access?);
+        Ok(rt::unblock(check).await)
+    };
+    spawn_then(ctx, warning, |_, warning: Result<_>| {
+        Ok(Outcome::Reply(Reply::Rule(RuleReply {
+            summary,
+            warning: warning?,
+        })))
     })
 }
 

@@ -51,6 +51,27 @@ impl PasswordVerifier {
         self.pool.set_max_threads(threads.min(MAX_THREADS));
     }
 
+    /// Throttles the use of invitations like password logins, and logs any failure. `checked` is the
+    /// result of looking up `secret`, and is returned unless the client's address is in a backoff.
+    pub(crate) fn throttle_invitation(
+        &self,
+        client: &Client,
+        secret: &str,
+        checked: Result<(), ProtocolError>,
+    ) -> Result<(), ProtocolError> {
+        // No account can have this name.
+        let attempt = Attempt::new(client.ip(), "$invitation", secret, None);
+        let (mut throttle, now) = (self.throttle.lock(), Instant::now());
+        let admitted = match checked {
+            Ok(()) => throttle.begin(&attempt, now).map(drop),
+            Err(_) => throttle.finish(&attempt, false, now),
+        };
+        drop(throttle);
+        admitted
+            .and(checked)
+            .inspect_err(|error| audit::login_failed(client, "invitation", None, error))
+    }
+
     /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the same
     /// password was verified recently, so that no hashing is needed.
     ///

@@ -10,18 +10,23 @@ use crate::operations::context::{
 use crate::rt;
 use crate::services::DATABASE_SOURCE;
 use crate::store::Store;
+use futures::future::try_join;
 use hubbub_hub::{Retention, Timestamp};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply};
 use hubbub_store::repository::channels::{self, Summary};
-use std::collections::BTreeMap;
+use hubbub_store::repository::conversations;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long `channels` waits for the database before it replies with only the in-memory channels.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The channels in the database, and the number of followers of each channel that has any.
+type StoredChannels = (ChannelsReply, HashMap<String, u64>);
 
 pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
     let pattern = call
@@ -49,13 +54,19 @@ fn gather_channels(
     let request = PeerRequest::Channels {
         matching: pattern.as_ref().map(Pattern::to_string),
     };
-    let finish = move |ctx: RequestContext<'_>, stored: Option<ChannelsReply>| {
+    let finish = move |ctx: RequestContext<'_>, stored: Option<StoredChannels>| {
         let mut targets = ctx.server.cluster.all_targets();
         if stored.is_none() {
             targets.missing.push(DATABASE_SOURCE.to_owned());
         }
+        let access = ctx.server.access.clone();
         merge_lists(ctx, request, Some(local), targets, move |list| {
-            add_stored(list, stored.unwrap_or_default())
+            let (stored, followers) = stored.unwrap_or_default();
+            add_stored(list, stored);
+            for row in &mut list.channels {
+                row.private = access.is_private(&row.name);
+                row.followers = followers.get(&row.name).copied().unwrap_or(0);
+            }
         })
     };
     let Some(store) = ctx
@@ -64,7 +75,7 @@ fn gather_channels(
         .clone()
         .filter(|_| ctx.caller.client.is_some())
     else {
-        return finish(ctx, Some(ChannelsReply::default()));
+        return finish(ctx, Some(StoredChannels::default()));
     };
 
     let limits = &ctx.server.hub.limits;
@@ -74,7 +85,11 @@ fn gather_channels(
         default_retention: retention::format_default(limits),
         max_bytes: limits.max_queue / 4,
     };
-    let stored = Arc::new(query).run(store, ctx.server.tenant_of(ctx.caller).id);
+    let tenant = ctx.server.tenant_of(ctx.caller).id;
+    let followers = store.query(tenant, |sql| {
+        conversations::follower_counts(sql, MAX_LIST_ROWS)
+    });
+    let stored = try_join(Arc::new(query).run(store, tenant), followers);
     let stored = rt::timeout_at(Instant::now() + STORE_TIMEOUT, stored);
     spawn_then(ctx, stored, |ctx, stored| {
         finish(ctx, stored.and_then(Result::ok))
@@ -155,6 +170,7 @@ impl StoredChannelsQuery {
             durable: durable_retention.is_some(),
             retention: durable_retention
                 .map_or_else(|| self.default_retention.clone(), retention::format),
+            ..ChannelInfo::default()
         })
     }
 }

@@ -417,6 +417,9 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let channel = validate_channel_name(&name)?.to_owned();
+    if call.command.has("before") {
+        return super::conversations::scrollback::page_before(call, channel, limit);
+    }
     // With `after`, the client is paging through the history for an export.
     if call.command.value("after").is_some() {
         return transfer::history_page(call, channel, limit);

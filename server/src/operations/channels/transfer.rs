@@ -105,8 +105,8 @@ pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
             Ok(Reply::History(HistoryReply {
                 messages,
                 until,
-                truncated: false,
                 missing,
+                ..HistoryReply::default()
             }))
         }))
     })

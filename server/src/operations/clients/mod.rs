@@ -1,35 +1,31 @@
-//! Commands for client names, client lists and direct messages.
+//! Commands for client names and client lists.
 
-pub(crate) mod offline;
+pub(crate) mod direct;
+mod offline;
 
 use super::auth::set_server_welcome;
 use super::context::{
-    Call, Caller, Outcome, RequestContext, Result, Server, gather_list, payload, scatter_gather,
-    scatter_gather_then, spawn_then, validate_short_text,
+    Call, Caller, Outcome, Result, Server, gather_list, scatter_gather, validate_short_text,
 };
 
-use crate::auth::digest;
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
-use crate::cluster::rpc::{self, DirectReceipt, ForwardedDirect, Kick, PeerRequest};
+use crate::cluster::rpc::{self, Kick, PeerRequest};
 use crate::cluster::view::into_remote_servers;
-use crate::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use crate::logging::audit;
-use crate::rt;
 use crate::services::{GatherTargets, GatheredResponses};
-use hubbub_hub::{Client, Timestamp, TurnContext, check_size, seconds};
-use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
-use hubbub_shared::names::{ClientName, fold_case, is_system_channel, quote};
+use hubbub_hub::{Client, Timestamp, TurnContext, seconds};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::{ClientName, is_system_channel, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};
 use hubbub_shared::protocol::reply::{
-    ClientInfo, ConnectedReply, Done, IpReply, MsgReply, NameReply, Reply, TextReply,
+    ClientInfo, ConnectedReply, Done, IpReply, NameReply, Reply, TextReply,
 };
 use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Maximum number of clients that are notified of a rename, so that one command cannot cause a
 /// flood.
@@ -406,211 +402,6 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
         scope != Some("server"),
         None,
     )
-}
-
-pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
-    /// How long a message to a connected person waits for the commit of its deliveries.
-    const MAX_ENQUEUE_WAIT: std::time::Duration = std::time::Duration::from_millis(500);
-
-    let to = call.command.required("to")?;
-    let payload =
-        payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
-    check_size(payload, None, &call.server.hub.limits)?;
-
-    let is_offline = |connections: &Result<Connections>| match connections {
-        Err(error) => error.code == Code::NoSuchClient,
-        // Some connections, such as HTTP streams and scripts, do not receive direct messages.
-        Ok(Connections { local, remote, .. }) => {
-            remote.is_empty() && !local.iter().any(|client| client.accepts_direct())
-        }
-    };
-    let connections = resolve_name(call.server, &to);
-    // Accounts are cluster-wide, so the server suffix is irrelevant to offline delivery.
-    let account = to.split('@').next().unwrap_or_default();
-    // `once` is the protocol's name for the idempotency key.
-    let idempotency_key = call.server.scoped_idempotency_key(
-        call.caller,
-        &fold_case(account),
-        call.command.text("once")?,
-    )?;
-    let is_offline_everywhere = || account == to || is_offline(&resolve_name(call.server, account));
-    let routed = routed_copy(&call, account, payload, idempotency_key.as_deref());
-    if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere()
-    {
-        return offline::store(
-            call.into_context(),
-            account,
-            payload,
-            idempotency_key,
-            routed,
-        );
-    }
-
-    let connections = connections?;
-    let engine = call.server.engine().ok();
-    let engine = engine.filter(|engine| engine.store.has_capacity(payload.len()));
-    let Some((routed, engine)) = routed.zip(engine) else {
-        return send_to_connections(call.into_context(), connections, payload, idempotency_key);
-    };
-    let routes = call.server.routes.clone();
-    let enqueue = engine.store.transact(move |sql| {
-        let mut wakeups = Wakeups::default();
-        enqueue_direct(sql, &routes.table(), &routed, None, &mut wakeups).map(|()| wakeups)
-    });
-    let (routes, payload) = (call.server.routes.clone(), payload.to_buf());
-    // If the wait ends first, the transaction still runs, and a poll finds its jobs.
-    let enqueued = rt::timeout_at(call.turn.now.instant + MAX_ENQUEUE_WAIT, async move {
-        enqueue.await.map(|wakeups| routes.wake(wakeups))
-    });
-    let (to, account) = (to.to_string(), account.to_owned());
-    // A connected recipient receives the message even if the database is unavailable.
-    spawn_then(call.into_context(), enqueued, move |ctx, _| {
-        match resolve_name(ctx.server, &to) {
-            Ok(connections) => {
-                send_to_connections(ctx, connections, payload.get(), idempotency_key)
-            }
-            // The recipient has disconnected during the commit.
-            Err(_) => offline::store(ctx, &account, payload.get(), idempotency_key, None),
-        }
-    })
-}
-
-/// Returns the copy of a direct message for the recipient's routes, such as their devices. Returns
-/// `None` if there are none, or if the message is a duplicate.
-fn routed_copy(
-    call: &Call<'_>,
-    account: &str,
-    payload: Payload<'_>,
-    idempotency_key: Option<&str>,
-) -> Option<DirectMessage> {
-    let (hub, to, now) = (&call.server.hub, fold_case(account), call.turn.now);
-    if call.server.routes.table().routes_of(&to).is_empty()
-        || idempotency_key.is_some_and(|key| hub.has_direct_key(key, now.instant))
-    {
-        return None;
-    }
-
-    let id = match idempotency_key {
-        Some(key) => digest(&[key]),
-        None => hub.channels.history.next_id(now.unix_ms, 1).to_string(),
-    };
-    Some(DirectMessage {
-        to,
-        from: call.caller.name.to_string(),
-        notification_id: format!("msg_{id}"),
-        at_ms: now.unix_ms,
-        payload: payload.to_buf(),
-    })
-}
-
-/// Delivers a direct message to its recipient's connections on all servers.
-fn send_to_connections(
-    ctx: RequestContext<'_>,
-    connections: Connections,
-    payload: Payload<'_>,
-    idempotency_key: Option<String>,
-) -> Result<Outcome> {
-    let Connections {
-        name,
-        local,
-        remote,
-    } = connections;
-    let (hub, client) = (&ctx.server.hub, ctx.caller.client()?.clone());
-    hub.counters.messages_in.add(1);
-    client.messages_in.fetch_add(1, Ordering::Relaxed);
-    let from = ctx.caller.name.as_str();
-    let local = (!local.is_empty()).then(|| {
-        let timestamp = ctx.turn.timestamp;
-        let direct = DirectRef {
-            from,
-            origin: &hub.origin,
-            at: timestamp.as_str(),
-            payload,
-        };
-        rpc::deliver_direct(
-            &local,
-            direct,
-            idempotency_key.as_deref(),
-            |to| client.record_recipient(to.key),
-            hub,
-            ctx.turn,
-        )
-    });
-    if remote.is_empty() {
-        let mut no_responses = GatheredResponses {
-            hub,
-            responses: Vec::new(),
-            missing: Vec::new(),
-            turn: ctx.turn,
-        };
-        return direct_reply(local, &mut no_responses, &client).map(Outcome::Reply);
-    }
-
-    let offline_fallback = ctx
-        .server
-        .access
-        .is_account(&name)
-        .then(|| (name.clone(), payload.to_buf(), idempotency_key.clone()));
-    let request = PeerRequest::Direct(ForwardedDirect {
-        to: name,
-        from: from.to_owned(),
-        from_id: client.id.to_string(),
-        at_ms: ctx.turn.now.unix_ms,
-        payload: payload.to_buf(),
-        idempotency_key,
-    });
-    let collect =
-        move |mut gathered: GatheredResponses<'_>| direct_reply(local, &mut gathered, &client);
-    let Some((account, payload, idempotency_key)) = offline_fallback else {
-        return scatter_gather(ctx, &request, remote, collect);
-    };
-    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
-    scatter_gather_then(
-        ctx,
-        &request,
-        remote,
-        timeout,
-        collect,
-        move |ctx, result| match result {
-            // The account's connections on peers have closed, or none of them accepts direct
-            // messages.
-            Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
-                offline::store(ctx, &account, payload.get(), idempotency_key, None)
-            }
-            result => result.map(Outcome::Reply),
-        },
-    )
-}
-
-/// Builds the reply to a direct message. Delivery succeeds if at least one connection received the
-/// message.
-fn direct_reply(
-    local: Option<Result<DirectReceipt>>,
-    gathered: &mut GatheredResponses<'_>,
-    client: &Arc<Client>,
-) -> Result<Reply> {
-    let deliveries = collect_successes(local, gathered)?;
-    if let Some((name, welcome)) = deliveries
-        .iter()
-        .find_map(|delivery| Some((&delivery.name, delivery.welcome.as_ref()?)))
-    {
-        let notice = format!("welcome from {name}: {welcome}");
-        gathered.hub.send(
-            client,
-            &Outgoing::Notice("welcome", &notice),
-            0,
-            gathered.turn,
-        );
-    }
-    let to = deliveries
-        .first()
-        .map(|delivery| delivery.name.clone())
-        .unwrap_or_default();
-    let delivered_to = deliveries
-        .into_iter()
-        .flat_map(|delivery| delivery.delivered_to)
-        .collect();
-    Ok(Reply::Msg(MsgReply { delivered_to, to }))
 }
 
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {

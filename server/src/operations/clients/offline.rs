@@ -1,15 +1,17 @@
 //! Stores direct messages for offline accounts. [`crate::engine::Inboxes`] delivers them at the
 //! next login.
 
+use super::direct::Direct;
 use crate::cluster::peers::hints::Hint;
+use crate::delivery::job::message_job_key;
 use crate::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_hub::Item;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Message;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::{MsgReply, Reply};
 use hubbub_store::repository::inbox::{self, Envelope, Usage};
 use hubbub_store::repository::{lock_hub, queue};
 use std::time::Instant;
@@ -28,28 +30,32 @@ const MAX_MESSAGES: usize = 25_000;
 /// The stored payloads may total at most `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 16;
 
-/// Commits a message to the inbox of the account `to`, and then replies. `routed` is its copy for
+/// Commits a message to the inbox of its recipient, and then replies. `routed` is its copy for
 /// the account's routes, which is committed with it.
-pub(crate) fn store(
+///
+/// If the message is stored in a conversation, the inbox holds only a copy for clients that do not
+/// read conversations. If that copy exceeds a quota, the command still succeeds, and the inbox gets
+/// one note that points to the conversation's history.
+pub(super) fn store(
     ctx: RequestContext<'_>,
-    to: &str,
-    payload: Payload<'_>,
-    idempotency_key: Option<String>,
+    direct: Direct,
     routed: Option<DirectMessage>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
     let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), ctx.turn.now);
-    let reply = Reply::Msg(MsgReply {
-        delivered_to: Vec::new(),
-        to: to.to_owned(),
-    });
+    let (to, payload, reply) = (
+        direct.account(),
+        direct.payload.get(),
+        direct.undelivered_reply(),
+    );
+    let (idempotency_key, is_copy) = (direct.idempotency_key.clone(), direct.stored.is_some());
     if idempotency_key
         .as_deref()
         .is_some_and(|key| hub.has_direct_key(key, now.instant))
     {
         return Ok(Outcome::Reply(reply));
     }
-    if payload.len() > MAX_BYTES {
+    if payload.len() > MAX_BYTES && !is_copy {
         return Err(over_quota(to));
     }
 
@@ -67,10 +73,15 @@ pub(crate) fn store(
         Envelope {
             from: caller.name.to_string(),
             at_ms: now.unix_ms,
+            stored: direct.stored.clone(),
         },
         Item::new(payload).to_message(),
     );
-    let (name, key, bytes) = (to.to_owned(), idempotency_key.clone(), payload.len());
+    let key = match &direct.stored {
+        Some(stored) => Some(message_job_key(stored.id)),
+        None => idempotency_key.clone(),
+    };
+    let (name, bytes) = (to.to_owned(), payload.len());
     let routes = server.routes.clone();
     let table = routes.table();
     let transaction = engine.store.transact(move |sql| {
@@ -90,8 +101,13 @@ pub(crate) fn store(
         {
             return Ok(Ok(wakeups));
         }
-        if !is_within_quota(inbox::usage(sql, id, sender.id)?, sender, bytes, capacity) {
-            return Ok(Err(over_quota(&name)));
+        let usage = inbox::usage(sql, id, sender.id)?;
+        if !is_within_quota(usage, sender, bytes, capacity) {
+            if !is_copy || usage.messages >= MAX_MESSAGES {
+                return Ok(Err(over_quota(&name)));
+            }
+            let (key, note) = overflow_note(&message.0);
+            return inbox::push(sql, id, sender.id, Some(&key), &note).map(|()| Ok(wakeups));
         }
         inbox::push(sql, id, sender.id, key.as_deref(), &message)?;
         if let Some(routed) = &routed {
@@ -111,13 +127,23 @@ pub(crate) fn store(
         engine.hints.broadcast(hint);
         Ok(())
     };
-    spawn_then(ctx, stored, |_, stored: Result<()>| {
-        stored.map(|()| Outcome::Reply(reply))
+    spawn_then(ctx, stored, move |_, stored: Result<()>| match stored {
+        Err(error) if !is_copy => Err(error),
+        _ => Ok(Outcome::Reply(reply)),
     })
 }
 
+/// Returns the key and the message that stand in for the copies that an inbox cannot hold.
+fn overflow_note(copy: &Envelope) -> (String, (Envelope, Message<'static>)) {
+    let channel = copy.stored.as_ref().map_or("", |stored| &stored.channel);
+    let text = format!("(I have sent more than your inbox holds; see: history {channel})");
+    let note = Item::new(Payload::Text(&text)).to_message();
+    (format!("overflow/{channel}"), (copy.clone(), note))
+}
+
 fn is_within_quota(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
-    usage.conversation_messages < MAX_PER_CONVERSATION
+    bytes <= MAX_BYTES
+        && usage.conversation_messages < MAX_PER_CONVERSATION
         && usage.recipient_messages < MAX_PER_RECIPIENT
         && usage.sender_messages < MAX_PER_SENDER
         && usage.messages < MAX_MESSAGES

@@ -14,6 +14,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::rpc::PeerRequest;
 use crate::cluster::rpc::lists::{self, Listing, Merge};
 use crate::delivery::Routes;
+use crate::engine::conversations::Conversations;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
 use crate::services::pool::{Priority, WorkerPool};
@@ -33,7 +34,10 @@ use hubbub_shared::names::{ClientName, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{Limits, MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY};
+use hubbub_shared::protocol::limits::{
+    Limits, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_ROUTE_TESTS_PER_HOUR,
+    MAX_TOKENS_PER_DAY,
+};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -43,6 +47,15 @@ use std::time::Duration;
 /// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
 /// most 1,000 bytes.
 const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
+
+/// The server options that `invite create` uses.
+#[derive(Debug, Clone, Default)]
+pub struct InvitationDefaults {
+    /// The hub's public URL, without a trailing slash.
+    pub base_url: Option<String>,
+    /// The channels that a new account starts with, unless its invitation names others.
+    pub channels: Vec<String>,
+}
 
 /// The components of a server that protocols and commands operate on.
 pub struct Server {
@@ -58,16 +71,24 @@ pub struct Server {
     pub quotas: Arc<Quotas>,
     /// Limits the number of tokens that each account creates per day.
     pub(super) token_quota: WindowQuota,
+    /// Limits the changes that each account makes to its profile and to private channels per day.
+    pub(super) people_quota: WindowQuota,
+    /// The address in invitation links, and the channels that new accounts start with.
+    pub invitation_defaults: InvitationDefaults,
     /// Commits ACL changes, and applies those made by peers.
     pub acl: Arc<AclSync>,
     /// Commits changes to channel metadata, and applies those made by peers.
     pub channel_sync: Arc<ChannelSync>,
+    /// Flushes unsaved messages on request, and applies edits and deletions.
+    pub conversations: Arc<Conversations>,
     /// The routes that take messages to targets outside the hub.
     pub routes: Arc<Routes>,
     /// The components that a durable publish updates in its transaction.
     pub effects: Arc<EffectContext>,
     /// Limits the number of `route test` commands that each non-admin account runs per hour.
     pub(super) route_test_quota: WindowQuota,
+    /// Limits the bytes of direct messages that each non-admin account stores per day.
+    pub(super) direct_quota: WindowQuota,
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
@@ -103,13 +124,14 @@ impl Server {
             max_frame.min(MAX_PRE_LOGIN_BYTES),
         );
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
+        hub.channels.matcher.exclude(cluster.access.private.clone());
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
         let channel_sync = Arc::new(ChannelSync::new(
             hub.clone(),
             cluster.clone(),
             quotas.clone(),
         ));
-        let routes = Arc::new(Routes::new(cluster.clone()));
+        let routes = Arc::new(Routes::new(hub.clone(), cluster.clone()));
         Server {
             pre_login_limits: Limits {
                 max_line,
@@ -129,7 +151,11 @@ impl Server {
             channel_sync,
             quotas,
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
+            people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
+            invitation_defaults: InvitationDefaults::default(),
+            direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, Duration::from_secs(86_400)),
             acl: AclSync::new(cluster.clone()).into(),
+            conversations: Conversations::new(hub.clone(), cluster.clone()).into(),
             inboxes: Arc::default(),
             passwords: PasswordVerifier::default(),
             template_pool: WorkerPool::new(Priority::Normal),

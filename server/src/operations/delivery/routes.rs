@@ -10,6 +10,7 @@ use crate::operations::context::{Call, Caller, Outcome, Result, Server, reply_do
 use crate::rt;
 use hubbub_hub::{Login, Now, Principal, is_server_local};
 use hubbub_notify::{Network, new_signing_secret};
+use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, fold_case, is_inbox, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
@@ -281,6 +282,10 @@ fn authorize_add(
     };
 
     if let Source::Channels(pattern) = source {
+        if is_personal_channel(pattern.as_str()) {
+            let message = "direct conversations cannot have routes; use the source person:NAME";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
         if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
             let message =
                 format!("{pattern} cannot have routes, because its messages are not stored");

@@ -9,12 +9,13 @@ use crate::operations::context::{
 use crate::rt;
 use crate::services::GatheredResponses;
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
-use hubbub_hub::{Now, Principal};
+use hubbub_hub::{Now, Principal, PrivateChannels};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
 use hubbub_store::repository::groups::{self, Backfill, Group};
 use hubbub_store::{Error, Sql, repository};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time within which every server loads a new group by polling the database.
@@ -130,7 +131,8 @@ impl PendingJoin {
                 - ctx.turn.now.unix_ms,
         };
         let tenant = server.tenant_of(caller).id;
-        spawn_then(ctx, request.commit(engine, tenant), move |ctx, rows| {
+        let committed = request.commit(engine, server.access.private.clone(), tenant);
+        spawn_then(ctx, committed, move |ctx, rows| {
             let hub = &ctx.server.hub;
             for row in rows? {
                 hub.groups
@@ -202,7 +204,12 @@ impl CreateGroups {
     /// Commits the groups and returns their current rows. If `backfill_after` is set, each new
     /// group receives its first page of history, so that its members start with the oldest
     /// messages.
-    async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
+    async fn commit(
+        self,
+        engine: Engine,
+        private: Arc<PrivateChannels>,
+        tenant: u64,
+    ) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
         engine.hints.broadcast(Hint::Groups);
 
@@ -212,7 +219,7 @@ impl CreateGroups {
         }
         for backfill in backfills {
             // If this fails, the maintenance task of any server resumes the backfill.
-            let _ = engine.advance_backfill(backfill, tenant).await;
+            let _ = engine.advance_backfill(backfill, &private, tenant).await;
         }
         Ok(rows)
     }

@@ -142,6 +142,11 @@ impl Server {
             // it there again would create a loop.
             return Ok(self.ack_job(None, Some(job.lease)));
         }
+        if self.access.is_private(source) {
+            // Others may be able to read the dead letters. The channel's history has the message.
+            log::warn!(channel:% = source; "discarded a dead letter of a private channel");
+            return Ok(self.ack_job(None, Some(job.lease)));
+        }
         message.headers = failure.add_headers(source, &message.headers);
 
         let channel = self

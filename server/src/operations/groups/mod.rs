@@ -12,6 +12,7 @@ use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
 use hubbub_hub::{ConsumerConfig, PendingCommand, Principal, is_server_local};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
@@ -88,6 +89,10 @@ pub(super) fn create_and_join(
 
     call.caller.client()?;
     for (pattern, _) in &keys {
+        if is_personal_channel(pattern.as_str()) {
+            let message = "direct conversations cannot have groups with ack=on";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
         if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
             let message = format!(
                 "{pattern} cannot have groups with ack=on, because its messages are not stored"
@@ -265,7 +270,8 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
 
     if !is_delete {
         let tenant = server.tenant_of(caller).id;
-        let retry = async move { engine.retry_dead_letters(group, tenant).await };
+        let private = server.access.private.clone();
+        let retry = async move { engine.retry_dead_letters(group, &private, tenant).await };
         return spawn_then(call.into_context(), retry, |_, retried| {
             Ok(Outcome::Reply(Reply::Retry(RetryReply {
                 retried: retried? as u64,

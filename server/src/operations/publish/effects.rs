@@ -4,16 +4,17 @@
 use crate::alerts::escalation::Pager;
 use crate::alerts::transition::{self, AlertMessage};
 use crate::alerts::{make_durable, monitor};
-use crate::delivery::{Routes, Wakeups, enqueue_messages};
+use crate::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use crate::engine::{ChannelSync, Envelope};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::is_system_channel;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::channels::StoredChannel;
-use hubbub_store::repository::{self, lock_hub};
+use hubbub_store::repository::{self, conversations, lock_hub};
 use hubbub_store::{Error, Transaction};
 use std::sync::Arc;
 
@@ -95,7 +96,8 @@ impl Effects {
             .count();
         Effects {
             context: context.clone(),
-            is_routed: context.routes.jobs_per_message(channel, items) > 0,
+            is_routed: is_direct_channel(&channel.name)
+                || context.routes.jobs_per_message(channel, items) > 0,
             alert_count,
             alerts: (alert_count > 0)
                 .then(|| Box::new((messages.clone(), AlertAuthor::publisher(Tenant::default())))),
@@ -215,7 +217,8 @@ impl Effects {
         self.is_routed
     }
 
-    /// Passes the batch's new ordinary messages to the channel's routes and to its monitor.
+    /// Passes the batch's new ordinary messages to the channel's routes and to its monitor, or to
+    /// the participants of a direct conversation.
     pub(super) fn forward(
         &mut self,
         transaction: &mut dyn Transaction,
@@ -230,8 +233,12 @@ impl Effects {
             let items = messages.iter().map(|(_, item)| item);
             monitor::record_messages(transaction, channel, items, &mut self.wakeups)?;
         }
-        if self.is_routed {
-            let routes = &self.context.routes;
+        let routes = &self.context.routes;
+        if is_direct_channel(channel) {
+            conversations::open_direct(transaction, channel)?;
+            let (table, wakeups) = (routes.table(), &mut self.wakeups);
+            enqueue_stored_direct(transaction, &table, channel, messages, wakeups)?;
+        } else if self.is_routed {
             enqueue_messages(transaction, routes, channel, messages, &mut self.wakeups)?;
         }
         Ok(())

@@ -30,12 +30,14 @@ pub(crate) fn matching_groups(
     hub: &Hub,
     channel: &str,
 ) -> std::result::Result<Vec<GroupId>, Error> {
-    let (cached, version) = hub.groups.matching(channel);
+    let is_private = hub.channels.matcher.is_private(channel);
+    let (cached, version) = hub.groups.matching(channel, is_private);
     if version == Some(transaction.groups_version()?) {
         return Ok(cached);
     }
     let matches_channel = |group: &groups::Group| {
-        Pattern::parse(&group.pattern).is_ok_and(|pattern| pattern.matches(channel))
+        group.pattern == channel
+            || !is_private && Pattern::parse(&group.pattern).is_ok_and(|p| p.matches(channel))
     };
     Ok(groups::candidates(transaction, channel)?
         .into_iter()

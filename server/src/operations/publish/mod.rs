@@ -15,6 +15,8 @@ use self::effects::{AlertAuthor, alert_state};
 use self::enqueue::EnqueueJobs;
 use self::idempotency::scope_keys;
 use super::context::{Caller, Outcome, RequestContext, Server, payload, scatter_gather};
+use crate::auth::changes_channel;
+use crate::auth::records::Account;
 use crate::cluster::rpc::{PeerRequest, RemoteReceipt};
 use crate::services::GatherTargets;
 use futures::future::{BoxFuture, FutureExt};
@@ -24,14 +26,17 @@ use hubbub_hub::{
     Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
     check_size,
 };
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{ClientName, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, PublishedReply, Reply};
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use hubbub_store::repository::queue::{self, Lease};
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -250,7 +255,8 @@ impl Server {
                 let queue_count = if channel.is_durable() {
                     0
                 } else {
-                    self.hub.groups.matching(&channel.name).0.len()
+                    let is_private = self.access.is_private(&channel.name);
+                    self.hub.groups.matching(&channel.name, is_private).0.len()
                         + self.routes.jobs_per_message(channel, messages.items)
                 };
                 if queue_count == 0 {
@@ -505,6 +511,54 @@ impl Server {
         Ok(self.ack_job(Some(published), job))
     }
 
+    /// Commits a direct message, which is already authorized, to the channel of its conversation.
+    /// A repeated idempotency `key` yields the outcome of the original.
+    pub(crate) fn publish_direct(
+        &self,
+        caller: &Caller,
+        channel: &str,
+        from: &ClientName,
+        item: Item<'_>,
+        key: Option<Cow<'_, str>>,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture, ProtocolError> {
+        let tenant = || self.tenant_of(caller);
+        let channels = &self.hub.channels;
+        let channel = channels.open_for_publish(channel, 1, tenant, turn.now)?;
+        let key = key.map(|key| IdempotencyKeys::new(key, 0)).transpose()?;
+        let key = key.map(|key| scope_keys(&self.key_scope(caller), &key));
+        let publisher = Publisher {
+            idempotency_keys: key.as_slice(),
+            ..Publisher::named(from.as_str(), DeliveryScope::Cluster)
+        };
+        let (acks, at) = (Vec::new(), turn.timestamp);
+        let batch = DurableBatch::new(&self.effects, &channel, &publisher, from, &[item], acks, at);
+        Ok(batch.submit_and_wait(None, self).boxed())
+    }
+
+    /// Tells the clients of the account with this name, on all servers, that one of its
+    /// conversations has changed.
+    pub(crate) fn announce_conversation(
+        &self,
+        account: &str,
+        change: &ConversationChange,
+        turn: &mut TurnContext,
+    ) {
+        let Some(account) = self.access.cache().account(account).map(Account::id) else {
+            return;
+        };
+        let (channels, name) = (&self.hub.channels, changes_channel(&account));
+        if channels.is_subscribed(&name)
+            && let Ok(channel) = channels.open(&name, turn.now)
+        {
+            let json = serde_json::to_string(change).expect("a change serializes to JSON");
+            let publisher = Publisher::named(&account.name, DeliveryScope::Transient);
+            let items = [Item::new(Payload::Json(&json))];
+            // Clients reload their conversations after a reconnect, so a failure is harmless.
+            let _ = deliver(&self.hub, &channel, &publisher, &items, turn);
+        }
+    }
+
     /// Acknowledges `job`, if any, in a transaction of its own. The future then resolves to
     /// `published`.
     pub(super) fn ack_job(
@@ -717,10 +771,7 @@ pub fn publish_one(
 /// Builds a message from a command's `data`, `headers` and `reply` arguments, and validates it.
 pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, ProtocolError> {
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
-    let headers = match command.value("headers") {
-        None | Some(Value::Json("null")) => Headers::default(),
-        Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw)?,
-    };
+    let headers = parse_headers(command)?;
     let reply = command.text("reply")?;
     reply.as_deref().map(validate_channel_name).transpose()?;
     Ok(Message {
@@ -728,4 +779,12 @@ pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, Pr
         headers,
         reply,
     })
+}
+
+/// Parses and validates a command's `headers` argument.
+pub(super) fn parse_headers<'a>(command: &Command<'a>) -> Result<Headers<'a>, ProtocolError> {
+    match command.value("headers") {
+        None | Some(Value::Json("null")) => Ok(Headers::default()),
+        Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw),
+    }
 }

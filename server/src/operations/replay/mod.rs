@@ -274,6 +274,8 @@ impl Replay {
                 self.attempts = 0;
                 self.missing.extend(missing);
                 self.database_position = self.database_position.or(page.head);
+                page.evicted
+                    .retain(|(channel, _)| !is_hidden(channel, &self.subscriptions, hub));
                 self.gap_cursor
                     .take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
 
@@ -567,6 +569,9 @@ impl Replay {
         self.gap_cursor = self
             .gap_cursor
             .map(|cursor| Cursor::advance(Some(cursor), id));
+        if is_hidden(&message.channel, &self.subscriptions, hub) {
+            return false;
+        }
         let matches_channel =
             |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
         let subscription = self
@@ -691,6 +696,12 @@ fn report_evicted(
     );
     hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
     true
+}
+
+/// Returns `true` if a channel is private, and no subscription has its exact name.
+fn is_hidden(channel: &str, subscriptions: &[Subscription], hub: &Hub) -> bool {
+    let is_exact = |subscription: &Subscription| subscription.pattern.as_str() == channel;
+    hub.channels.matcher.is_private(channel) && !subscriptions.iter().any(is_exact)
 }
 
 /// Returns whether a pattern is the name of a durable channel.

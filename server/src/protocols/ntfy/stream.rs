@@ -63,6 +63,10 @@ macro_rules! stream_format {
                         out,
                     );
                 }
+                // ntfy has an event for a deleted message, but an edit would ring again.
+                Outgoing::Amended(message) if message.deleted_by().is_some() => {
+                    $message(&message.to_ref(), out)
+                }
                 Outgoing::Notice("gap", text) => $event(Event::warning("gap", text), out),
                 Outgoing::Error(_, error) => $event(Event::warning("error", &error.message), out),
                 _ => {}

@@ -4,7 +4,9 @@
 //! that line and are indented by two spaces. Because the prefix of a line identifies its kind,
 //! client-supplied text is always escaped and never starts a line.
 
+mod conversation;
 pub mod delivery;
+mod people;
 mod rows;
 
 pub use self::rows::quoted;
@@ -12,12 +14,16 @@ pub use self::rows::quoted;
 use self::rows::{RowWriter, pluralize, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};
 use super::{DirectRef, MessageRef, Payload, json};
+use crate::message::amendment::{DELETED_BY, EDITED};
 use crate::message::headers::Headers;
 use crate::message::notification::Notification;
 use crate::names::quote;
 use crate::protocol::command::{ArgKind, Command, CommandSpec, Encodings, MAX_ARGS, Op, Value};
 use crate::protocol::error::{Code, ProtocolError};
-use crate::protocol::reply::{AccessReply, ClientInfo, CommandHelp, GroupInfo, Reply};
+use crate::protocol::event::Message;
+use crate::protocol::reply::{
+    AccessReply, ClientInfo, CommandHelp, GroupInfo, HistoryReply, Reply, SearchReply,
+};
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
@@ -326,6 +332,60 @@ fn push_title_and_attachment_cold(headers: &str, out: &mut Vec<u8>) {
     }
 }
 
+/// Returns the text of a stored message, with a note if it was edited or deleted.
+fn message_text(message: &Message) -> String {
+    let mut line = Vec::new();
+    push_title_and_attachment(message.headers.as_json(), &mut line);
+    push_payload(Payload::Json(message.data.get()), &mut line);
+    let text = String::from_utf8_lossy(&line);
+    match message.headers.get(DELETED_BY) {
+        Some(name) if text.is_empty() => format!("(deleted by {name})"),
+        _ if message.headers.get(EDITED).is_some() => format!("{text} (edited)"),
+        _ => text.into_owned(),
+    }
+}
+
+fn message_row(message: &Message) -> String {
+    let Message {
+        at, channel, from, ..
+    } = message;
+    format!("{at} [{channel}] {from}: {}", message_text(message))
+}
+
+fn history_rows(history: &HistoryReply, rows: &mut RowWriter<'_>) -> String {
+    for message in &history.messages {
+        rows.row(&message_row(message));
+    }
+    let mut summary = pluralize(history.messages.len(), "message");
+    if let Some(id) = history.older {
+        summary += &format!("; continue with before={id}");
+    } else if history.expired {
+        summary += "; older messages have expired";
+    }
+    with_omission_notes(summary, history.truncated, &history.missing)
+}
+
+fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
+    for message in &found.messages {
+        let id = message.id.unwrap_or_default();
+        rows.row(&format!("{id} {}", message_row(message)));
+    }
+    let summary = pluralize(found.messages.len(), "message");
+    match found.next {
+        Some(id) => format!("{summary}; continue with before={id}"),
+        None => summary,
+    }
+}
+
+/// Appends the notice that a message was edited or deleted.
+pub fn push_amended(message: &Message, out: &mut Vec<u8>) {
+    let Message {
+        channel, from, at, ..
+    } = message;
+    let text = message_text(message);
+    push_notice(&format!("changed: {at} [{channel}] {from}: {text}"), out);
+}
+
 /// Appends a direct message.
 pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
     out.push(b'<');
@@ -505,23 +565,15 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             format!("{} is offline; message stored for later delivery", msg.to)
         }
         Reply::Msg(msg) => format!("sent to {}", msg.to),
-        Reply::History(history) => {
-            for message in &history.messages {
-                let mut line = Vec::new();
-                push_title_and_attachment(message.headers.as_json(), &mut line);
-                push_payload(Payload::Json(message.data.get()), &mut line);
-                let text = String::from_utf8_lossy(&line);
-                rows.row(&format!(
-                    "{} [{}] {}: {text}",
-                    message.at, message.channel, message.from
-                ));
-            }
-            with_omission_notes(
-                pluralize(history.messages.len(), "message"),
-                history.truncated,
-                &history.missing,
-            )
-        }
+        Reply::History(history) => history_rows(history, &mut rows),
+        Reply::Conversations(list) => conversation::conversations(list, &mut rows),
+        Reply::Search(found) => search_rows(found, &mut rows),
+        Reply::People(list) => people::people(list, &mut rows),
+        Reply::Invite(reply) => people::invite(reply, &mut rows),
+        Reply::Invites(list) => people::invites(list, &mut rows),
+        Reply::Qr(code) => people::qr(code, &mut rows),
+        Reply::Members(list) => people::members(list, &mut rows),
+        Reply::Rule(reply) => people::rule(reply, &mut rows),
         Reply::Retry(retry) => format!(
             "retried {}",
             pluralize(retry.retried as usize, "dead letter")

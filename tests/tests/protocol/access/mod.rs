@@ -37,6 +37,21 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "unsubscribe" | "ack" | "nack" | "working" | "unserve" | "respond" => {
             ("1", "anonymous reader writer admin")
         }
+        "conversations" | "retained" => ("", "reader writer admin"),
+        "conversation" => ("add team.x", "reader admin"),
+        "read" => ("team.x", "reader admin"),
+        // These two require both reading and writing.
+        "edit" => ("team.x 000000000001 new text", "admin"),
+        "redact" => ("team.x 000000000001", "admin"),
+        "search" => ("disk full", "reader writer admin"),
+        "people" | "profile" => ("", "reader writer admin"),
+        "members" => ("team.x", "reader admin"),
+        // Requires both reading and writing.
+        "private" => ("create team.leads", "admin"),
+        "invite" => ("create for Dan", "admin"),
+        "invites" => ("", "admin"),
+        "qr" => ("https://hub.example.org", "admin"),
+        "signup" => ("inv_unknown", "nobody"),
         "msg" => ("target hi", "writer admin"),
         "schedule" => ("team.x 1h later", "writer admin"),
         "cancel" => ("00000000000g", "reader writer admin"),
@@ -56,7 +71,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "kick" => ("absent", "admin"),
         "ban" => ("10.1.2.3", "admin"),
         "unban" => ("10.1.2.4", "admin"),
-        "retained" | "sessions" => ("", "admin"),
+        "sessions" => ("", "admin"),
         "discard" => ("1", "admin"),
         "unretain" => ("team.x", "admin"),
         "import" => ("[]", "admin"),

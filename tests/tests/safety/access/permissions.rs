@@ -222,8 +222,15 @@ fn single_sender_cannot_fill_offline_inbox() {
     for _ in 0..100 {
         eve.call("msg ann spam").ok();
     }
-    assert_eq!(eve.call("msg ann spam").code(), "too-many");
+    // Further messages are only in the conversation's history, to which one note points.
+    eve.call("msg ann spam").ok();
+    eve.call("msg ann spam").ok();
     operator.call("msg ann fire").ok();
+
+    let mut ann = login(&hub, &create_token(&mut operator, "ann"));
+    let inbox: Vec<_> = (0..102).map(|_| ann.event().line).collect();
+    assert!(inbox[100].contains("history $dm."), "{inbox:?}");
+    assert!(inbox[101].ends_with("fire"), "{inbox:?}");
 }
 
 #[test]

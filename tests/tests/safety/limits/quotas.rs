@@ -417,13 +417,20 @@ fn offline_messages_are_limited_per_sender() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "48MiB"]);
     let mut eve = login(&hub, &eve).unwrap();
     let message = format!("msg root {}", "x".repeat(16_000));
+    for _ in 0..100 {
+        eve.call(&message).ok();
+    }
+    login(&hub, &bob).unwrap().call(&message).ok();
+
+    // Eve's other messages are only in the history of the conversation.
+    let token = hub.operator().call("token create root").json()["token"].clone();
+    let mut root = login(&hub, token.as_str().unwrap()).unwrap();
+    let inbox = std::iter::repeat_with(|| root.event().line);
+    let copies = inbox.take_while(|line| !line.starts_with("<bob>"));
     assert_eq!(
-        (0..100)
-            .take_while(|_| succeeds(&mut eve, &message))
-            .count(),
+        copies.filter(|line| line.ends_with("xxx")).count(),
         (48 << 20) / 32 / 16_000
     );
-    login(&hub, &bob).unwrap().call(&message).ok();
 }
 
 #[test]

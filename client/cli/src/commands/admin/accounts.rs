@@ -2,6 +2,7 @@
 
 use crate::commands::admin::access;
 use clap::{Args, Subcommand};
+use hubbub_client::people::RuleReply;
 use hubbub_client::reply::{AccessReply, TokenReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
@@ -400,7 +401,28 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
         ("subject", Some(subject)),
         ("access", Some(access)),
     ]);
-    globals.run_admin_command("allow", params, &message).await
+    change_rule(globals, "allow", params, &message).await
+}
+
+/// Sends `allow` or `deny`, and prints `message` on success. The hub's warning, if any, goes to
+/// standard error.
+async fn change_rule(
+    globals: &Globals,
+    op: &str,
+    params: Map<String, Value>,
+    message: &str,
+) -> Result<(), Failure> {
+    let client = globals.connect_as_admin().await?;
+    globals
+        .run_command_on(client, op, params, |reply: &RuleReply, out| {
+            out.text(&format!("{}\n", escape_text(message)))?;
+            out.flush()?;
+            if let Some(warning) = &reply.warning {
+                print_notice(&format!("warning: {warning}"));
+            }
+            Ok(())
+        })
+        .await
 }
 
 /// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
@@ -431,13 +453,8 @@ pub(crate) struct DenyArgs {
 /// Runs `hubbub deny`.
 pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation_message(&args.who, &args.subject, Some(Access::None));
-    globals
-        .run_admin_command(
-            "deny",
-            command_params([("who", Some(args.who)), ("subject", Some(args.subject))]),
-            &message,
-        )
-        .await
+    let params = command_params([("who", Some(args.who)), ("subject", Some(args.subject))]);
+    change_rule(globals, "deny", params, &message).await
 }
 
 /// Disconnect a client

@@ -1,11 +1,13 @@
 //! `hubbub mqtt`: lists and deletes retained messages and persistent sessions.
 
 use crate::commands::lists::print_list;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use hubbub_client::Client;
 use hubbub_client::reply::{RetainedReply, SessionsReply};
+use hubbub_console::ansi::strip_colors;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
+use hubbub_console::output::raw_payload;
 use hubbub_console::table::{Align, Table};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
@@ -14,10 +16,7 @@ use serde_json::{Value, json};
 pub(crate) enum MqttCommand {
     /// List retained messages
     #[command(after_help = "Example:\n  hubbub mqtt retained 'home.>'")]
-    Retained {
-        /// List only channels that match this pattern
-        pattern: Option<String>,
-    },
+    Retained(RetainedArgs),
     /// Delete a retained message
     #[command(after_help = "Example:\n  hubbub mqtt unretain home.kitchen.temp")]
     Unretain {
@@ -38,6 +37,13 @@ pub(crate) enum MqttCommand {
     },
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct RetainedArgs {
+    /// List only this channel, or the channels that match this pattern. For a pattern, long values
+    /// are omitted
+    pattern: Option<String>,
+}
+
 /// Runs `hubbub mqtt`.
 pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
@@ -45,7 +51,7 @@ pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), F
     // hub rejects the command.
     let _ = globals.login_as_operator(&client).await;
     match command {
-        MqttCommand::Retained { pattern } => list_retained(globals, client, pattern).await,
+        MqttCommand::Retained(args) => list_retained(globals, client, args.pattern).await,
         MqttCommand::Sessions { client: name } => list_sessions(globals, client, name).await,
         MqttCommand::Discard { id } => {
             let confirmation = format!("discarded session {}\n", escape_text(&id));
@@ -88,14 +94,21 @@ async fn list_retained(
                 ("BYTES", Align::Right),
                 ("PUBLISHED", Align::Left),
                 ("EXPIRES", Align::Left),
+                ("VALUE", Align::Left),
             ]);
             for message in &list.retained {
-                let expires = message.expires_at.clone().unwrap_or_default();
+                let expires = message.expires_at.as_deref().unwrap_or("-").to_owned();
+                let value = match &message.data {
+                    None => "(not shown)".to_owned(),
+                    Some(_) if message.headers.is_base64() => "(binary)".to_owned(),
+                    Some(data) => strip_colors(&raw_payload(data)).into_owned(),
+                };
                 table.add_row([
                     message.channel.clone(),
                     message.bytes.to_string(),
                     message.at.clone(),
                     expires,
+                    value,
                 ]);
             }
             print_list(

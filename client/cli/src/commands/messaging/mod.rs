@@ -1,5 +1,6 @@
 //! Subcommands that publish, subscribe and serve requests.
 
+pub(crate) mod attachment;
 pub(crate) mod checkpoint;
 pub(crate) mod connection;
 pub(crate) mod direct;

@@ -3,6 +3,7 @@
 //! Multiple messages are pipelined, and a final flush confirms that all were accepted. After a
 //! reconnect, the client library resends unacknowledged messages.
 
+use crate::commands::messaging::attachment::{file_name, upload};
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::schedules::{self, ScheduleRequest, ScheduleTime};
 use crate::commands::messaging::template::{self, TemplateContext};
@@ -19,14 +20,12 @@ use hubbub_console::output::{Output, OutputFormat};
 use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::message::notification::{self, Attachment, PRIORITIES};
-use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
+use hubbub_shared::message::notification::{self, PRIORITIES};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use std::fs::File;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The number of messages between checks for errors from the hub. Checking this often stops
@@ -177,6 +176,12 @@ pub(crate) fn parse_header(text: &str) -> Result<(String, String), String> {
 /// Runs `hubbub pub`.
 pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.headers.extend(args.notification.headers());
+    if let Some(name) = args.channel.strip_prefix('@') {
+        return Err(Failure::usage(format!(
+            "@{name} is a person: use hubbub msg {name}, or write '#@{name}' for a channel"
+        )));
+    }
+
     let expand_templates = args.template && !args.no_templates;
     if expand_templates && (args.text.is_empty() || args.text == ["-"]) {
         return Err(Failure::usage(
@@ -207,49 +212,13 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
         ([], None) => read_stdin_message(
             "nothing to publish: pass TEXT, or - to read lines from standard input",
         )?,
-        ([], Some(path)) if globals.json => serde_json::json!(file_name(&args, path)).to_string(),
-        ([], Some(path)) => file_name(&args, path),
+        ([], Some(path)) if globals.json => {
+            serde_json::json!(file_name(path, args.filename.as_deref())).to_string()
+        }
+        ([], Some(path)) => file_name(path, args.filename.as_deref()),
         (words, _) => words.join(" "),
     };
     publish_text(globals, args, &text, expand_templates).await
-}
-
-fn file_name(args: &PubArgs, path: &Path) -> String {
-    match &args.filename {
-        Some(name) => name.clone(),
-        None if path == Path::new("-") => "stdin".to_owned(),
-        None => path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned(),
-    }
-}
-
-/// Uploads an attachment to the hub.
-async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
-    let limit = MAX_ATTACHMENT_BYTES as u64 + 1;
-    let mut content = Vec::new();
-    let result = if path == Path::new("-") {
-        std::io::stdin().take(limit).read_to_end(&mut content)
-    } else {
-        File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content))
-    };
-    result.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
-    if content.len() > MAX_ATTACHMENT_BYTES {
-        return Err(Failure::usage(format!(
-            "{} is too large: attachments are limited to {} MiB",
-            path.display(),
-            MAX_ATTACHMENT_BYTES >> 20
-        )));
-    }
-
-    let client = RetryingConnection::open(globals).await?.client;
-    let attachment = client
-        .upload(&args.channel, &file_name(args, path), &content)
-        .await?;
-    let _ = client.close().await;
-    Ok(attachment)
 }
 
 /// Reads all of standard input as one message, stripping the final line terminator. Fails with
@@ -286,7 +255,7 @@ async fn publish_text(
         return publish_or_schedule(globals, &args, text, data, expand_templates).await;
     };
 
-    let attachment = upload(globals, &args, path).await?;
+    let attachment = upload(globals, &args.channel, path, args.filename.as_deref()).await?;
     args.headers.push((
         "attachment".to_owned(),
         serde_json::json!(attachment).to_string(),

@@ -8,6 +8,7 @@
 
 use crate::commands::messaging::checkpoint::{self, Checkpoint, Continuity};
 use crate::commands::messaging::exec::{self, ShellCommand, describe_status};
+use crate::commands::target;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
 use clap::Args;
@@ -15,7 +16,7 @@ use futures::future::{Either, pending};
 use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::{
-    Client, ConsumerConfig, Delivery, Event, Events, Gap, Message, Since, Subscription,
+    Client, ConsumerConfig, Delivery, Direct, Event, Events, Gap, Message, Since, Subscription,
 };
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
@@ -55,6 +56,9 @@ everything else to standard error. With --json, notices of possible message loss
 also go to standard output; filter them out with jq 'select(.event == \"message\")'. After --timeout, the command \
 exits with 4 unless it has received --count messages.
 
+A message that is edited or deleted is printed again, marked as such. --raw, --json, --exec and --count ignore \
+these changes, and skip deleted messages in a replay.
+
 --since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
 saves the position of the last message that was printed or processed by --exec, and continues from there the next \
 time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated.
@@ -69,7 +73,7 @@ redelivered to a member of the group. HUBBUB_ATTEMPT counts attempts from 1. Aft
 to the channel $dead.GROUP. --since sets where a new group starts, and is ignored if the group exists. With \
 --no-ack, messages are never redelivered.")]
 pub(crate) struct SubArgs {
-    /// Channels or patterns
+    /// Channels or patterns, or @NAME for your direct messages with a person
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
     /// Print only the payloads, unescaped
@@ -100,7 +104,7 @@ pub(crate) struct SubArgs {
 }
 
 /// Runs `hubbub sub`.
-pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Failure> {
     let acknowledges = args.exec.is_some() && !args.no_ack;
     if args.group.is_some() && args.since.is_some() && !acknowledges {
         return Err(Failure::usage(
@@ -127,6 +131,10 @@ pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
         })
         .await?;
     let events = client.events();
+    let targets = quoted_list(&args.channels);
+    for channel in &mut args.channels {
+        *channel = target::resolve(&client, channel).await?;
+    }
 
     let since = match &mut checkpoint {
         Some(checkpoint) => Some(start_position(checkpoint, &client, &args).await?),
@@ -146,14 +154,14 @@ pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
         (None, None) => client.subscribe(&args.channels).await?,
     };
     print_notice(&format!(
-        "subscribed to {} on {}",
-        quoted_list(&args.channels),
+        "subscribed to {targets} on {}",
         client.server_info().server
     ));
 
     let subscriber = Subscriber {
         subscription: subscription.fuse(),
         events: events.fuse(),
+        channels: args.channels.clone(),
         deadline,
         format: globals.output_format(args.raw),
         timeout: globals.timeout.unwrap_or_default(),
@@ -201,6 +209,8 @@ async fn start_position(
 struct Subscriber {
     subscription: Fuse<Subscription>,
     events: Fuse<Events>,
+    /// The subscription's channels and patterns.
+    channels: Vec<String>,
     deadline: Option<Instant>,
     /// The value of `--timeout`, for the error message.
     timeout: Duration,
@@ -216,6 +226,8 @@ struct Subscriber {
 #[allow(clippy::large_enum_variant)]
 enum Item {
     Message(Message),
+    /// The new form of an earlier message, which is shown only to people.
+    Amended(Message),
     /// A status notice. Holds its text, and its JSON form if it also belongs in `--json` output.
     Notice(String, Option<Vec<u8>>),
 }
@@ -258,7 +270,7 @@ impl Subscriber {
             };
             let item = futures::select_biased! {
                 delivery = self.subscription.next() => self.handle_delivery(delivery)?,
-                event = self.events.select_next_some() => event_notice(&event),
+                event = self.events.select_next_some() => self.handle_event(event),
                 _ = FutureExt::fuse(save) => {
                     self.save_checkpoint();
                     None
@@ -305,6 +317,18 @@ impl Subscriber {
             // These are reported through the event stream, which includes the reason.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
             None => Err(Failure::stream_ended(self.subscription.get_ref().error())),
+        }
+    }
+
+    fn handle_event(&self, event: Event) -> Option<Item> {
+        match event {
+            Event::Amended(message) => Some(Item::Amended(message)),
+            // The subscription delivers this message too.
+            Event::Direct(Direct {
+                channel: Some(channel),
+                ..
+            }) if self.channels.contains(&channel) => None,
+            event => event_notice(&event),
         }
     }
 
@@ -364,8 +388,15 @@ async fn print_to(
     count: Option<NonZeroU64>,
 ) -> Result<(), Failure> {
     let mut remaining = count.map_or(u64::MAX, NonZeroU64::get);
-    let mut line = Vec::new();
     let mut is_save_due = false;
+    let format = subscriber.format;
+    let is_for_people = format == OutputFormat::Human;
+    let mut line = Vec::new();
+    let mut print_message = |out: &mut Output, message: &Message| {
+        line.clear();
+        render::push_message(message, format, out.style, &mut line);
+        out.bytes(&line)
+    };
 
     while remaining > 0 {
         // Under sustained load, an item is always ready and the flush below never runs. Flush
@@ -389,11 +420,14 @@ async fn print_to(
                     checkpoint.begin(&message);
                     is_save_due = checkpoint.is_save_overdue();
                 }
-                line.clear();
-                render::push_message(&message, subscriber.format, out.style, &mut line);
-                out.bytes(&line)?;
-                remaining -= 1;
+                let is_tombstone = message.deleted_by().is_some();
+                if !is_tombstone || is_for_people {
+                    print_message(out, &message)?;
+                }
+                remaining -= u64::from(!is_tombstone);
             }
+            Item::Amended(message) if is_for_people => print_message(out, &message)?,
+            Item::Amended(_) => {}
             Item::Notice(_, Some(mut json_line)) if subscriber.format == OutputFormat::Json => {
                 json_line.push(b'\n');
                 out.bytes(&json_line)?;
@@ -449,7 +483,7 @@ async fn execute(
         };
         match item {
             Ok(Item::Message(message)) => {
-                remaining -= 1;
+                remaining -= u64::from(message.deleted_by().is_none());
                 let ticket = subscriber
                     .checkpoint
                     .as_mut()
@@ -459,6 +493,7 @@ async fn execute(
                         .map(move |()| ticket),
                 );
             }
+            Ok(Item::Amended(_)) => {}
             Ok(Item::Notice(text, _)) => print_notice(&text),
             Err(failure) => {
                 // Let the running commands finish before failing.
@@ -473,15 +508,16 @@ async fn execute(
 
 /// Runs the command for a message. If the message is a job, then sends an ack or a nack.
 async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
+    let channel = render::channel_label(&message.channel).into_owned();
     if message.delivery.is_none() {
-        let label = format!("message {} on {}", message.seq, message.channel);
+        let label = format!("message {} on {channel}", message.seq);
         run_command(command, message, format, &label).await;
         return;
     }
 
     let label = format!(
-        "job {} on {}, attempt {}",
-        message.seq, message.channel, message.attempt
+        "job {} on {channel}, attempt {}",
+        message.seq, message.attempt
     );
     let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
     let succeeded = loop {
@@ -510,8 +546,13 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
     }
 }
 
-/// Runs the command for a message and returns `true` if it succeeded.
+/// Runs the command for a message and returns `true` if it succeeded. A tombstone succeeds without
+/// running the command.
 async fn run_command(command: &str, message: Message, format: OutputFormat, label: &str) -> bool {
+    if message.deleted_by().is_some() {
+        return true;
+    }
+
     let data = match format {
         OutputFormat::Json => json::compact(message.data.get()).into_owned(),
         _ => raw_payload(&message.data),

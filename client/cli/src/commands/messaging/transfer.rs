@@ -1,5 +1,6 @@
 //! `hubbub history --export` and `hubbub import`, which transfer channel history as JSON Lines.
 
+use crate::commands::target;
 use crate::progress::Progress;
 use chrono::{DateTime, Utc};
 use clap::Args;
@@ -35,13 +36,14 @@ async fn connect(globals: &Globals) -> Result<Client, Failure> {
         .await
 }
 
-/// Writes the stored history of a channel to standard output, oldest message first.
+/// Writes the stored history of a channel or `@NAME` to standard output, oldest message first.
 pub(crate) async fn export(
     globals: &Globals,
     channel: &str,
     since: Option<String>,
 ) -> Result<(), Failure> {
     let client = connect(globals).await?;
+    let channel = target::resolve(&client, channel).await?;
     let mut out = Output::lock();
     // Progress output would interleave with the messages on a terminal.
     let mut progress = Progress::new(!std::io::stdout().is_terminal());

@@ -1,12 +1,19 @@
 //! Submits input lines, runs local commands and displays the results.
 
-use super::{App, Effect, MAX_HISTORY_LINES, Mode, PasswordPrompt, SearchState, SendConfirmation};
+use super::{
+    App, Confirmation, Confirmed, Effect, MAX_HISTORY_LINES, Mode, PasswordPrompt, Query,
+    SearchState,
+};
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{EntryKind, text_payload};
+use crate::full::model::entry::EntryKind;
 use crate::full::text::sanitize::sanitize_line;
 use crate::history::contains_secret;
 use crate::local_commands::{LocalCommand, LocalOp};
 use crate::parser::{Target, needs_password_prompt};
+use crate::session::SentDirect;
+use crate::upload::split_path;
+use hubbub_client::MessageId;
+use hubbub_client::conversation::NotifyLevel;
 use hubbub_shared::encoding::text::split_command;
 use hubbub_shared::protocol::command::Op;
 
@@ -19,8 +26,9 @@ pub(crate) struct LineResult {
     pub failures: Vec<String>,
     /// Whether the line may have taken effect even though it failed, as after a timeout.
     pub in_doubt: bool,
-    /// The recipient and text of a sent direct message.
-    pub sent_direct: Option<(String, String)>,
+    pub sent_direct: Option<SentDirect>,
+    /// The id of a message that was published to a channel.
+    pub published: Option<MessageId>,
 }
 
 /// Splits a slash command into its name and arguments. Returns `None` for message text.
@@ -54,16 +62,58 @@ impl App {
         }
         let line_count = self.active().draft.lines().len();
         if line_count > self.config.paste_lines {
-            self.mode = Mode::Confirm(SendConfirmation { text, line_count });
+            let to = self.active().title();
+            self.mode = Mode::Confirm(Confirmation {
+                question: format!("Send {line_count} lines to {to} as one message?"),
+                preview: Confirmation::preview_of(&text),
+                keys: "Enter or y to send, Esc or n to keep editing",
+                action: Confirmed::Send(text),
+            });
             return;
         }
         self.send(text);
     }
 
-    pub(super) fn send_confirmed(&mut self) {
-        if let Mode::Confirm(confirm) = std::mem::replace(&mut self.mode, Mode::Typing) {
-            self.send(confirm.text);
+    /// Takes the action for which confirmation was requested.
+    pub(super) fn confirm(&mut self) {
+        if let Mode::Confirm(confirmation) = std::mem::replace(&mut self.mode, Mode::Typing) {
+            match confirmation.action {
+                Confirmed::Send(text) => self.send(text),
+                Confirmed::Execute(line) => self.execute(line),
+            }
         }
+    }
+
+    /// Asks whether to run `/upload args`, which was typed in the conversation `label`. `file` is
+    /// the file's summary and first lines, or the reason why it cannot be sent.
+    pub(super) fn confirm_upload(
+        &mut self,
+        label: &str,
+        args: &str,
+        file: Result<(String, Vec<String>), String>,
+    ) {
+        let line = format!("/upload {args}");
+        match file {
+            Ok(_) if self.active().label() != label => self.flash("the file was not sent"),
+            Ok((summary, preview)) => {
+                self.mode = Mode::Confirm(Confirmation {
+                    question: format!("Send {summary} to {}?", self.active().title()),
+                    preview,
+                    keys: "Enter or y to send, Esc or n to cancel",
+                    action: Confirmed::Execute(line),
+                });
+            }
+            Err(error) => self.show_error(error),
+        }
+    }
+
+    /// Appends an error to the active conversation, and scrolls to it.
+    fn show_error(&mut self, text: String) {
+        let now = self.now;
+        self.active_mut().scroll_to_newest();
+        self.active_mut()
+            .scrollback
+            .push(now, EntryKind::Error(text.into()));
     }
 
     /// Submits `line`: runs it here if it is a local command, and otherwise emits an effect that
@@ -83,7 +133,9 @@ impl App {
 
         self.active_mut().draft.take();
         self.record_history(&line);
-        self.active_mut().scroll_to_newest();
+        if is_message(&line) {
+            self.active_mut().scroll_to_newest();
+        }
         // `/part` is the IRC name for unsubscribing. The conversation with anonymous senders has no
         // subscription, so it is simply closed.
         let is_part_without_args =
@@ -92,16 +144,29 @@ impl App {
             return self.remove_conversation(self.active_index);
         }
 
-        // Local commands need no connection.
-        let local = split_slash_command(&line)
-            .and_then(|(word, rest)| Some((LocalCommand::find(word)?, rest)));
-        if let Some((command, rest)) = local.filter(|(command, rest)| {
-            command.full_screen_only && !(command.requires_args() && rest.is_empty())
-        }) {
-            return self.run_local(command.op, rest);
+        if let Some((word, rest)) = split_slash_command(&line) {
+            if hub_op(&line) == Some(Op::Search) {
+                return self.search_hub(&line, rest);
+            }
+            // The session reports a missing argument, and runs the commands of all front ends.
+            let is_handled_here = |command: &&LocalCommand| {
+                let is_incomplete = command.requires_args() && rest.is_empty();
+                let is_hub_form = command.shortens_hub_command() && self.names_message(rest);
+                (command.full_screen_only || command.op == LocalOp::Upload)
+                    && !is_incomplete
+                    && !is_hub_form
+            };
+            if let Some(command) = LocalCommand::find(word).filter(is_handled_here) {
+                return self.run_local(command.op, rest);
+            }
         }
 
         let line = self.expand_arguments(line);
+        self.execute(line);
+    }
+
+    /// Has the session execute `line` in the active conversation.
+    pub(super) fn execute(&mut self, line: String) {
         let active = self.active();
         let (target, source) = (active.target(), active.kind.clone());
         if let Some(Target::User(_)) = target {
@@ -191,8 +256,16 @@ impl App {
                 self.conversations[index].members_polled_at = 0;
             }
         }
-        if let Some((to, text)) = &result.sent_direct {
-            self.push_sent_direct(to, text_payload(text));
+        if let Some(sent) = &result.sent_direct {
+            self.handle_sent_direct(sent);
+        }
+        if let Some(id) = result.published.filter(|_| is_message(line)) {
+            // The hub counts the user's own messages too. The user may have switched away before
+            // this one came back.
+            let conversation = &mut self.conversations[index];
+            conversation.advance_marker(id);
+            conversation.sync.stale |=
+                conversation.unread > 0 && conversation.synced_channel().is_some();
         }
 
         let output = result.output.trim_end_matches('\n');
@@ -202,6 +275,10 @@ impl App {
             .map_or(("", output), |(rows, summary)| (rows, summary));
         let summary = summary.strip_prefix("ok ").unwrap_or(summary);
         let summary = if summary == "ok" { "" } else { summary };
+        let has_output = !rows.is_empty() || !summary.is_empty() || !result.failures.is_empty();
+        if has_output && !line.is_empty() && source_index == Some(self.active_index) {
+            self.active_mut().scroll_to_newest();
+        }
         if !rows.is_empty() {
             let text = format!("{summary}\n{rows}");
             self.conversations[index]
@@ -251,8 +328,22 @@ impl App {
                     self.set_away(rest.to_owned());
                 }
             },
-            LocalOp::Clear => self.active_mut().clear(),
-            LocalOp::Search => {
+            LocalOp::Notify => self.run_notify(rest),
+            LocalOp::Edit => self.edit_message(rest),
+            LocalOp::Redact if rest.is_empty() => self.confirm_redact(None),
+            LocalOp::Redact => {
+                self.show_error("usage: /redact, or /redact #CHANNEL MESSAGE_ID".to_owned())
+            }
+            LocalOp::Upload => self.send_query(Query::PreviewFile {
+                path: split_path(rest).0.to_owned(),
+                args: rest.to_owned(),
+                label: self.active().label(),
+            }),
+            LocalOp::Clear => {
+                self.active_mut().clear();
+                self.active_mut().mark_read();
+            }
+            LocalOp::Find => {
                 self.start_search();
                 if let Mode::Search(search) = &mut self.mode {
                     search.text = rest.to_owned();
@@ -284,10 +375,7 @@ impl App {
                     "no conversation named {}; use /join CHANNEL or /query NAME",
                     sanitize_line(name)
                 );
-                let now = self.now;
-                self.active_mut()
-                    .scrollback
-                    .push(now, EntryKind::Error(text.into()));
+                self.show_error(text);
             }
         }
     }
@@ -303,15 +391,29 @@ impl App {
             // There is no such conversation, so this displays the error.
             return self.activate_by_name(name);
         };
-        let conversation = &mut self.conversations[index];
-        conversation.muted = !conversation.muted;
-        let verb = if conversation.muted {
-            "muted"
+        let (level, verb) = if self.conversations[index].is_muted() {
+            (NotifyLevel::default(), "unmuted")
         } else {
-            "unmuted"
+            (NotifyLevel::Muted, "muted")
         };
-        let text = format!("{verb} {}", conversation.name());
-        self.flash(text);
+        self.set_notify(index, level);
+        self.flash(format!("{verb} {}", self.conversations[index].label()));
+    }
+
+    /// Sets the notification level of the active conversation, unless `level` is empty, and shows
+    /// it.
+    fn run_notify(&mut self, level: &str) {
+        match NotifyLevel::parse(&level.to_ascii_lowercase()) {
+            Some(level) => self.set_notify(self.active_index, level),
+            None if level.is_empty() => {}
+            None => return self.flash("usage: /notify all, /notify mentions or /notify muted"),
+        }
+        let effect = match self.active().notify {
+            NotifyLevel::All => "notifies you of all messages",
+            NotifyLevel::Mentions => "notifies you of mentions",
+            NotifyLevel::Muted => "is muted",
+        };
+        self.flash(format!("{} {effect}", self.active().label()));
     }
 
     pub(super) fn start_search(&mut self) {

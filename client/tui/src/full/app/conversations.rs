@@ -1,10 +1,13 @@
 //! Manages the conversation list: lookup, creation, eviction and persistence.
 
-use super::{App, Mode, Query};
+use super::{App, Query};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::model::entry::{ChatMessage, EntryKind};
 use crate::full::model::saved_state::{SavedMessage, SavedState, recent_messages};
 use crate::parser::Target;
+use hubbub_client::conversation::NotifyLevel;
+use hubbub_client::direct::other_participant;
+use hubbub_client::people::PersonInfo;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 
@@ -24,7 +27,7 @@ fn split_user(name: &str) -> (&str, Option<&str>) {
 
 /// Returns `true` for the names that the hub generates for unnamed clients: `anon-` and six hex
 /// digits.
-fn is_anonymous(name: &str) -> bool {
+pub(super) fn is_anonymous(name: &str) -> bool {
     let digits = split_user(name).0.strip_prefix("anon-").unwrap_or_default();
     digits.len() == 6 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -44,12 +47,72 @@ impl App {
                 // may now belong to a different user.
                 if split_user(name).1.is_none() {
                     self.conversations[index].server = None;
-                    self.send_query(Query::UserServer(name.clone()));
                 }
                 self.conversations[index].pinned = true;
+                self.look_up_user(index);
                 self.activate(index);
             }
         }
+    }
+
+    /// Finds out where the messages of the direct conversation at `index` go: to the channel of an
+    /// account, or else to a client on some server.
+    pub(super) fn look_up_user(&mut self, index: usize) {
+        let c = &self.conversations[index];
+        let Some(name) = c.kind.user().filter(|_| c.direct_channel.is_none()) else {
+            return;
+        };
+        if self.identity.account.is_some() {
+            self.send_query(Query::Person(name.to_owned()));
+        } else if c.server.is_none() {
+            self.send_query(Query::UserServer(name.to_owned()));
+        }
+    }
+
+    /// Applies the result of looking up the account `name`.
+    pub(super) fn handle_person(&mut self, name: &str, person: Option<PersonInfo>) {
+        let Some(index) = self.find_direct(name) else {
+            return;
+        };
+        match person.and_then(|person| Some((person.channel?, person.name))) {
+            Some((channel, name)) => drop(self.open_stored_direct(&channel, Some(&name))),
+            None if self.conversations[index].server.is_none() => {
+                self.send_query(Query::UserServer(name.to_owned()));
+            }
+            None => {}
+        }
+    }
+
+    /// Finds or creates the conversation for the direct messages that the hub stores in `channel`.
+    /// `with` is the other account's name, if it is known. Returns `None` if the user is not a
+    /// participant, or [`MAX_DIRECT_CONVERSATIONS`] is reached.
+    pub(super) fn open_stored_direct(
+        &mut self,
+        channel: &str,
+        with: Option<&str>,
+    ) -> Option<usize> {
+        if let Some(index) = self.find_synced(channel) {
+            return Some(index);
+        }
+        let folded = other_participant(channel, self.identity.account.as_deref()?)?;
+        let listed = self.person(&folded).map(|person| person.name.as_str());
+        let name = with.or(listed).unwrap_or(&folded).to_owned();
+
+        // A conversation that has another channel belongs to a deleted account of the same name.
+        let unstored = self.find_direct(&name);
+        let index =
+            match unstored.filter(|index| self.conversations[*index].direct_channel.is_none()) {
+                Some(index) => index,
+                None if self.reserve_direct_slot() => {
+                    self.add_conversation(ConversationKind::Direct(name))
+                }
+                None => return None,
+            };
+        let conversation = &mut self.conversations[index];
+        conversation.direct_channel = Some(channel.to_owned());
+        conversation.paging.loaded = false;
+        (conversation.sync.stale, conversation.sync.settled) = (true, false);
+        Some(index)
     }
 
     /// Returns the index of the conversation for channel `name`. If the channel has no conversation
@@ -136,6 +199,12 @@ impl App {
         // it.
         if is_anonymous(name) && self.find_direct(name).is_none() {
             return Some(self.open_anonymous());
+        }
+
+        // An account is the same user on every server.
+        let is_account = |index: &usize| self.conversations[*index].direct_channel.is_some();
+        if let Some(index) = self.find_direct(name).filter(is_account) {
+            return Some(index);
         }
 
         let Some(server) = server else {
@@ -243,8 +312,9 @@ impl App {
         } else {
             self.conversations.len()
         };
-        self.conversations
-            .insert(index, Conversation::new(kind, self.config.scrollback));
+        let mut conversation = Conversation::new(kind, self.config.scrollback);
+        conversation.sync.stale = conversation.synced_channel().is_some();
+        self.conversations.insert(index, conversation);
         if index <= self.active_index {
             self.active_index += 1;
         }
@@ -263,9 +333,9 @@ impl App {
             self.active_index -= 1;
         }
         if was_active {
-            self.mode = Mode::Typing;
-            self.active_mut().mark_read();
+            self.start_opening();
         }
+        self.refresh_switcher();
     }
 
     /// Adds and removes channel conversations to match the subscribed `patterns`. Returns the index
@@ -287,9 +357,7 @@ impl App {
             }
             let index = self.add_conversation(kind);
             added = Some(index);
-            if let Some(channel) = self.conversations[index].channel() {
-                self.load_channel(&channel);
-            }
+            self.conversations[index].sync.listed = self.sync.joining.contains(pattern);
         }
         added
     }
@@ -297,27 +365,40 @@ impl App {
     /// Closes the direct conversation with `user`.
     pub(crate) fn close_direct(&mut self, user: &str) {
         if let Some(index) = self.find_direct(user) {
+            if let Some(channel) = self.conversations[index].direct_channel.clone() {
+                self.unlist(&channel);
+            }
             self.remove_conversation(index);
         }
     }
 
-    /// Restores the direct conversations and mute settings of the previous session.
+    /// Restores the direct conversations, notification levels and read markers of the previous
+    /// session.
     pub(crate) fn restore(&mut self, saved: &SavedState) {
         for name in &saved.users {
             let index = self.open_direct(name);
             self.conversations[index].pinned = true;
-            if split_user(name).1.is_none() {
-                self.send_query(Query::UserServer(name.clone()));
-            }
+            self.look_up_user(index);
         }
         for conversation in &mut self.conversations {
             let label = conversation.label();
-            conversation.muted = saved.muted.contains(&label);
+            if saved.muted.contains(&label) {
+                conversation.notify = NotifyLevel::Muted;
+            } else if saved.notify_all.contains(&label) {
+                conversation.notify = NotifyLevel::All;
+            }
+            let channel = conversation.synced_channel();
+            if let Some(&marker) = channel.and_then(|channel| saved.markers.get(channel)) {
+                conversation.read.marker = Some(marker);
+                conversation.sync.saved_marker = Some(marker);
+            }
         }
+        self.sync.list_stale = true;
     }
 
     /// Returns the state to save for the next session. A direct conversation is included only if it
-    /// is pinned, meaning that the user opened it or wrote to it.
+    /// is pinned, meaning that the user opened it or wrote to it, and the hub does not store
+    /// it.
     pub(crate) fn saved_state(&self) -> SavedState {
         let all = || self.conversations.iter();
         let channel = |c: &Conversation| match &c.kind {
@@ -325,6 +406,7 @@ impl App {
             _ => None,
         };
         let saved_user = |c: &Conversation| match c.target() {
+            _ if c.direct_channel.is_some() => None,
             // Generated names do not outlive their connection.
             Some(Target::User(name)) if c.pinned && !is_anonymous(&name) => Some(name),
             _ => None,
@@ -340,10 +422,24 @@ impl App {
             _ => None,
         });
 
+        let account = self.synced_account();
+        let marker = |c: &Conversation| {
+            let channel = c.synced_channel().filter(|_| account.is_none())?;
+            Some((channel.to_owned(), c.sync.saved_marker?))
+        };
+        let labels_with = |level| {
+            all()
+                .filter(move |c| c.notify == level)
+                .map(Conversation::label)
+        };
+
         SavedState {
             channels: all().filter_map(channel).collect(),
             users: all().filter_map(saved_user).collect(),
-            muted: all().filter(|c| c.muted).map(Conversation::label).collect(),
+            muted: labels_with(NotifyLevel::Muted).collect(),
+            notify_all: labels_with(NotifyLevel::All).collect(),
+            markers: all().filter_map(marker).collect(),
+            account: account.map(str::to_owned),
             active: Some(self.active().label()),
             anonymous: recent_messages(messages),
         }

@@ -3,16 +3,19 @@
 use super::{App, Identity, Query};
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
+use crate::full::model::entry::{ChatMessage, EntryKind, id_before, parse_timestamp, text_payload};
 use crate::full::text::mention;
 use crate::inbox::{Incoming, ServiceRequest};
+use crate::session::SentDirect;
+use hubbub_client::conversation::NotifyLevel;
+use hubbub_client::direct::is_direct_channel;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_console::render;
 use hubbub_console::style::Style;
-use hubbub_shared::encoding::json as wire;
+use hubbub_shared::encoding::{Payload, json as wire};
+use hubbub_shared::message::mentions;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::protocol::event::Direct;
-use serde_json::value::RawValue;
 
 /// How long after the last input the user is presumed to be watching the screen, unless the
 /// terminal reports that it lost focus.
@@ -33,6 +36,7 @@ impl App {
             Incoming::Message(message) => self.handle_message(message),
             Incoming::Gap(gap) => self.handle_gap(&gap),
             Incoming::Event(event) => self.handle_event(event),
+            Incoming::Change(change) => self.handle_change(change),
             Incoming::Request(request) => self.handle_request(&request),
             Incoming::Unsubscribed(pattern) => {
                 let text = format!(
@@ -50,70 +54,124 @@ impl App {
     }
 
     fn handle_message(&mut self, message: Message) {
-        let Some(index) = self.find_channel(&message.channel) else {
+        let index = if is_direct_channel(&message.channel) {
+            self.open_stored_direct(&message.channel, None)
+        } else {
+            self.find_channel(&message.channel)
+        };
+        let Some(index) = index else {
             return;
         };
         self.last_channel_index = index;
 
-        let timestamp = parse_timestamp(&message.at);
-        let is_wildcard = self.conversations[index].name() != message.channel;
-        let channel = is_wildcard.then(|| message.channel.as_str().into());
-        let message = ChatMessage {
-            channel,
-            ..self.prepare_message(message)
-        };
-        let own = message.own;
-        let urgency = match message.priority {
-            _ if message.mention => Urgency::Mention,
-            _ if message.notifies == Some(false) => Urgency::Low,
-            ..DEFAULT_PRIORITY => Urgency::Low,
-            _ => Urgency::Normal,
-        };
-
-        let is_visible = self.is_visible(index);
-        self.conversations[index].push_message(timestamp, message, is_visible);
-        if !own {
+        // The hub counts a message in every conversation that matches it, and so must the client.
+        for other in 0..self.conversations.len() {
+            let kind = &self.conversations[other].kind;
+            if other != index
+                && matches!(kind, ConversationKind::Channel(pattern) if pattern.has_wildcards() && pattern.matches(&message.channel))
+            {
+                self.push_live(other, message.clone());
+            }
+        }
+        if let Some(urgency) = self.push_live(index, message) {
             self.notify(index, urgency);
         }
     }
 
-    /// Converts a channel message for display, recording whether the user sent it or is mentioned
-    /// in it.
-    pub(super) fn prepare_message(&self, message: Message) -> ChatMessage {
-        let own = self.is_own(&message);
+    /// Adds a live message to the conversation at `index`. Returns its urgency, unless it was sent
+    /// under the user's name.
+    fn push_live(&mut self, index: usize, message: Message) -> Option<Urgency> {
+        let timestamp = parse_timestamp(&message.at);
+        let message = self.prepare_message(index, message);
+        let urgency = match message.priority {
+            _ if message.own => None,
+            _ if message.important => Some(Urgency::Mention),
+            _ if message.notifies == Some(false) => Some(Urgency::Low),
+            ..DEFAULT_PRIORITY => Some(Urgency::Low),
+            _ => Some(Urgency::Normal),
+        };
+
+        let is_visible = self.is_visible(index);
+        if self.opening && index == self.active_index && self.focused {
+            self.seen_while_opening += 1;
+        }
+        let conversation = &mut self.conversations[index];
+        if self.identity.account.is_none() && conversation.read.marker.is_none() {
+            // The channel was just joined, so this is the first message that can be unread.
+            conversation.read.marker = message.id.map(id_before);
+        }
+        conversation.push_message(timestamp, message, is_visible);
+        urgency
+    }
+
+    /// Converts a message for display in the conversation at `index`, recording whether the user
+    /// sent it or is mentioned in it.
+    pub(super) fn prepare_message(&self, index: usize, message: Message) -> ChatMessage {
+        let conversation = &self.conversations[index];
+        let is_direct = conversation.kind.user().is_some();
+        let is_wildcard = !is_direct && conversation.name() != message.channel;
+        let channel = is_wildcard.then(|| message.channel.as_str().into());
+        let own = self.is_own_name(&message.from);
+
         let message = ChatMessage::from_message(message);
-        let is_mention = |message: &ChatMessage| {
-            message.priority > DEFAULT_PRIORITY
-                || self.is_mention(message.data.get())
-                || (!message.prefix.is_empty()
-                    && self.is_mention(text_payload(&message.prefix).get()))
+        let mention = if is_direct {
+            !own
+        } else {
+            self.is_mention(message.data.get())
+        };
+        let is_important = || {
+            let is_highlighted = |raw: &str| mention::mentions_any(raw, &self.config.highlight);
+            mention
+                || message.priority > DEFAULT_PRIORITY
+                || (!self.config.highlight.is_empty()
+                    && (is_highlighted(message.data.get())
+                        || is_highlighted(text_payload(&message.prefix).get())))
         };
         ChatMessage {
+            channel,
             own,
-            mention: !own && message.notifies.unwrap_or_else(|| is_mention(&message)),
+            mention,
+            important: !own && message.notifies.unwrap_or_else(is_important),
             ..message
         }
     }
 
-    /// Returns `true` if the payload contains the user's name or a word from the `highlight`
-    /// setting.
+    /// Returns `true` if the JSON payload `raw` mentions the user, by the rule that the hub applies
+    /// to counts and push notifications.
     fn is_mention(&self, raw: &str) -> bool {
-        mention::mentions_any(raw, std::slice::from_ref(&self.identity.name))
-            || (!self.config.highlight.is_empty()
-                && mention::mentions_any(raw, &self.config.highlight))
+        let name = self
+            .identity
+            .account
+            .as_ref()
+            .unwrap_or(&self.identity.name);
+        let names = mentions::candidates(Payload::Json(raw));
+        names
+            .iter()
+            .any(|mentioned| mentioned.eq_ignore_ascii_case(name))
+    }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        let mut own_names = self.identity.account.iter().chain([&self.identity.name]);
+        own_names.any(|own| own.eq_ignore_ascii_case(name))
     }
 
     fn handle_gap(&mut self, gap: &Gap) {
         // If the channel has no conversation, use the one for hub notices, which is at index 0.
-        let index = self.find_channel(&gap.channel).unwrap_or(0);
+        let index = self
+            .find_synced(&gap.channel)
+            .or_else(|| self.find_channel(&gap.channel))
+            .unwrap_or(0);
+        let conversation = &mut self.conversations[index];
+        conversation.sync.stale = conversation.synced_channel().is_some();
         let now = self.now;
         if index == 0 {
             return self.conversations[0].push_notice(now, render::gap(gap));
         }
-        self.conversations[index].push_gap(
-            now,
-            format!("{} missed", render::pluralize(gap.missed, "message")),
-        );
+        // Unless the newest messages are loaded, paging through the history reveals the gap.
+        if self.conversations[index].scrollback.newer.is_none() {
+            let text = format!("{} missed", render::pluralize(gap.missed, "message"));
+            self.conversations[index].push_gap(now, text);
+        }
     }
 
     fn handle_direct(&mut self, direct: Direct) {
@@ -132,7 +190,9 @@ impl App {
             return self.notify_hub_conversation();
         };
         let message = ChatMessage {
+            id: direct.id,
             mention: true,
+            important: true,
             ..ChatMessage::new(direct.from, direct.data)
         };
         let is_visible = self.is_visible(index);
@@ -150,25 +210,33 @@ impl App {
 
     /// Returns `true` if new messages in this conversation are immediately visible to the user.
     fn is_visible(&self, index: usize) -> bool {
-        index == self.active_index && self.focused && self.active().scroll.is_following()
+        let c = &self.conversations[index];
+        index == self.active_index && self.is_watching() && c.is_following() && c.unread == 0
     }
 
-    /// Displays a direct message that the user sent, because the hub does not echo it.
-    pub(super) fn push_sent_direct(&mut self, to: &str, data: Box<RawValue>) {
-        let index = self.open_direct(to);
-        let now = self.now;
-        let from = self.identity.name.clone();
-        self.conversations[index].pinned = true;
-        self.conversations[index].push_message(
-            now,
-            ChatMessage {
+    /// Displays a direct message that the user sent, unless the hub echoes it.
+    pub(super) fn handle_sent_direct(&mut self, sent: &SentDirect) {
+        let stored = sent.channel.as_deref().filter(|_| self.sync.has_feeds);
+        let stored = stored.and_then(|channel| self.open_stored_direct(channel, None));
+        let index = stored.unwrap_or_else(|| self.open_direct(&sent.to));
+        let conversation = &mut self.conversations[index];
+        conversation.pinned = true;
+
+        if stored.is_none() {
+            let message = ChatMessage {
                 own: true,
-                ..ChatMessage::new(from, data)
-            },
-            true,
-        );
+                ..ChatMessage::new(self.identity.name.as_str(), text_payload(&sent.text))
+            };
+            conversation.push_message(self.now, message, true);
+        }
+        if sent.channel.is_none() && conversation.direct_channel.is_some() {
+            let text = "delivered, but not saved: it will be missing from the history";
+            conversation
+                .scrollback
+                .push(self.now, EntryKind::Error(text.into()));
+        }
         if index != self.active_index {
-            self.flash(format!("sent to {to}"));
+            self.flash(format!("sent to {}", sent.to));
         }
     }
 
@@ -186,13 +254,15 @@ impl App {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Direct(direct) => return self.handle_direct(direct),
+            Event::Amended(message) => return self.handle_amended(&message),
+            Event::Lagged(_) => self.resync(),
             // Ignored here, because the same gap also arrives as `Incoming::Gap`.
             Event::Gap(_) => return,
             Event::Rejected(error) => {
                 let now = self.now;
                 return self.update_hub_and_active(|c| {
-                    c.scrollback
-                        .push(now, EntryKind::Error(error.to_string().into()));
+                    let text = render::label_direct_channels(&error.to_string());
+                    c.scrollback.push(now, EntryKind::Error(text.into()));
                 });
             }
             Event::Disconnected { .. } => {
@@ -206,7 +276,7 @@ impl App {
                 if notice.code == "access" {
                     // Losing access may close the conversation that displays the notice, so show
                     // the notice in the status line too.
-                    self.flash(notice.message.clone());
+                    self.flash(render::label_direct_channels(&notice.message));
                 }
             }
             Event::Reconnected { .. } => self.handle_reconnect(),
@@ -233,12 +303,13 @@ impl App {
         let now = self.now;
         let seconds = (now - lost_at) as f64 / 1000.0;
 
-        // Direct messages cannot be replayed.
+        // Direct messages cannot be replayed, unless the hub stores them.
         let is_direct = |c: &&mut super::Conversation| {
-            matches!(
-                c.kind,
-                ConversationKind::Direct(_) | ConversationKind::Anonymous
-            )
+            c.direct_channel.is_none()
+                && matches!(
+                    c.kind,
+                    ConversationKind::Direct(_) | ConversationKind::Anonymous
+                )
         };
         for conversation in self.conversations.iter_mut().filter(is_direct) {
             conversation.push_gap(
@@ -247,6 +318,8 @@ impl App {
             );
         }
 
+        self.resync();
+        self.refresh_results();
         self.invalidate_topics();
         self.poll_times = super::queries::PollTimes::default();
         if let Some(away) = &self.away {
@@ -255,34 +328,27 @@ impl App {
         }
     }
 
-    /// Updates the client's identity. Retains the previous origin (the ID of the connected server)
-    /// for [`Self::is_own`].
+    /// Updates the client's identity.
     pub(crate) fn set_identity(&mut self, identity: Identity) {
-        if identity.origin != self.identity.origin {
-            self.previous_origin = std::mem::take(&mut self.identity.origin);
+        let previous = std::mem::replace(&mut self.identity, identity);
+        if previous.account != self.identity.account {
+            self.switch_account();
         }
-        self.identity = identity;
-    }
-
-    /// Returns `true` if this client sent `message`, judging by the sender's name and server. The
-    /// previously connected server also counts, because messages published there can still arrive
-    /// after a failover.
-    pub(super) fn is_own(&self, message: &Message) -> bool {
-        message.from == self.identity.name
-            && (message.origin == self.identity.origin || message.origin == self.previous_origin)
     }
 
     /// Rings the bell for a message in conversation `index`, unless the conversation is muted, the
     /// user is watching it or the bell policy excludes `urgency`.
     fn notify(&mut self, index: usize, urgency: Urgency) {
-        if self.conversations[index].muted {
+        let level = self.conversations[index].notify;
+        if level == NotifyLevel::Muted {
             return;
         }
-        let is_active = index == self.active_index && self.active().scroll.is_following();
+        let is_active = index == self.active_index && self.active().is_following();
         let is_watching =
             is_active && self.focused && self.now - self.last_input_at < ATTENTION_WINDOW_MS;
         let should_ring = match self.config.bell {
             BellPolicy::All => urgency != Urgency::Low,
+            BellPolicy::Mentions if level == NotifyLevel::All => urgency != Urgency::Low,
             BellPolicy::Mentions => urgency == Urgency::Mention,
             BellPolicy::Never => false,
         };
@@ -296,9 +362,15 @@ impl App {
         self.focused = focused;
         if focused {
             self.last_input_at = self.now;
-            if self.active().scroll.is_following() {
-                self.active_mut().mark_read();
-            }
+            self.resume_reading();
+        }
+    }
+
+    /// Goes back to the first message that arrived while the user was not watching.
+    pub(super) fn resume_reading(&mut self) {
+        if self.active().unread > 0 && self.active().is_following() {
+            self.opening = true;
+            self.open_active();
         }
     }
 }

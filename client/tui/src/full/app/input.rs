@@ -3,10 +3,11 @@
 use super::{App, DOUBLE_INTERRUPT_WINDOW_MS, Effect, Mode, Selection};
 use crate::full::input::draft::MAX_DRAFT_BYTES;
 use crate::full::input::keys::{KeyAction, KeyContext};
-use crate::full::input::picker::Picker;
+use crate::full::model::paging::Page;
 use crate::full::model::scroll_position::ScrollPosition;
 use crate::full::text::sanitize::sanitize;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
+use hubbub_client::MessageId;
 use ratatui::layout::Position;
 use ratatui_textarea::CursorMove;
 
@@ -33,6 +34,7 @@ impl App {
             Some(action) => self.perform(action, key),
             None => self.handle_unbound_key(key),
         }
+        self.check_editing();
     }
 
     fn key_context(&self) -> KeyContext {
@@ -40,7 +42,9 @@ impl App {
             Mode::Typing | Mode::Help(_) | Mode::Confirm(_) | Mode::Password(_) => {
                 KeyContext::Typing
             }
-            Mode::Completion(_) | Mode::HistorySearch(_) | Mode::Switcher(_) => KeyContext::List,
+            Mode::Completion(_) | Mode::HistorySearch(_) | Mode::Switcher(_) | Mode::Results(_) => {
+                KeyContext::List
+            }
             Mode::Search(_) => KeyContext::Search,
             Mode::Copy(_) => KeyContext::Copy,
         }
@@ -61,9 +65,8 @@ impl App {
             self.accept_completion();
         }
         match &mut self.mode {
-            Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
-                picker.insert(c.encode_utf8(&mut [0; 4]))
-            }
+            Mode::Switcher(switcher) => switcher.edit(|query| query.push(c)),
+            Mode::HistorySearch(picker) => picker.insert(c.encode_utf8(&mut [0; 4])),
             Mode::Search(_) => self.edit_search(|text| text.push(c)),
             Mode::Typing => self.insert(c.encode_utf8(&mut [0; 4])),
             _ => {}
@@ -88,6 +91,7 @@ impl App {
         }
         if self.away.is_some() {
             self.clear_away();
+            self.resume_reading();
         }
     }
 
@@ -98,7 +102,8 @@ impl App {
         }
         let first_line = text.lines().next().unwrap_or_default().to_owned();
         match &mut self.mode {
-            Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(&first_line),
+            Mode::Switcher(switcher) => switcher.edit(|query| query.push_str(&first_line)),
+            Mode::HistorySearch(picker) => picker.insert(&first_line),
             Mode::Search(_) => self.edit_search(|search| search.push_str(&first_line)),
             Mode::Password(prompt) => prompt.password.push_str(&first_line),
             Mode::Typing => self.insert(text),
@@ -139,8 +144,8 @@ impl App {
             }
             (Mode::Help(scroll_offset), Some(KeyAction::PageDown), _) => *scroll_offset += 10,
             (Mode::Help(_), ..) => self.mode = Mode::Typing,
-            (Mode::Confirm(_), Some(KeyAction::Send), _) => self.send_confirmed(),
-            (Mode::Confirm(_), _, KeyCode::Char('y' | 'Y')) => self.send_confirmed(),
+            (Mode::Confirm(_), Some(KeyAction::Send), _) => self.confirm(),
+            (Mode::Confirm(_), _, KeyCode::Char('y' | 'Y')) => self.confirm(),
             (Mode::Confirm(_), _, KeyCode::Char('n' | 'N')) => self.mode = Mode::Typing,
             _ => {}
         }
@@ -154,6 +159,12 @@ impl App {
             KeyAction::PreviousConversation => self.cycle_conversation(false),
             KeyAction::NextConversation => self.cycle_conversation(true),
             KeyAction::NextUnread => self.activate_next_unread(),
+            KeyAction::PageUp if matches!(self.mode, Mode::Results(_)) => {
+                self.step_results(-self.page_rows())
+            }
+            KeyAction::PageDown if matches!(self.mode, Mode::Results(_)) => {
+                self.step_results(self.page_rows())
+            }
             KeyAction::PageUp => self.scroll(self.page_rows()),
             KeyAction::PageDown => self.scroll(-self.page_rows()),
             KeyAction::ScrollUp => self.scroll(1),
@@ -215,7 +226,10 @@ impl App {
             KeyAction::Undo => {
                 self.active_mut().draft.editor_mut().undo();
             }
-            KeyAction::Cancel => self.flash = None,
+            KeyAction::Cancel => {
+                self.flash = None;
+                self.active_mut().highlighted = self.editing;
+            }
 
             KeyAction::ListUp => self.move_list_selection(false),
             KeyAction::ListDown => self.move_list_selection(true),
@@ -239,6 +253,16 @@ impl App {
             KeyAction::CopyMark => self.toggle_selection_mark(),
             KeyAction::CopySelection => self.copy_selection(),
             KeyAction::CopyExpand => self.toggle_expanded_at_cursor(),
+            KeyAction::CopyEdit => {
+                if let Some(id) = self.selected_message() {
+                    self.start_editing(id);
+                }
+            }
+            KeyAction::CopyRedact => {
+                if let Some(id) = self.selected_message() {
+                    self.confirm_redact(Some(id));
+                }
+            }
             KeyAction::CopyClose => self.exit_copy_mode(),
         }
     }
@@ -276,7 +300,7 @@ impl App {
         let count = self.conversations.len();
         let other_indices = (1..count).map(|n| (self.active_index + n) % count);
         let is_unread = |index: &usize| {
-            !self.conversations[*index].muted && self.conversations[*index].unread > 0
+            !self.conversations[*index].is_muted() && self.conversations[*index].unread > 0
         };
         let has_mention =
             |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
@@ -308,12 +332,18 @@ impl App {
             .scroll
             .scrolled(rows_up, &active.scrollback, &options, height);
         match position {
-            ScrollPosition::Newest => self.active_mut().scroll_to_newest(),
+            ScrollPosition::Newest if active.scrollback.newer.is_none() && rows_up < 0 => {
+                self.active_mut().scroll_to_newest();
+            }
             position => self.active_mut().scroll = position,
         }
+        self.prefetch(rows_up > 0);
     }
 
     fn scroll_to_oldest(&mut self) {
+        if self.active().scrollback.older.is_some() && self.connection.lost_at.is_none() {
+            self.request_page(self.active_index, Page::Around(MessageId::default()));
+        }
         let (width, height) = (
             self.last_frame.messages.width,
             usize::from(self.last_frame.messages.height),
@@ -329,7 +359,7 @@ impl App {
     /// Moves the cursor to the end of the line. If the key is End and there are unseen messages,
     /// scrolls to the newest message instead.
     fn handle_line_end_key(&mut self, key: &KeyEvent) {
-        let has_unseen = !self.active().scroll.is_following() || self.active().skipped > 0;
+        let has_unseen = !self.active().is_following() || self.active().skipped > 0;
         if key.code == KeyCode::End && has_unseen {
             self.active_mut().scroll_to_newest();
         } else {
@@ -360,13 +390,10 @@ impl App {
     fn move_list_selection(&mut self, down: bool) {
         match &mut self.mode {
             Mode::Completion(_) => self.cycle_completion(down),
-            Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
-                if down {
-                    picker.down();
-                } else {
-                    picker.up();
-                }
-            }
+            Mode::Switcher(switcher) => switcher.step(down),
+            Mode::Results(_) => self.step_results(if down { 1 } else { -1 }),
+            Mode::HistorySearch(picker) if down => picker.down(),
+            Mode::HistorySearch(picker) => picker.up(),
             _ => {}
         }
     }
@@ -376,7 +403,9 @@ impl App {
             // As in a shell, Tab cycles through the candidates and Enter accepts one.
             Mode::Completion(_) if key.code == KeyCode::Tab => self.cycle_completion(true),
             Mode::Completion(_) => self.accept_completion(),
-            _ => self.accept_picker(),
+            Mode::Switcher(_) => self.accept_switcher(),
+            Mode::Results(_) => self.open_result(),
+            _ => self.accept_history_search(),
         }
     }
 
@@ -392,7 +421,12 @@ impl App {
                     editor.delete_char();
                 }
             }
-            Mode::Switcher(picker) | Mode::HistorySearch(picker) => erase(picker, all),
+            Mode::Switcher(switcher) if all => switcher.edit(String::clear),
+            Mode::Switcher(switcher) => switcher.edit(|query| {
+                query.pop();
+            }),
+            Mode::HistorySearch(picker) if all => picker.clear(),
+            Mode::HistorySearch(picker) => picker.backspace(),
             _ => {}
         }
     }
@@ -454,6 +488,7 @@ impl App {
         } else {
             index.saturating_sub(1)
         });
+        self.prefetch(!down);
     }
 
     fn move_copy_cursor_to(&mut self, index: usize) {
@@ -561,13 +596,5 @@ impl App {
             }
             _ => {}
         }
-    }
-}
-
-fn erase(picker: &mut Picker, all: bool) {
-    if all {
-        picker.clear();
-    } else {
-        picker.backspace();
     }
 }

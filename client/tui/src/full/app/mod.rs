@@ -3,12 +3,17 @@
 //! Its inputs are terminal events, hub events, query results and the current time. Its outputs are
 //! [`Effect`]s for the event loop to perform. All times are Unix milliseconds.
 
+mod amend;
 mod commands;
 mod conversations;
 mod incoming;
 mod input;
 mod queries;
+mod reading;
+mod results;
 mod search;
+mod switcher;
+mod sync;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -17,13 +22,19 @@ use super::config::theme::Theme;
 use super::input::completion::CompletionMenu;
 use super::input::keys::{KeyAction, Keymap};
 use super::input::picker::Picker;
+use super::input::switcher::Switcher;
 use super::model::conversation::{Conversation, ConversationKind};
 use super::model::scroll_position::ScrollPosition;
 use super::view::layout::{LayoutOptions, local_clock};
 use crate::parser::Target;
 pub(super) use commands::LineResult;
+use hubbub_client::MessageId;
+use hubbub_shared::names::Pattern;
 pub(super) use queries::{NameCache, Query, QueryResult};
 use ratatui::layout::Rect;
+pub(super) use reading::PageRequest;
+pub(super) use results::SearchResults;
+pub(super) use sync::{CountRequest, CountScope};
 
 /// Maximum number of lines in the input history.
 const MAX_HISTORY_LINES: usize = 1_000;
@@ -47,12 +58,20 @@ pub(super) enum Effect {
     Query(Query),
     /// Discards all queued queries, because the connection was lost.
     CancelQueries,
+    /// Subscribes to channels that are among the account's conversations.
+    Subscribe(Vec<Pattern>),
+    /// Unsubscribes from a channel that is no longer among the account's conversations.
+    Unsubscribe(Pattern),
+    /// Subscribes to the account's direct conversations and to the changes of its list.
+    SubscribeFeeds(Vec<Pattern>),
     /// Rings the terminal bell.
     Bell,
     /// Copies text to the clipboard.
     Copy(String),
     /// Appends a line to the history file.
     SaveHistory(String),
+    /// Removes the lines that sent this text from the history file.
+    ForgetHistory(String),
     /// Enables or disables mouse capture.
     CaptureMouse(bool),
     /// Forces a full redraw.
@@ -70,9 +89,6 @@ pub(super) struct Identity {
     pub account: Option<String>,
     /// The name of the connected server.
     pub server: String,
-    /// The ID that the connected server attaches to every message published through it. It changes
-    /// when the server restarts.
-    pub origin: String,
 }
 
 /// Connection health, as displayed in the status line.
@@ -98,15 +114,17 @@ pub(super) enum Mode {
     /// Searching the input history.
     HistorySearch(Picker),
     /// The conversation switcher is open.
-    Switcher(Picker),
+    Switcher(Switcher),
+    /// The results of a search on the hub are shown.
+    Results(SearchResults),
     /// Searching the scrollback.
     Search(SearchState),
     /// Selecting messages to copy.
     Copy(Selection),
     /// The key help is open, scrolled down by this many rows.
     Help(usize),
-    /// Awaiting confirmation before sending a multi-line message.
-    Confirm(SendConfirmation),
+    /// Awaiting confirmation before sending a long message or a file, or deleting a message.
+    Confirm(Confirmation),
     /// Reading a password without echo.
     Password(PasswordPrompt),
 }
@@ -141,11 +159,38 @@ pub(super) struct Selection {
     pub mark: Option<u64>,
 }
 
-/// A multi-line message that is awaiting confirmation.
+/// A question that must be answered before an action is taken.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct SendConfirmation {
-    pub text: String,
-    pub line_count: usize,
+pub(super) struct Confirmation {
+    pub question: String,
+    /// The start of what will be sent or deleted.
+    pub preview: Vec<String>,
+    /// The instructions for answering.
+    pub keys: &'static str,
+    action: Confirmed,
+}
+
+/// The action that a [`Confirmation`] guards.
+#[derive(Debug, Clone, PartialEq)]
+enum Confirmed {
+    /// Submits the draft, which has this text.
+    Send(String),
+    /// Executes a command.
+    Execute(String),
+}
+
+impl Confirmation {
+    /// Returns the first lines of `text`, and the number of the others.
+    fn preview_of(text: &str) -> Vec<String> {
+        const MAX_LINES: usize = 3;
+        let mut lines = text.split('\n');
+        let mut preview: Vec<String> = lines.by_ref().take(MAX_LINES).map(str::to_owned).collect();
+        match lines.count() {
+            0 => {}
+            more => preview.push(format!("… {more} more")),
+        }
+        preview
+    }
 }
 
 /// The geometry of the last frame, used for scrolling and mouse hit-testing.
@@ -165,8 +210,6 @@ pub(super) struct App {
     pub theme: Theme,
     pub keymap: Keymap,
     pub identity: Identity,
-    /// The [`Identity::origin`] of the previously connected server.
-    previous_origin: String,
     pub connection: ConnectionStatus,
     /// All conversations in list order. Index 0 is always the hub conversation, which displays the
     /// hub's notices.
@@ -204,6 +247,23 @@ pub(super) struct App {
     /// Whether mouse capture is currently disabled for copy mode.
     mouse_released: bool,
     poll_times: queries::PollTimes,
+    sync: sync::HubSync,
+    /// Whether the active conversation has yet to be scrolled to where reading starts.
+    opening: bool,
+    /// The number of live messages that the user has watched arriving while `opening` was set.
+    seen_while_opening: u64,
+    /// The search result to show when its conversation opens.
+    jump: Option<reading::Jump>,
+    /// The serial number of the last request for a page of history.
+    page_serial: u64,
+    /// The message whose text is in the draft.
+    editing: Option<MessageId>,
+    /// The text of the draft when a channel was joined from a popup.
+    draft_at_join: Option<String>,
+    /// The most recent `/search` line.
+    last_search: Option<String>,
+    /// The label of the conversation to activate at startup, if the hub has yet to list it.
+    initial_label: Option<String>,
     effects: Vec<Effect>,
 }
 
@@ -228,7 +288,6 @@ impl App {
             config,
             theme,
             identity,
-            previous_origin: String::new(),
             connection: ConnectionStatus {
                 lost_at: None,
                 latency_us: None,
@@ -254,6 +313,15 @@ impl App {
             focused: true,
             mouse_released: false,
             poll_times: queries::PollTimes::default(),
+            sync: sync::HubSync::default(),
+            opening: false,
+            seen_while_opening: 0,
+            jump: None,
+            page_serial: 0,
+            editing: None,
+            draft_at_join: None,
+            last_search: None,
+            initial_label: None,
             effects: Vec::new(),
         }
     }
@@ -268,7 +336,10 @@ impl App {
         target: Option<&Target>,
         created: Option<usize>,
     ) {
-        if self.active().kind != *source || !self.active().draft.is_empty() {
+        // The switcher and the search results join a channel without submitting the draft.
+        let draft = self.active().draft.text();
+        let is_typing = self.draft_at_join.take().unwrap_or_default() != draft;
+        if self.active().kind != *source || is_typing {
             if let Some(index) = created {
                 self.flash(format!("joined {}", self.conversations[index].name()));
             }
@@ -281,8 +352,11 @@ impl App {
         }
     }
 
-    /// Returns and clears the pending effects.
+    /// Issues the requests that the current state calls for, and returns all pending effects.
     pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        self.sync_with_hub();
+        self.open_active();
+
         // Disable mouse capture during copy mode. Checking the mode here covers every way of
         // entering or leaving copy mode.
         let copying = matches!(self.mode, Mode::Copy(_));
@@ -351,8 +425,26 @@ impl App {
         }
         self.active_mut().deactivate();
         self.active_index = index;
+        self.start_opening();
+    }
+
+    /// Prepares to read the conversation that has just become active.
+    fn start_opening(&mut self) {
         self.mode = Mode::Typing;
-        self.active_mut().mark_read();
+        self.editing = None;
+        self.initial_label = None;
+        self.active_mut().retained_stale = true;
+        self.poll_topic();
+        self.seen_while_opening = 0;
+        self.opening = true;
+        self.open_active();
+    }
+
+    /// Replaces the draft, which can then be recalled from the input history.
+    fn replace_draft(&mut self, text: &str) {
+        let draft = self.active().draft.text();
+        self.stash_in_history(&draft);
+        self.active_mut().draft.set(text);
     }
 
     /// Adds the startup notice to the hub conversation.
@@ -376,6 +468,7 @@ impl App {
             .find_map(index_of)
             .filter(|index| *index != self.active_index)
         else {
+            self.initial_label = labels.first().cloned();
             return;
         };
         let draft = self.active_mut().draft.take();
@@ -383,17 +476,29 @@ impl App {
         self.active_mut().draft.set(&draft);
     }
 
+    /// Activates the conversation that was missing at startup, now that the hub has listed it.
+    fn retry_initial_activation(&mut self) {
+        if let Some(label) = self
+            .initial_label
+            .take()
+            .filter(|_| matches!(self.mode, Mode::Typing))
+        {
+            self.activate_initial(&[label]);
+            self.initial_label = None;
+        }
+    }
+
     /// Returns the window title, prefixed with the number of unread mentions.
     pub(super) fn title(&self) -> String {
         let mentions: u64 = self
             .conversations
             .iter()
-            .filter(|c| !c.muted)
+            .filter(|c| !c.is_muted())
             .map(|c| c.mentions)
             .sum();
         match mentions {
-            0 => format!("{} · hubbub", self.active().name()),
-            n => format!("({n}) {} · hubbub", self.active().name()),
+            0 => format!("{} · hubbub", self.active().label()),
+            n => format!("({n}) {} · hubbub", self.active().label()),
         }
     }
 

@@ -1,14 +1,18 @@
 //! Issues background queries and applies their results.
 //!
-//! The queries measure latency, set the away status, and fetch the server list, channel members,
-//! topics, history and the names used for tab completion.
+//! The queries measure latency, set the away status, keep the conversations in step with the hub,
+//! and fetch the server list, members, topics, history, search results and names.
 
-use super::{App, Away};
+use super::{App, Away, CountRequest, PageRequest};
 use crate::full::input::completion::ArgType;
 use crate::full::model::conversation::{ConversationKind, Member};
-use crate::full::model::entry::{EntryKind, parse_timestamp};
-use hubbub_client::Message;
-use hubbub_client::reply::TopicReply;
+use crate::full::model::paging::PageBounds;
+use hubbub_client::conversation::{ConversationsReply, NotifyLevel};
+use hubbub_client::people::PersonInfo;
+use hubbub_client::reply::SearchReply;
+use hubbub_client::reply::{ChannelInfo, TopicReply};
+use hubbub_client::{Message, MessageId};
+use serde_json::{Map, Value};
 
 /// Polling interval for the round-trip time and the server list.
 const STATUS_POLL_INTERVAL_MS: i64 = 5_000;
@@ -17,6 +21,8 @@ const STATUS_POLL_INTERVAL_MS: i64 = 5_000;
 const MEMBERS_POLL_INTERVAL_MS: i64 = 5_000;
 /// Polling interval for the topic of the active channel. The hub does not announce topic changes.
 const TOPIC_POLL_INTERVAL_MS: i64 = 5_000;
+/// Polling interval for the accounts, their display names and whether they are online.
+const PEOPLE_POLL_INTERVAL_MS: i64 = 30_000;
 /// Number of members at which a channel counts as large.
 const LARGE_CHANNEL_MEMBERS: usize = 500;
 /// Time after which a cached name list is fetched again.
@@ -37,8 +43,37 @@ pub(crate) enum Query {
     Members(String),
     /// Fetches the topic of a channel.
     Topic(String),
-    /// Fetches the recent messages of a channel.
-    History(String),
+    /// Fetches the retained message of a channel.
+    Retained(String),
+    /// Fetches a page of a conversation's history.
+    History(PageRequest),
+    /// Fetches unread counts.
+    Counts(CountRequest),
+    /// Adds a conversation to the account's, or changes its notification level.
+    Add {
+        channel: String,
+        notify: NotifyLevel,
+        /// The read marker that a new conversation starts with.
+        read: Option<MessageId>,
+    },
+    /// Removes a conversation from the account's.
+    Remove(String),
+    /// Advances the account's read marker in a conversation.
+    MarkRead(String, MessageId),
+    /// Runs `search` with these arguments.
+    Search(Map<String, Value>),
+    /// Looks up one account.
+    Person(String),
+    /// Lists the accounts.
+    People,
+    /// Reads the local file that `/upload` was asked to send.
+    PreviewFile {
+        path: String,
+        /// The arguments of the command.
+        args: String,
+        /// The label of the conversation in which the command was typed.
+        label: String,
+    },
     /// Lists all channels.
     Channels,
     /// Lists all connected clients.
@@ -53,10 +88,18 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    /// Returns `true` for history and topic queries. They can be numerous, because they are issued
-    /// for every joined channel.
+    /// Returns `true` for queries that can be numerous, because they are issued for every imported
+    /// conversation.
     pub(crate) fn is_low_priority(&self) -> bool {
-        matches!(self, Query::History(_) | Query::Topic(_))
+        matches!(self, Query::Add { .. } | Query::Remove(_))
+    }
+
+    /// Returns `true` if the query changes what the hub stores for the account.
+    pub(crate) fn is_change(&self) -> bool {
+        matches!(
+            self,
+            Query::Add { .. } | Query::Remove(_) | Query::MarkRead(..)
+        )
     }
 }
 
@@ -70,23 +113,39 @@ pub(crate) enum QueryResult {
     UserServer(String, Option<String>),
     Members(String, Vec<Member>),
     Topic(String, TopicReply),
-    History(String, Vec<Message>),
-    HistoryUnavailable(String),
-    Channels(Vec<String>),
+    /// A channel, and the start of its retained message if it has one.
+    Retained(String, Option<String>),
+    History(PageRequest, Vec<Message>, PageBounds),
+    Counts(CountRequest, ConversationsReply),
+    Added(String, ConversationsReply),
+    Search(Map<String, Value>, SearchReply),
+    Person(String, Option<PersonInfo>),
+    People(Vec<PersonInfo>),
+    FilePreview {
+        args: String,
+        label: String,
+        /// The file's summary and first lines, or the reason why it cannot be sent.
+        file: Result<(String, Vec<String>), String>,
+    },
+    Channels(Vec<ChannelInfo>),
     Clients(Vec<String>),
     Services(Vec<String>),
     AwaySet {
         text: String,
         previous_welcome: String,
     },
-    /// The query failed, or succeeded without returning data.
-    NoData(Query),
+    /// The query succeeded without returning data.
+    Done,
+    /// The query failed, with the hub's reason if the hub rejected it.
+    Failed(Query, Option<String>),
 }
 
-/// Names fetched from the hub for tab completion.
+/// Names fetched from the hub for tab completion and the switcher.
 #[derive(Debug, Default)]
 pub(crate) struct NameCache {
-    pub channels: Vec<String>,
+    pub channels: Vec<ChannelInfo>,
+    pub people: Vec<PersonInfo>,
+    /// The names of the connected clients.
     pub users: Vec<String>,
     pub services: Vec<String>,
     /// The draft line and cursor offset at which Tab was pressed, if that completion is still
@@ -103,19 +162,12 @@ pub(crate) struct NameCache {
 pub(super) struct PollTimes {
     ping: i64,
     pub(super) servers: i64,
+    pub(super) people: i64,
 }
 
 impl App {
     pub(super) fn send_query(&mut self, query: Query) {
         self.emit(super::Effect::Query(query));
-    }
-
-    /// Requests the topic and recent history of a channel.
-    pub(super) fn load_channel(&mut self, channel: &str) {
-        self.send_query(Query::Topic(channel.to_owned()));
-        if self.config.history_limit > 0 {
-            self.send_query(Query::History(channel.to_owned()));
-        }
     }
 
     /// Expires timers and issues the periodic queries that are due. Call this several times per
@@ -124,6 +176,7 @@ impl App {
         let now = self.now;
         self.flash.take_if(|(_, until)| *until < now);
         self.enforce_memory_limit();
+        self.save_markers(false);
 
         if let Some(idle_limit) = self.config.away_after {
             let idle_limit = i64::try_from(idle_limit.as_millis()).unwrap_or(i64::MAX);
@@ -149,6 +202,13 @@ impl App {
             self.poll_times.servers = now;
             self.send_query(Query::Servers);
         }
+        if self.identity.account.is_some()
+            && now - self.poll_times.people >= PEOPLE_POLL_INTERVAL_MS
+            && self.away.is_none()
+        {
+            self.poll_times.people = now;
+            self.send_query(Query::People);
+        }
 
         let active = self.active();
         let interval = if active.members.len() < LARGE_CHANNEL_MEMBERS {
@@ -163,12 +223,23 @@ impl App {
             self.send_query(Query::Members(channel));
         }
 
-        let due =
-            now - self.active().topic_polled_at >= TOPIC_POLL_INTERVAL_MS && self.away.is_none();
-        if let Some(channel) = self.active().channel().filter(|_| due) {
-            self.active_mut().topic_polled_at = now;
-            self.send_query(Query::Topic(channel));
+        self.poll_topic();
+    }
+
+    /// Requests the topic of the active channel if it is due, and its retained message if that may
+    /// have changed.
+    pub(super) fn poll_topic(&mut self) {
+        let is_idle = self.away.is_some() || self.connection.lost_at.is_some();
+        let (now, active) = (self.now, self.active_mut());
+        let due = now - active.topic_polled_at >= TOPIC_POLL_INTERVAL_MS && !is_idle;
+        let Some(channel) = active.channel().filter(|_| due) else {
+            return;
+        };
+        active.topic_polled_at = now;
+        if std::mem::take(&mut active.retained_stale) || active.retained.is_some() {
+            self.send_query(Query::Retained(channel.clone()));
         }
+        self.send_query(Query::Topic(channel));
     }
 
     /// Marks all topics as stale, so that they are fetched again.
@@ -182,14 +253,15 @@ impl App {
     pub(crate) fn handle_query_result(&mut self, result: QueryResult) {
         // The index into the `requested_at` and `in_flight` arrays of the name cache.
         let slot = match result {
-            QueryResult::Channels(_) | QueryResult::NoData(Query::Channels) => Some(0),
-            QueryResult::Clients(_) | QueryResult::NoData(Query::Clients) => Some(1),
-            QueryResult::Services(_) | QueryResult::NoData(Query::Services) => Some(2),
+            QueryResult::Channels(_) | QueryResult::Failed(Query::Channels, _) => Some(0),
+            QueryResult::Clients(_) | QueryResult::Failed(Query::Clients, _) => Some(1),
+            QueryResult::Services(_) | QueryResult::Failed(Query::Services, _) => Some(2),
             _ => None,
         };
         if let Some(slot) = slot {
             self.name_cache.in_flight[slot] = false;
         }
+        let has_names = slot.is_some() || matches!(result, QueryResult::People(_));
 
         match result {
             QueryResult::Ping(micros) => {
@@ -207,12 +279,19 @@ impl App {
             QueryResult::Topic(channel, topic) => {
                 self.update_channel(&channel, |conversation| conversation.topic = topic.topic);
             }
-            QueryResult::History(channel, messages) => self.merge_history(&channel, messages),
-            QueryResult::HistoryUnavailable(channel) => {
-                let (now, text) = (self.now, "history unavailable: database error");
-                self.update_channel(&channel, |conversation| {
-                    conversation.push_gap(now, text.to_owned())
-                });
+            QueryResult::Retained(channel, text) => {
+                self.update_channel(&channel, |conversation| conversation.retained = text);
+            }
+            QueryResult::History(request, messages, bounds) => {
+                self.handle_page(&request, messages, bounds)
+            }
+            QueryResult::Counts(request, reply) => self.apply_counts(&request, &reply),
+            QueryResult::Added(channel, reply) => self.handle_added(&channel, Ok(reply)),
+            QueryResult::Search(args, page) => self.handle_results(&args, Ok(page)),
+            QueryResult::Person(name, person) => self.handle_person(&name, person),
+            QueryResult::People(people) => self.name_cache.people = truncate_names(people),
+            QueryResult::FilePreview { args, label, file } => {
+                self.confirm_upload(&label, &args, file)
             }
             QueryResult::Channels(names) => self.name_cache.channels = truncate_names(names),
             QueryResult::Clients(names) => self.name_cache.users = truncate_names(names),
@@ -232,11 +311,44 @@ impl App {
                     None => self.send_query(Query::SetWelcome(previous_welcome)),
                 }
             }
-            QueryResult::NoData(_) => {}
+            QueryResult::Done => {}
+            QueryResult::Failed(query, reason) => self.handle_failure(query, reason),
         }
 
-        if slot.is_some() {
+        if has_names {
             self.refresh_completion();
+            self.refresh_switcher();
+        }
+    }
+
+    /// Handles a query that the hub rejected for `reason`, or did not answer. A periodic query is
+    /// simply issued again at its next interval.
+    fn handle_failure(&mut self, query: Query, reason: Option<String>) {
+        match (query, reason) {
+            (Query::History(request), reason) => {
+                self.handle_page_failed(&request, reason.as_deref())
+            }
+            (Query::Counts(_), _) => self.handle_counts_failed(),
+            (Query::Search(args), reason) => {
+                let reason = reason.unwrap_or_else(|| "no reply from the hub".to_owned());
+                self.handle_results(&args, Err(reason));
+            }
+            (Query::Add { channel, .. }, Some(reason)) => self.handle_added(&channel, Err(reason)),
+            (Query::Add { channel, .. }, None) => {
+                if let Some(index) = self.find_synced(&channel) {
+                    self.conversations[index].sync.unsaved = true;
+                }
+            }
+            // The reply to the next count has the hub's marker, so this one is then sent again.
+            (Query::MarkRead(channel, _), _) => {
+                if let Some(index) = self.find_synced(&channel) {
+                    self.conversations[index].sync.stale = true;
+                }
+            }
+            (Query::Remove(_), _) => {
+                self.flash("the conversation is still open on your other devices")
+            }
+            _ => {}
         }
     }
 
@@ -265,19 +377,6 @@ impl App {
         }
     }
 
-    fn merge_history(&mut self, channel: &str, messages: Vec<Message>) {
-        let to_entry = |message: Message| {
-            (
-                parse_timestamp(&message.at),
-                EntryKind::Message(self.prepare_message(message)),
-            )
-        };
-        let entries: Vec<(i64, EntryKind)> = messages.into_iter().map(to_entry).collect();
-        self.update_channel(channel, |conversation| {
-            conversation.scrollback.merge_history(entries);
-        });
-    }
-
     /// Requests the completion candidates for an argument of `arg_type`, unless the cached list is
     /// still fresh.
     pub(super) fn fetch_names(&mut self, arg_type: ArgType) {
@@ -293,6 +392,9 @@ impl App {
             self.name_cache.requested_at[slot] = self.now;
             self.name_cache.in_flight[slot] = true;
             self.send_query(query);
+            if arg_type == ArgType::User {
+                self.send_query(Query::People);
+            }
         }
     }
 
@@ -305,6 +407,9 @@ impl App {
     pub(super) fn cancel_queries(&mut self) {
         self.connection.ping_pending_since = None;
         self.name_cache.in_flight = [false; 3];
+        for conversation in &mut self.conversations {
+            conversation.paging.cancel();
+        }
         self.emit(super::Effect::CancelQueries);
     }
 
@@ -329,7 +434,7 @@ impl App {
     }
 }
 
-fn truncate_names(mut names: Vec<String>) -> Vec<String> {
+fn truncate_names<T>(mut names: Vec<T>) -> Vec<T> {
     names.truncate(MAX_CACHED_NAMES);
     names
 }

@@ -1,5 +1,4 @@
-//! Handles tab completion, the conversation switcher (a fuzzy finder), and searches of the input
-//! history and the scrollback.
+//! Handles tab completion, and searches of the input history and the scrollback.
 
 use super::{App, Mode};
 use crate::full::input::completion::{
@@ -120,12 +119,12 @@ impl App {
             active
                 .into_iter()
                 .chain(joined)
-                .chain(self.name_cache.channels.iter().cloned()),
+                .chain(self.name_cache.channels.iter().map(|c| c.name.clone())),
         )
     }
 
     /// Returns user names for completion, in this order: recent senders, users with a direct
-    /// conversation, channel members and all other connected clients.
+    /// conversation, channel members, accounts and all other connected clients.
     fn user_names(&self) -> Vec<String> {
         let active = self.active();
         let senders = active
@@ -143,42 +142,15 @@ impl App {
             .iter()
             .filter_map(|c| c.kind.user())
             .map(str::to_owned);
+        let accounts = self.name_cache.people.iter().map(|p| p.name.clone());
         let connected = self.name_cache.users.iter().cloned();
         let names = senders
             .chain(direct)
             .chain(members)
+            .chain(accounts)
             .chain(connected)
             .filter(|name| *name != self.identity.name);
         unique(names)
-    }
-
-    /// Opens the switcher. Conversations with mentions are listed first, followed by those with
-    /// other unread messages.
-    pub(super) fn open_switcher(&mut self) {
-        self.mode = Mode::Switcher(Picker::new(self.switcher_names()));
-    }
-
-    /// Updates the switcher's items if it is open.
-    pub(super) fn refresh_switcher(&mut self) {
-        let names = self.switcher_names();
-        if let Mode::Switcher(picker) = &mut self.mode {
-            picker.set_items(names);
-        }
-    }
-
-    fn switcher_names(&self) -> Vec<String> {
-        let mut order: Vec<usize> = (0..self.conversations.len())
-            .filter(|i| *i != self.active_index)
-            .collect();
-        order.sort_by_key(|&index| {
-            let c = &self.conversations[index];
-            (std::cmp::Reverse((c.mentions > 0, c.unread > 0)), index)
-        });
-        order.push(self.active_index);
-        order
-            .iter()
-            .map(|&index| self.conversations[index].label())
-            .collect()
     }
 
     /// Opens the fuzzy search over the input history.
@@ -187,23 +159,12 @@ impl App {
         self.mode = Mode::HistorySearch(Picker::new(lines));
     }
 
-    /// Accepts the selected item of the switcher or history search.
-    pub(super) fn accept_picker(&mut self) {
-        match std::mem::replace(&mut self.mode, Mode::Typing) {
-            Mode::Switcher(picker) => {
-                if let Some(label) = picker.selected_item() {
-                    let index = self.conversations.iter().position(|c| c.label() == label);
-                    self.activate(index.unwrap_or(self.active_index));
-                }
-            }
-            Mode::HistorySearch(picker) => {
-                if let Some(line) = picker.selected_item() {
-                    let (line, draft) = (line.to_owned(), self.active().draft.text());
-                    self.stash_in_history(&draft);
-                    self.active_mut().draft.set(&line);
-                }
-            }
-            other => self.mode = other,
+    /// Puts the selected line of the history search into the draft.
+    pub(super) fn accept_history_search(&mut self) {
+        if let Mode::HistorySearch(picker) = std::mem::replace(&mut self.mode, Mode::Typing)
+            && let Some(line) = picker.selected_item()
+        {
+            self.replace_draft(line);
         }
     }
 

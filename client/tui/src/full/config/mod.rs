@@ -51,7 +51,7 @@ pub(super) struct Config {
     pub paste_lines: usize,
     /// The `strftime` format of timestamps, at most 12 columns wide. Empty to hide them.
     pub time_format: String,
-    /// Up to 100 words that count as mentions, in addition to the user's name.
+    /// Up to 100 words that highlight a message and ring the bell.
     pub highlight: Vec<String>,
     /// Idle time after which the user is marked as away, from 10 s to 7 days. `None` disables this.
     pub away_after: Option<Duration>,

@@ -4,3 +4,4 @@ pub(crate) mod completion;
 pub(crate) mod draft;
 pub(crate) mod keys;
 pub(crate) mod picker;
+pub(crate) mod switcher;

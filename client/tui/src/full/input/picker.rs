@@ -1,5 +1,5 @@
-//! A fuzzy-filtered list with a selection, used by the conversation switcher and the history
-//! search.
+//! A fuzzy-filtered list with a selection, used by the history search. The conversation switcher
+//! shares its ranking.
 
 /// Scoring weights, modeled on fzf's. Only their relative sizes matter.
 mod points {
@@ -153,19 +153,6 @@ impl Picker {
         };
         picker.refilter();
         picker
-    }
-
-    /// Replaces the items, preserving the query and, if it is still present, the selected item.
-    pub(crate) fn set_items(&mut self, items: Vec<String>) {
-        let selected = self.selected_item().map(str::to_owned);
-        self.items = items;
-        self.refilter();
-        let position_of = |selected: &String| {
-            self.matches
-                .iter()
-                .position(|index| self.items[*index] == *selected)
-        };
-        self.selected = selected.as_ref().and_then(position_of).unwrap_or(0);
     }
 
     pub(crate) fn query(&self) -> &str {
@@ -324,13 +311,6 @@ mod tests {
             (picker.query(), picker.selected_item(), picker.selected()),
             ("bo", Some("bob"), Some(2))
         );
-        picker.down();
-        picker.set_items(vec!["new".into(), "build.ops".into(), "bob".into()]);
-        assert_eq!(
-            picker.selected_item(),
-            Some("build.ops"),
-            "the selection survives an update"
-        );
         picker.insert("zzz");
         assert!(
             picker.is_empty()
@@ -343,7 +323,7 @@ mod tests {
         picker.backspace();
         assert_eq!(picker.query(), "bozz");
         picker.clear();
-        assert_eq!((picker.len(), picker.selected_item()), (3, Some("new")));
+        assert_eq!((picker.len(), picker.selected_item()), (4, Some("ops")));
         picker.insert(&"a".repeat(1000));
         assert_eq!(picker.query().len(), MAX_QUERY_CHARS);
     }
@@ -392,7 +372,7 @@ mod tests {
 
         #[test]
         fn selection_stays_valid_under_arbitrary_operations(
-            steps in proptest::collection::vec(0u8..6, 0..40),
+            steps in proptest::collection::vec(0u8..5, 0..40),
             height in 0usize..7,
         ) {
             let mut picker = Picker::new(["ops", "bob", "build.ops"].map(str::to_owned).to_vec());
@@ -402,7 +382,6 @@ mod tests {
                     1 => picker.down(),
                     2 => picker.insert("o"),
                     3 => picker.backspace(),
-                    4 => picker.set_items(vec!["bob".into(), "lobby".into()]),
                     _ => picker.clear(),
                 }
                 prop_assert_eq!(picker.selected().is_some(), !picker.is_empty());

@@ -1,17 +1,25 @@
 //! The state of one conversation, including its scrollback, unread counts and draft.
 
-use super::entry::{ChatMessage, EntryKind};
+use super::entry::{ChatMessage, EntryKind, id_after};
+use super::paging::Paging;
 use super::scroll_position::ScrollPosition;
 use super::scrollback::Scrollback;
+use super::unread::ReadState;
 use crate::full::input::draft::Draft;
 use crate::parser::Target;
-use hubbub_shared::names::Pattern;
+use hubbub_client::MessageId;
+use hubbub_client::conversation::NotifyLevel;
+use hubbub_console::render::channel_label;
+use hubbub_shared::names::{Pattern, is_system_channel};
 
 /// The name of the conversation that displays the hub's notices. It cannot collide with a channel
 /// or user name.
 pub(crate) const HUB_NAME: &str = "(hub)";
 /// The name of the conversation shared by all anonymous senders.
 const ANONYMOUS_NAME: &str = "(anonymous)";
+
+/// The symbol before the name of a private channel.
+pub(crate) const PRIVATE_MARK: &str = "🔒";
 
 /// The other party of a conversation: the hub, a channel or other users.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,24 +34,47 @@ pub(crate) enum ConversationKind {
     Anonymous,
 }
 
-/// A subscriber of a channel.
+/// A subscriber of a channel, or an account that has it among its conversations.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Member {
-    /// The lowercase name. It is the first field, so that the derived `Ord` sorts by it.
+    /// Whether the member is not subscribed on any device. This field and the next come first, so
+    /// that the derived `Ord` sorts by them.
+    pub absent: bool,
+    /// The lowercase name.
     sort_key: String,
     pub name: String,
-    /// The server that the subscriber is connected to.
+    /// The server that the subscriber is connected to; empty if the member is absent.
     pub server: String,
 }
 
 impl Member {
     pub(crate) fn new(name: &str, server: &str) -> Self {
         Member {
+            absent: server.is_empty(),
             sort_key: name.to_lowercase(),
             name: name.to_owned(),
             server: server.to_owned(),
         }
     }
+}
+
+/// How a conversation relates to what the hub stores about it.
+#[derive(Debug, Default)]
+pub(crate) struct SyncState {
+    /// Whether the first request for its unread counts has completed or failed.
+    pub settled: bool,
+    /// Whether the counts must be requested again.
+    pub stale: bool,
+    /// Whether it is known to be among the account's conversations on the hub.
+    pub listed: bool,
+    /// Whether it must be added to the account's conversations, or its notification level saved.
+    pub unsaved: bool,
+    /// The read marker as last sent to the hub or, without an account, to the state file.
+    pub saved_marker: Option<MessageId>,
+    /// The hub's counter of edits and deletions, when the counts were last received.
+    pub revision: Option<u64>,
+    /// Whether amendments may have been lost since `revision` was received.
+    pub may_have_missed: bool,
 }
 
 /// The state of one entry in the conversation list.
@@ -57,17 +88,30 @@ pub(crate) struct Conversation {
     /// The number of unread messages that mention the user. Every direct message counts as a
     /// mention.
     pub mentions: u64,
-    pub muted: bool,
+    pub read: ReadState,
+    pub paging: Paging,
+    pub sync: SyncState,
+    pub notify: NotifyLevel,
+    /// Whether only the channel's members can read it.
+    pub private: bool,
+    /// In a direct conversation between two accounts, the channel in which the hub stores it.
+    pub direct_channel: Option<String>,
     pub topic: String,
-    /// The channel's subscribers, sorted by name.
+    /// The start of the channel's retained message, if it has one.
+    pub retained: Option<String>,
+    /// Whether `retained` may have changed since it was requested.
+    pub retained_stale: bool,
+    /// The channel's members, sorted by name, with the absent ones last.
     pub members: Vec<Member>,
     /// When `members` was last requested, in Unix milliseconds.
     pub members_polled_at: i64,
     /// When `topic` was last requested, in Unix milliseconds.
     pub topic_polled_at: i64,
     pub draft: Draft,
-    /// The ID of the newest entry when the user last switched away.
-    pub last_read: Option<u64>,
+    /// The ID of the entry that was the first unread one when the conversation was opened.
+    pub first_unread: Option<u64>,
+    /// The highlighted message: a search result, or the message that is being edited.
+    pub highlighted: Option<MessageId>,
     /// The number of messages that scrolled past without being drawn.
     pub skipped: u64,
     /// The number of messages received since the last frame.
@@ -88,13 +132,21 @@ impl Conversation {
             scroll: ScrollPosition::Newest,
             unread: 0,
             mentions: 0,
-            muted: false,
+            read: ReadState::default(),
+            paging: Paging::default(),
+            sync: SyncState::default(),
+            notify: NotifyLevel::default(),
+            private: false,
+            direct_channel: None,
             topic: String::new(),
+            retained: None,
+            retained_stale: true,
             members: Vec::new(),
             members_polled_at: 0,
             topic_polled_at: 0,
             draft: Draft::default(),
-            last_read: None,
+            first_unread: None,
+            highlighted: None,
             skipped: 0,
             undrawn: 0,
             server: None,
@@ -117,7 +169,46 @@ impl Conversation {
     pub(crate) fn label(&self) -> String {
         match &self.kind {
             ConversationKind::Direct(name) => format!("@{name}"),
+            ConversationKind::Channel(pattern) => channel_label(pattern.as_str()).into_owned(),
             _ => self.name().to_owned(),
+        }
+    }
+
+    /// Returns the label, preceded by a lock for a private channel.
+    pub(crate) fn title(&self) -> String {
+        let mark = if self.private { PRIVATE_MARK } else { "" };
+        format!("{mark}{}", self.label())
+    }
+
+    pub(crate) fn is_muted(&self) -> bool {
+        self.notify == NotifyLevel::Muted
+    }
+
+    /// Returns `true` if new messages appear at the bottom of the view as they arrive.
+    pub(crate) fn is_following(&self) -> bool {
+        self.scroll.is_following() && self.scrollback.newer.is_none()
+    }
+
+    /// Returns the channel or pattern under which the hub stores the messages, if it does.
+    pub(crate) fn history_channel(&self) -> Option<&str> {
+        match &self.kind {
+            ConversationKind::Channel(pattern) => Some(pattern.as_str()),
+            _ => self.direct_channel.as_deref(),
+        }
+    }
+
+    /// Like [`Self::history_channel`], but returns `None` for the hub's own event channels, whose
+    /// unread messages only this client counts.
+    pub(crate) fn synced_channel(&self) -> Option<&str> {
+        self.history_channel()
+            .filter(|name| self.direct_channel.is_some() || !is_system_channel(name))
+    }
+
+    /// Returns `true` if the messages of `channel` belong in this conversation.
+    pub(crate) fn includes(&self, channel: &str) -> bool {
+        match &self.kind {
+            ConversationKind::Channel(pattern) => pattern.matches(channel),
+            _ => self.direct_channel.as_deref() == Some(channel),
         }
     }
 
@@ -139,22 +230,34 @@ impl Conversation {
             // Include the other user's server if it is known. Given only a name, the hub searches
             // our own server first, and might find a different user there.
             ConversationKind::Direct(name) => Some(Target::User(match &self.server {
-                Some(server) if !name.contains('@') => format!("{name}@{server}"),
+                Some(server) if !name.contains('@') && self.direct_channel.is_none() => {
+                    format!("{name}@{server}")
+                }
                 _ => name.clone(),
             })),
         }
     }
 
-    /// Appends a message, counting it as unread unless `is_visible`.
-    pub(crate) fn push_message(&mut self, timestamp: i64, message: ChatMessage, is_visible: bool) {
-        let (own, mention) = (message.own, message.mention);
-        if !self.scrollback.push_live(timestamp, message) {
-            return;
+    /// Adds a live message. It is read at once if `is_visible`, and otherwise counted.
+    pub(crate) fn push_message(
+        &mut self,
+        timestamp: i64,
+        mut message: ChatMessage,
+        is_visible: bool,
+    ) {
+        self.read.newest = self.read.newest.max(message.id);
+        self.retained_stale = true;
+        if is_visible {
+            self.read.marker = self.read.marker.max(message.id);
+        } else if self.is_unread(&message) {
+            message.unread = true;
+            self.count_live(&message);
         }
-        self.undrawn += 1;
-        if !is_visible && !own {
-            self.unread += 1;
-            self.mentions += u64::from(mention);
+
+        if self.scrollback.newer.is_some() && message.id.is_some() {
+            self.paging.hold(timestamp, message);
+        } else if self.scrollback.push_live(timestamp, message) {
+            self.undrawn += 1;
         }
     }
 
@@ -168,30 +271,31 @@ impl Conversation {
         self.scrollback.push(timestamp, EntryKind::Gap(text.into()));
     }
 
-    /// Resets the unread counts. Messages received so far will not be counted as skipped.
-    pub(crate) fn mark_read(&mut self) {
-        self.unread = 0;
-        self.mentions = 0;
-        self.undrawn = 0;
-    }
-
-    /// Records the read position when the user switches to another conversation.
+    /// Resets the decorations when the user switches to another conversation.
     pub(crate) fn deactivate(&mut self) {
-        self.last_read = self.scrollback.last().map(|entry| entry.id);
+        self.first_unread = None;
+        self.highlighted = None;
         self.skipped = 0;
     }
 
     /// Scrolls to the newest message and marks everything as read.
     pub(crate) fn scroll_to_newest(&mut self) {
+        if self.scrollback.newer.is_some() {
+            self.unload();
+        }
         self.scroll = ScrollPosition::Newest;
         self.skipped = 0;
         self.mark_read();
     }
 
-    /// Clears the scrollback.
+    /// Clears the scrollback. Scrolling up loads the stored messages again.
     pub(crate) fn clear(&mut self) {
         self.scrollback.clear();
-        self.scroll_to_newest();
+        self.scrollback.older = self.read.newest.map(id_after);
+        self.scroll = ScrollPosition::Newest;
+        self.paging.cancel();
+        self.paging.loaded = true;
+        self.skipped = 0;
     }
 
     /// Records a frame that displayed `visible` entries. New messages that did not fit are added to

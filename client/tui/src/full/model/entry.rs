@@ -2,7 +2,8 @@
 
 use crate::alerts;
 use crate::full::text::json::{self, HighlightedText};
-use hubbub_client::Message;
+use hubbub_client::{Message, MessageId};
+use hubbub_console::ansi::strip_colors;
 use hubbub_console::render;
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::encoding::text::delivery::alert_label;
@@ -60,20 +61,30 @@ pub(crate) struct ChatMessage {
     pub data: Box<RawValue>,
     /// The channel name, set only in conversations for a wildcard pattern.
     pub channel: Option<Box<str>>,
+    /// The hub's id. `None` for a direct message that the hub does not store.
+    pub id: Option<MessageId>,
     /// The origin (the server or database that numbered the message) and the sequence number, used
-    /// for deduplication. `None` for direct and transient messages, which are not numbered.
+    /// to detect gaps. `None` for transient messages and for direct messages that are not stored.
     pub origin_seq: Option<(Box<str>, u64)>,
-    /// Whether the user sent it.
+    /// The number of messages that are missing directly before this one.
+    pub missing_before: u64,
+    /// Whether it was sent under the user's name, from any device.
     pub own: bool,
-    /// Whether the message mentions the user, has a high priority or opens an alert.
+    /// Whether it is included in the conversation's unread count.
+    pub unread: bool,
+    /// Whether it is the tombstone of a deleted message.
+    pub deleted: bool,
+    /// Whether it counts as a mention, by the hub's rule.
     pub mention: bool,
+    /// Whether it is a mention, contains a `highlight` word, has a high priority or opens an alert.
+    pub important: bool,
     /// For an alert's message or a heartbeat ping, whether it should notify the user.
     pub notifies: Option<bool>,
     /// The notification priority, from 1 to 5.
     pub priority: u8,
     /// The alert's label and the title, displayed before the payload.
     pub prefix: Box<str>,
-    /// Tags and links, displayed after the payload.
+    /// Tags, links and the note on an edit or deletion, displayed after the payload.
     pub suffix: Box<str>,
     pub json_cache: JsonCache,
 }
@@ -82,6 +93,25 @@ pub(crate) struct ChatMessage {
 pub(crate) type JsonCache = RefCell<Option<(bool, Rc<HighlightedText>)>>;
 
 impl Entry {
+    pub(crate) fn message(&self) -> Option<&ChatMessage> {
+        match &self.kind {
+            EntryKind::Message(message) => Some(message),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn message_mut(&mut self) -> Option<&mut ChatMessage> {
+        match &mut self.kind {
+            EntryKind::Message(message) => Some(message),
+            _ => None,
+        }
+    }
+
+    /// Returns the hub's id if the entry is a message that has one.
+    pub(crate) fn message_id(&self) -> Option<MessageId> {
+        self.message()?.id
+    }
+
     /// Returns the approximate memory usage in bytes.
     pub(crate) fn size(&self) -> usize {
         ENTRY_OVERHEAD
@@ -129,9 +159,14 @@ impl ChatMessage {
             from: from.into(),
             data,
             channel: None,
+            id: None,
             origin_seq: None,
+            missing_before: 0,
             own: false,
+            unread: false,
+            deleted: false,
             mention: false,
+            important: false,
             notifies: None,
             priority: DEFAULT_PRIORITY,
             prefix: "".into(),
@@ -146,7 +181,7 @@ impl ChatMessage {
         let label = alert_label(&message.headers).unwrap_or_default();
         let mut prefix = truncate_affix(&label).to_owned();
         if let Some(title) = &notification.title {
-            prefix += &format!("{}: ", truncate_affix(title));
+            prefix += &format!("{}: ", truncate_affix(&strip_colors(title)));
         }
         let tags = notification.tags.iter().map(|tag| format!(" #{tag}"));
         let file = notification
@@ -157,12 +192,22 @@ impl ChatMessage {
             .chain(file)
             .chain(notification.click.map(|url| format!(" {url}")))
             .collect();
+        let suffix = truncate_affix(&suffix);
+        let deleted_by = message.deleted_by();
+        let suffix = match &deleted_by {
+            Some(name) if *name == message.from => "(deleted)".to_owned(),
+            Some(name) => format!("(deleted by {})", truncate_affix(name)),
+            None if message.is_edited() => format!("{suffix} (edited)"),
+            None => suffix.to_owned(),
+        };
         let summary = render::binary_summary(&message).and_then(|text| to_raw_value(&text).ok());
         ChatMessage {
             priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
             notifies: alerts::notifies(&message.headers),
             prefix: prefix.into(),
-            suffix: truncate_affix(&suffix).into(),
+            suffix: suffix.into(),
+            deleted: deleted_by.is_some(),
+            id: message.id,
             origin_seq: (message.seq != TRANSIENT_SEQ)
                 .then(|| (message.origin.into(), message.seq)),
             ..ChatMessage::new(message.from, summary.unwrap_or(message.data))
@@ -191,10 +236,28 @@ impl ChatMessage {
         highlighted
     }
 
-    /// Returns the payload as text: the value of a JSON string, or any other JSON verbatim.
+    /// Returns the payload as text: the value of a JSON string without color codes, or any other
+    /// JSON verbatim.
     pub(crate) fn text(&self) -> Cow<'_, str> {
-        wire::parse_string(self.data.get()).unwrap_or(Cow::Borrowed(self.data.get()))
+        match wire::parse_string(self.data.get()) {
+            Some(text) if text.contains('\x1b') => Cow::Owned(strip_colors(&text).into_owned()),
+            Some(text) => text,
+            None => Cow::Borrowed(self.data.get()),
+        }
     }
+}
+
+/// Returns an id just before `id`, for a range that starts after it and must include `id`.
+pub(crate) fn id_before(id: MessageId) -> MessageId {
+    MessageId {
+        hlc: id.hlc.saturating_sub(1),
+        ..id
+    }
+}
+
+/// Returns an id just after `id`, for a range that ends before it and must include `id`.
+pub(crate) fn id_after(id: MessageId) -> MessageId {
+    id.offset_by(1)
 }
 
 /// Truncates `text` to [`MAX_AFFIX_BYTES`].

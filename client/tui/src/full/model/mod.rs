@@ -2,6 +2,8 @@
 
 pub(crate) mod conversation;
 pub(crate) mod entry;
+pub(crate) mod paging;
 pub(crate) mod saved_state;
 pub(crate) mod scroll_position;
 pub(crate) mod scrollback;
+pub(crate) mod unread;

@@ -5,10 +5,12 @@
 //! empty, and is renamed to `terminal.json.bad` on the next save.
 
 use crate::parser::parse_user;
+use hubbub_client::MessageId;
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, open_private, replace};
 use hubbub_shared::names::{Pattern, migrate_stored_name};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -39,6 +41,13 @@ pub(crate) struct SavedState {
     pub users: Vec<String>,
     /// The labels of the muted conversations.
     pub muted: Vec<String>,
+    /// The labels of the conversations in which every message notifies.
+    pub notify_all: Vec<String>,
+    /// The read markers that the hub does not store, by channel or pattern.
+    pub markers: BTreeMap<String, MessageId>,
+    /// The account whose conversations the hub stores. If it is set, the saved conversations are a
+    /// copy of those, and are never imported.
+    pub account: Option<String>,
     /// The label of the active conversation.
     pub active: Option<String>,
     /// Recent messages from anonymous senders, oldest first. They cannot be fetched from the hub
@@ -147,6 +156,12 @@ struct ServerEntry {
     people: Vec<String>,
     #[serde(default)]
     muted: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    notify_all: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    markers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    account: Option<String>,
     /// The stored form of [`SavedState::active`].
     #[serde(default)]
     current: Option<String>,
@@ -156,17 +171,16 @@ struct ServerEntry {
 
 impl ServerEntry {
     fn new(server: &str, state: &SavedState) -> ServerEntry {
+        let channels = collect_within_limits(state.channels.iter().map(Pattern::to_string));
+        let marker = |name: &String| Some((name.clone(), state.markers.get(name)?.to_string()));
         ServerEntry {
             server: server.to_owned(),
-            channels: collect_within_limits(state.channels.iter().map(Pattern::to_string)),
+            markers: channels.iter().filter_map(marker).collect(),
+            channels,
             people: state.users.iter().take(MAX_LIST_LEN).cloned().collect(),
-            muted: collect_within_limits(
-                state
-                    .muted
-                    .iter()
-                    .filter(|name| is_valid_label(name))
-                    .cloned(),
-            ),
+            muted: valid_labels(&state.muted),
+            notify_all: valid_labels(&state.notify_all),
+            account: state.account.clone(),
             current: state.active.clone().filter(|name| is_valid_label(name)),
             anonymous: state.anonymous.clone(),
         }
@@ -185,12 +199,14 @@ impl ServerEntry {
         SavedState {
             channels: channels.take(MAX_LIST_LEN).collect(),
             users: users.take(MAX_LIST_LEN).collect(),
-            muted: self
-                .muted
+            muted: valid_labels(&self.muted),
+            notify_all: valid_labels(&self.notify_all),
+            markers: self
+                .markers
                 .into_iter()
-                .filter(|name| is_valid_label(name))
-                .take(MAX_LIST_LEN)
+                .filter_map(|(name, id)| Some((name, id.parse().ok()?)))
                 .collect(),
+            account: self.account,
             active: self.current.filter(|name| is_valid_label(name)),
             anonymous: self.anonymous,
         }
@@ -219,6 +235,10 @@ pub(crate) fn recent_messages<'a>(
         .collect();
     messages.reverse();
     messages
+}
+
+fn valid_labels(labels: &[String]) -> Vec<String> {
+    collect_within_limits(labels.iter().filter(|label| is_valid_label(label)).cloned())
 }
 
 fn is_valid_label(label: &str) -> bool {
@@ -330,6 +350,12 @@ mod tests {
                 .collect(),
             users: users.iter().map(|name| name.to_string()).collect(),
             muted: vec!["build.>".into()],
+            notify_all: vec!["ops".into()],
+            markers: channels
+                .iter()
+                .map(|name| (name.to_string(), MessageId::last_before(7)))
+                .collect(),
+            account: Some("ann".into()),
             active: Some("@bob".into()),
             anonymous: vec![SavedMessage {
                 at: 7,

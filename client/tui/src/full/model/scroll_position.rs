@@ -135,6 +135,23 @@ impl ScrollPosition {
         )
     }
 
+    /// Returns a position in which entry `id` starts a few rows below the top of the viewport.
+    pub(crate) fn starting_at(
+        id: u64,
+        scrollback: &Scrollback,
+        options: &LayoutOptions<'_>,
+        height: usize,
+    ) -> ScrollPosition {
+        // The unread separator and the scroll indicator each take one of these rows.
+        const CONTEXT_ROWS: usize = 4;
+        let first_row = ScrollPosition::Anchored {
+            id,
+            rows_below: usize::MAX,
+        };
+        let rows_down = isize::try_from(height.saturating_sub(CONTEXT_ROWS + 1)).unwrap_or(0);
+        first_row.scrolled(-rows_down, scrollback, options, height)
+    }
+
     fn resolve(self, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
         let last = scrollback.len().checked_sub(1)?;
         Some(match self {

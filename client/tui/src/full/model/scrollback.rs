@@ -1,8 +1,12 @@
-//! The scrollback buffer of a conversation. It limits the number and total size of its entries by
-//! evicting the oldest.
+//! The scrollback buffer of a conversation: a contiguous window of its history, interleaved with
+//! local notices. It limits the number and total size of its entries.
 
-use super::entry::{ChatMessage, Entry, EntryKind};
+use super::entry::{ChatMessage, Entry, EntryKind, id_after};
+use hubbub_client::MessageId;
 use std::collections::{HashMap, HashSet, VecDeque};
+
+/// The label of the marker above the oldest message that the hub still has.
+const EXPIRED_LABEL: &str = "older messages have expired";
 
 /// Size limit of one scrollback: about ten thousand typical messages, or a few messages of the
 /// maximum size.
@@ -15,14 +19,21 @@ pub(crate) struct Scrollback {
     bytes: usize,
     next_id: u64,
     max_entries: usize,
-    /// The highest sequence number fetched from history, per origin (the server or database that
-    /// numbered the messages). A live message with this or a lower number may be a duplicate.
-    max_fetched_seq: HashMap<Box<str>, u64>,
+    /// The id before which the history has messages that are not in the window.
+    pub older: Option<MessageId>,
+    /// The id after which the history has messages that are not in the window. While it is set,
+    /// live messages cannot be appended.
+    pub newer: Option<MessageId>,
+    /// The greatest id fetched from history. A live message up to this id may be a duplicate.
+    max_fetched: Option<MessageId>,
 }
 
-/// Maximum number of origins in `max_fetched_seq`, well above any cluster size. On overflow the map
-/// is cleared, so a fetched message may be displayed twice.
-const MAX_ORIGINS: usize = 256;
+/// The end of a scrollback from which entries are removed when it is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evict {
+    Oldest,
+    Newest,
+}
 
 impl Scrollback {
     pub(crate) fn new(max_entries: usize) -> Self {
@@ -31,7 +42,9 @@ impl Scrollback {
             bytes: 0,
             next_id: 1,
             max_entries: max_entries.max(1),
-            max_fetched_seq: HashMap::new(),
+            older: None,
+            newer: None,
+            max_fetched: None,
         }
     }
 
@@ -40,22 +53,17 @@ impl Scrollback {
         let entry = self.new_entry(timestamp, kind);
         let id = entry.id;
         self.entries.push_back(entry);
-        self.trim();
+        self.trim_to(MAX_BYTES);
         id
     }
 
     /// Appends a live message. Returns `false` if it duplicates a message fetched from history.
     pub(crate) fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
-        if let Some((origin, seq)) = &message.origin_seq {
-            let is_same =
-                |entry: &Entry| origin_seq(entry).is_some_and(|(o, s)| o == origin && s == seq);
-            let may_be_duplicate = self
-                .max_fetched_seq
-                .get(origin)
-                .is_some_and(|max_seq| seq <= max_seq);
-            if may_be_duplicate && self.entries.iter().rev().any(is_same) {
-                return false;
-            }
+        if let Some(id) = message.id
+            && message.id <= self.max_fetched
+            && self.find_message(id).is_some()
+        {
+            return false;
         }
         self.push(timestamp, EntryKind::Message(message));
         true
@@ -73,81 +81,159 @@ impl Scrollback {
         entry
     }
 
-    fn trim(&mut self) {
-        self.trim_to(MAX_BYTES);
+    fn exceeds(&self, max_bytes: usize) -> bool {
+        self.entries.len() > self.max_entries || (self.bytes > max_bytes && self.entries.len() > 1)
     }
 
     /// Evicts the oldest entries until the rest fit in `max_bytes`. Always retains the newest
     /// entry.
     pub(crate) fn trim_to(&mut self, max_bytes: usize) {
-        while self.entries.len() > self.max_entries
-            || (self.bytes > max_bytes && self.entries.len() > 1)
+        while self.exceeds(max_bytes)
+            && let Some(oldest) = self.entries.pop_front()
         {
-            let Some(oldest) = self.entries.pop_front() else {
-                break;
-            };
             self.bytes -= oldest.size();
+            self.older = self.older.max(oldest.message_id().map(id_after));
         }
     }
 
-    /// Inserts messages fetched from history in chronological order, skipping duplicates. Returns
-    /// the number inserted.
-    pub(crate) fn merge_history(&mut self, history: Vec<(i64, EntryKind)>) -> usize {
-        let existing: HashSet<(Box<str>, u64)> = self
-            .entries
-            .iter()
-            .filter_map(origin_seq)
-            .cloned()
-            .collect();
-        let mut count = 0;
-        for (timestamp, kind) in history {
-            let EntryKind::Message(message) = &kind else {
-                continue;
-            };
-            let Some(key) = message
-                .origin_seq
-                .clone()
-                .filter(|key| !existing.contains(key))
-            else {
-                continue;
-            };
-            if self.max_fetched_seq.len() >= MAX_ORIGINS
-                && !self.max_fetched_seq.contains_key(&key.0)
-            {
-                self.max_fetched_seq.clear();
+    /// Evicts the newest entries until the rest fit.
+    fn trim_newest(&mut self) {
+        while self.exceeds(MAX_BYTES)
+            && let Some(newest) = self.entries.pop_back()
+        {
+            self.bytes -= newest.size();
+            if newest.message_id().is_some() {
+                self.newer = self.entries.iter().rev().find_map(Entry::message_id);
             }
-            let max_seq = self.max_fetched_seq.entry(key.0.clone()).or_default();
-            *max_seq = key.1.max(*max_seq);
+        }
+    }
 
-            let entry = self.new_entry(timestamp, kind);
-            // Compare only with messages, because notices use the local clock rather than the
-            // hub's.
-            let is_earlier =
-                |e: &Entry| matches!(e.kind, EntryKind::Message(_)) && e.timestamp <= timestamp;
-            let index = self
+    /// Inserts messages fetched from history, with their timestamps, in the order of their ids.
+    /// Skips duplicates, and marks the gaps between the messages.
+    pub(crate) fn merge_history(&mut self, history: Vec<(i64, ChatMessage)>, evict: Evict) {
+        let mut ids: HashSet<MessageId> = self.iter().filter_map(Entry::message_id).collect();
+        for (timestamp, message) in history {
+            let Some(id) = message.id.filter(|id| ids.insert(*id)) else {
+                continue;
+            };
+            self.max_fetched = self.max_fetched.max(Some(id));
+
+            let is_earlier = |entry: &Entry| entry.message_id().is_some_and(|other| other < id);
+            let start = self
                 .entries
                 .iter()
                 .rposition(is_earlier)
-                .map_or(0, |before| before + 1);
-            // Order messages from the same origin by sequence number, because several can have the
-            // same timestamp.
-            let has_later_seq =
-                |e: &Entry| self::origin_seq(e).is_some_and(|(o, s)| *o == key.0 && *s > key.1);
-            let index = self
+                .map_or(0, |i| i + 1);
+            // Entries without an id, such as notices, can be ordered only by time.
+            let notices = self
                 .entries
-                .iter()
-                .position(has_later_seq)
-                .map_or(index, |after| index.min(after));
+                .range(start..)
+                .take_while(|entry| entry.message_id().is_none() && entry.timestamp < timestamp);
+            let index = start + notices.count();
+            let entry = self.new_entry(timestamp, EntryKind::Message(message));
             self.entries.insert(index, entry);
-            count += 1;
         }
-        self.trim();
-        count
+
+        match evict {
+            Evict::Oldest => self.trim_to(MAX_BYTES),
+            Evict::Newest => self.trim_newest(),
+        }
+        self.mark_gaps();
+    }
+
+    /// Records in each message how many sequence numbers of its channel and origin are missing
+    /// directly before it.
+    fn mark_gaps(&mut self) {
+        let mut previous_seq = HashMap::new();
+        for entry in &mut self.entries {
+            match &mut entry.kind {
+                EntryKind::Message(ChatMessage {
+                    channel,
+                    origin_seq: Some((origin, seq)),
+                    missing_before,
+                    ..
+                }) => {
+                    let previous = previous_seq.insert((&*channel, &*origin), *seq);
+                    *missing_before =
+                        previous.map_or(0, |previous| seq.saturating_sub(previous + 1));
+                }
+                // A gap in the live messages has its own entry.
+                EntryKind::Gap(_) => previous_seq.clear(),
+                _ => {}
+            }
+        }
+    }
+
+    /// Adds a marker for expired messages above all entries, unless it is already there. `now`
+    /// dates it if there is no entry.
+    pub(crate) fn mark_expired(&mut self, now: i64) {
+        let first = self.entries.front();
+        if self.older.is_some() || first.is_some_and(|e| e.plain_text().ends_with(EXPIRED_LABEL)) {
+            return;
+        }
+        let timestamp = first.map_or(now, |entry| entry.timestamp);
+        let entry = self.new_entry(timestamp, EntryKind::Gap(EXPIRED_LABEL.into()));
+        self.entries.push_front(entry);
+    }
+
+    /// Replaces the message that has the id of `amended`, if it is in the window.
+    pub(crate) fn amend(&mut self, amended: ChatMessage) {
+        let has_id = |entry: &&mut Entry| amended.id.is_some() && entry.message_id() == amended.id;
+        let Some(entry) = self.entries.iter_mut().rev().find(has_id) else {
+            return;
+        };
+        self.bytes -= entry.size();
+        if let Some(message) = entry.message_mut() {
+            *message = ChatMessage {
+                channel: message.channel.take(),
+                missing_before: message.missing_before,
+                unread: message.unread && !amended.deleted,
+                ..amended
+            };
+        }
+        self.bytes += entry.size();
+    }
+
+    /// Removes the rows of command output for which `is_obsolete` returns `true`.
+    pub(crate) fn remove_reply_rows(&mut self, is_obsolete: impl Fn(&str) -> bool) {
+        for entry in &mut self.entries {
+            if let EntryKind::Reply(text) = &mut entry.kind
+                && text.lines().any(&is_obsolete)
+            {
+                let kept: Vec<&str> = text.lines().filter(|row| !is_obsolete(row)).collect();
+                let kept = kept.join("\n");
+                self.bytes -= text.len() - kept.len();
+                *text = kept.into();
+            }
+        }
+    }
+
+    /// Removes the messages that can be fetched again, and the markers between them.
+    pub(crate) fn drop_stored(&mut self) {
+        let is_local = |e: &Entry| e.message_id().is_none() && !matches!(e.kind, EntryKind::Gap(_));
+        self.entries.retain(is_local);
+        self.bytes = self.entries.iter().map(Entry::size).sum();
+        (self.older, self.newer, self.max_fetched) = (None, None, None);
     }
 
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
-        self.bytes = 0;
+        self.drop_stored();
+    }
+
+    /// Returns the entry of the message with the hub's id `id`.
+    pub(crate) fn find_message(&self, id: MessageId) -> Option<&Entry> {
+        self.iter().rev().find(|e| e.message_id() == Some(id))
+    }
+
+    /// Returns the hub's id of the oldest message in the window.
+    pub(crate) fn first_message_id(&self) -> Option<MessageId> {
+        self.iter().find_map(Entry::message_id)
+    }
+
+    /// Iterates mutably over the messages. Callers must not change their size.
+    pub(crate) fn messages_mut(&mut self) -> impl Iterator<Item = &mut ChatMessage> {
+        self.entries.iter_mut().filter_map(Entry::message_mut)
     }
 
     /// Returns the approximate memory usage in bytes.
@@ -190,13 +276,6 @@ impl Scrollback {
     }
 }
 
-fn origin_seq(entry: &Entry) -> Option<&(Box<str>, u64)> {
-    match &entry.kind {
-        EntryKind::Message(message) => message.origin_seq.as_ref(),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::entry::{ChatMessage, text_payload};
@@ -206,8 +285,17 @@ mod tests {
         EntryKind::Message(message(origin, seq))
     }
 
+    fn id(hlc: u64, server: u16) -> MessageId {
+        MessageId { hlc, server }
+    }
+
+    fn page(seqs: impl IntoIterator<Item = u64>) -> Vec<(i64, ChatMessage)> {
+        seqs.into_iter().map(|seq| (5, message("a", seq))).collect()
+    }
+
     fn message(origin: &str, seq: u64) -> ChatMessage {
         ChatMessage {
+            id: Some(id(seq, u16::from(origin != "a"))),
             origin_seq: Some((origin.into(), seq)),
             ..ChatMessage::new("eve", text_payload(&format!("{origin} {seq}")))
         }
@@ -248,29 +336,30 @@ mod tests {
         scrollback.push(30, entry_kind("a", 3));
         scrollback.push(60, entry_kind("a", 6));
         let history = vec![
-            (10, entry_kind("a", 1)),
-            (20, entry_kind("b", 1)),
-            (30, entry_kind("a", 3)),
-            (40, entry_kind("a", 4)),
+            (10, message("a", 1)),
+            (20, message("b", 1)),
+            (30, message("a", 3)),
+            (40, message("a", 4)),
         ];
-        assert_eq!(scrollback.merge_history(history), 3);
+        scrollback.merge_history(history, Evict::Oldest);
         assert_eq!(
             texts(&scrollback),
             [
                 "eve: a 1", "eve: b 1", "* joined", "eve: a 3", "eve: a 4", "eve: a 6"
             ]
         );
+        let missing: Vec<u64> = scrollback
+            .messages_mut()
+            .map(|m| m.missing_before)
+            .collect();
+        assert_eq!(missing, [0, 0, 1, 0, 1]);
     }
 
     #[test]
     fn live_duplicate_of_fetched_message_is_dropped() {
         let mut scrollback = Scrollback::new(100);
         scrollback.push_live(10, message("a", 50));
-        scrollback.merge_history(
-            (1..=51)
-                .map(|seq| (seq as i64, entry_kind("a", seq)))
-                .collect(),
-        );
+        scrollback.merge_history(page(1..=51), Evict::Oldest);
         assert!(
             !scrollback.push_live(20, message("a", 51)),
             "duplicate of a fetched message"
@@ -284,17 +373,13 @@ mod tests {
     }
 
     #[test]
-    fn equal_timestamps_are_ordered_by_sequence_number() {
-        let mut scrollback = Scrollback::new(100);
-        scrollback.push_live(5, message("a", 3));
-        scrollback.merge_history(vec![
-            (5, entry_kind("a", 1)),
-            (5, entry_kind("a", 2)),
-            (5, entry_kind("b", 9)),
-        ]);
-        assert_eq!(
-            texts(&scrollback),
-            ["eve: a 1", "eve: a 2", "eve: a 3", "eve: b 9"]
-        );
+    fn full_window_slides_in_both_directions() {
+        let mut scrollback = Scrollback::new(3);
+        scrollback.merge_history(page(4..=6), Evict::Oldest);
+        scrollback.merge_history(page(2..=3), Evict::Newest);
+        assert_eq!(texts(&scrollback), ["eve: a 2", "eve: a 3", "eve: a 4"]);
+        assert_eq!(scrollback.newer, Some(id(4, 0)));
+        scrollback.merge_history(page([5]), Evict::Oldest);
+        assert_eq!(scrollback.older, Some(id(3, 0)));
     }
 }

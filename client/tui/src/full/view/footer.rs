@@ -53,7 +53,7 @@ fn copy_mode_instructions(has_range: bool) -> String {
     } else {
         "Space starts a range"
     };
-    format!(" copy: arrows move, {mark}, Enter copies, Esc exits")
+    format!(" copy: {mark}, Enter copies, c edits, d deletes, Esc exits")
 }
 
 /// Returns the default status: user, server, latency, connection state and cluster size.
@@ -136,9 +136,9 @@ fn unread_summary(app: &App) -> Vec<Segment> {
         .iter()
         .enumerate()
         .filter(|(index, c)| *index != app.active_index && c.unread > 0);
-    for (index, conversation) in unread.filter(|(_, c)| !c.muted) {
+    for (index, conversation) in unread.filter(|(_, c)| !c.is_muted()) {
         let (count, style) = unread_badge(app, conversation);
-        let name = truncate(conversation.name(), 12).into_owned();
+        let name = truncate(&conversation.title(), 12).into_owned();
         let style = app.theme.status.patch(style);
         segments.push((
             format!(" [{}:{}{count}]", index + 1, sanitize_line(&name)),

@@ -9,6 +9,7 @@ use crate::full::text::mention::find_ignore_case;
 use crate::full::text::sanitize::{cells, sanitize, sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
 use chrono::{DateTime, Local, NaiveDateTime};
+use hubbub_console::render::pluralize;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use ratatui::style::{Modifier, Style};
 use std::borrow::Cow;
@@ -76,7 +77,13 @@ pub(crate) fn layout_entry(
         rows.push(horizontal_rule(&date, options.theme.dim, options.width));
     }
     match &entry.kind {
-        EntryKind::Message(message) => push_message(message, entry, options, &mut rows),
+        EntryKind::Message(message) => {
+            if message.missing_before > 0 {
+                let label = format!("{} missing", pluralize(message.missing_before, "message"));
+                rows.push(horizontal_rule(&label, options.theme.gap, options.width));
+            }
+            push_message(message, entry, options, &mut rows);
+        }
         EntryKind::Notice(text) => push_block(
             ("*", options.theme.notice),
             text,
@@ -136,7 +143,7 @@ fn push_message(
         options.theme.name(&message.from)
     };
     let text_style = match message.priority {
-        ..=DEFAULT_PRIORITY if message.mention => options.theme.mention,
+        ..=DEFAULT_PRIORITY if message.important => options.theme.mention,
         priority => options.theme.priority(priority),
     };
 

@@ -1,9 +1,11 @@
 //! Draws the title bar and the message pane.
 
-use super::layout::{Row, draw_segments, horizontal_rule, pad_or_truncate};
+use super::layout::{Row, draw_segments, horizontal_rule, layout_entry, pad_or_truncate};
 use crate::full::app::{App, Mode};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::text::sanitize::{sanitize_line, width};
+use hubbub_client::conversation::NotifyLevel;
+use hubbub_console::render::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Modifier;
@@ -19,9 +21,15 @@ pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
             "notices from the hub; connected to {} as {}",
             app.identity.server, app.identity.name
         ),
-        ConversationKind::Direct(_) => match &conversation.server {
-            Some(server) => format!("direct messages (on {server})"),
-            None => "direct messages".to_owned(),
+        ConversationKind::Direct(name) => match (app.person(name), &conversation.server) {
+            (Some(person), _) => {
+                let presence = if person.online { "online" } else { "offline" };
+                let display_name = person.display_name.iter().map(String::as_str);
+                let parts: Vec<&str> = display_name.chain([presence, "direct messages"]).collect();
+                parts.join(" · ")
+            }
+            (None, Some(server)) => format!("direct messages (on {server})"),
+            (None, None) => "direct messages".to_owned(),
         },
         ConversationKind::Anonymous => {
             "direct messages from unnamed clients, such as scripts".to_owned()
@@ -29,11 +37,24 @@ pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
         ConversationKind::Channel(pattern) if pattern.to_channel().is_none() => {
             "all channels that match this pattern".to_owned()
         }
-        ConversationKind::Channel(_) => conversation.topic.clone(),
+        ConversationKind::Channel(_) => {
+            let private = conversation.private.then(|| "private channel".to_owned());
+            let retained = conversation
+                .retained
+                .as_ref()
+                .map(|text| format!("retained: {text}"));
+            let topic = Some(conversation.topic.clone()).filter(|topic| !topic.is_empty());
+            let parts: Vec<String> = [private, retained, topic].into_iter().flatten().collect();
+            parts.join(" · ")
+        }
     };
 
-    let muted = if conversation.muted { " (muted)" } else { "" };
-    let name = format!(" {}{muted} ", sanitize_line(conversation.name()));
+    let level = match conversation.notify {
+        NotifyLevel::All => " (notify: all)",
+        NotifyLevel::Mentions => "",
+        NotifyLevel::Muted => " (muted)",
+    };
+    let name = format!(" {}{level} ", sanitize_line(&conversation.title()));
     let rest = usize::from(area.width).saturating_sub(width(&name));
     let bold = app.theme.title.add_modifier(Modifier::BOLD);
     let segments = [
@@ -77,10 +98,25 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     let indicator = scroll_indicator(conversation).filter(|_| height > 1);
     let message_rows = height - usize::from(indicator.is_some());
     let mut rows = visible;
-    rows.drain(..rows.len().saturating_sub(message_rows));
-    insert_unread_separator(app, conversation, &mut rows, area, message_rows);
+    let is_at_top = is_at_top(app, &rows, area);
+    insert_unread_separator(app, &mut rows, area, is_at_top);
+    // The separator and the indicator displace the top rows, unless scrolling cannot reveal them.
+    if is_at_top && !conversation.scroll.is_following() {
+        rows.truncate(message_rows);
+    } else {
+        rows.drain(..rows.len().saturating_sub(message_rows));
+    }
 
-    let selection = app.selected_range();
+    let highlighted = || {
+        let entry = conversation
+            .scrollback
+            .find_message(conversation.highlighted?)?;
+        conversation
+            .scrollback
+            .index_of(entry.id)
+            .map(|index| index..=index)
+    };
+    let selection = app.selected_range().or_else(highlighted);
     let top = message_rows - rows.len();
     let mut row_entries: Vec<Option<u64>> = vec![None; top];
     for (offset, row) in rows.iter().enumerate() {
@@ -125,6 +161,12 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
 /// indicator counts the messages that scrolled past without being drawn, or those below the
 /// viewport.
 fn scroll_indicator(conversation: &Conversation) -> Option<String> {
+    if conversation.scrollback.newer.is_some() {
+        return Some(match conversation.unread {
+            0 => "newer messages, press End".to_owned(),
+            n => format!("{}, press End", pluralize(n, "unread message")),
+        });
+    }
     let below = conversation.scroll.entries_below(&conversation.scrollback);
     match (
         conversation.scroll.is_following(),
@@ -139,40 +181,29 @@ fn scroll_indicator(conversation: &Conversation) -> Option<String> {
     }
 }
 
-/// Inserts a "new" separator above the first unread row.
-fn insert_unread_separator(
-    app: &App,
-    conversation: &Conversation,
-    rows: &mut Vec<Row>,
-    area: Rect,
-    height: usize,
-) {
-    let Some(last_read) = conversation
-        .last_read
-        .filter(|_| !matches!(app.mode, Mode::Copy(_)))
-    else {
-        return;
+/// Returns `true` if the visible `rows` start with the first row of the scrollback.
+fn is_at_top(app: &App, rows: &[Row], area: Rect) -> bool {
+    let Some(first) = app.active().scrollback.get(0) else {
+        return true;
     };
-    // Search by position instead of comparing IDs, because fetched history has higher IDs than the
-    // newer entries below it.
-    let newest_first = conversation.scrollback.iter().rev();
-    let Some(first_unread) = newest_first
-        .take_while(|entry| entry.id != last_read)
-        .last()
-    else {
-        return;
-    };
-    let first_new = rows
+    let shown = rows
         .iter()
-        .position(|row| row.entry_id == Some(first_unread.id));
-    let Some(index) = first_new.filter(|index| *index > 0) else {
-        return;
-    };
-    rows.insert(
-        index,
-        horizontal_rule("new", app.theme.unread, usize::from(area.width)),
-    );
-    if rows.len() > height {
-        rows.remove(0);
+        .take_while(|row| row.entry_id == Some(first.id))
+        .count();
+    let options = app.layout_options(usize::from(area.width));
+    shown > 0 && shown == layout_entry(first, None, &options).len()
+}
+
+/// Inserts a "new" separator above the first unread row.
+fn insert_unread_separator(app: &App, rows: &mut Vec<Row>, area: Rect, is_at_top: bool) {
+    let first_unread = app
+        .active()
+        .first_unread
+        .filter(|_| !matches!(app.mode, Mode::Copy(_)));
+    let index = first_unread.and_then(|id| rows.iter().position(|row| row.entry_id == Some(id)));
+    // In the top row, the start of the entry may be scrolled out of view.
+    if let Some(index) = index.filter(|index| *index > 0 || is_at_top) {
+        let separator = horizontal_rule("new", app.theme.unread, usize::from(area.width));
+        rows.insert(index, separator);
     }
 }

@@ -1,19 +1,25 @@
-//! Draws the popups: the completion menu, the conversation switcher, the history search, the key
-//! help and the send confirmation.
+//! Draws the popups: the completion menu, the conversation switcher, the history search, the search
+//! results, the key help and confirmations.
 
 use super::layout::{Segment, draw_segments, pad_or_truncate};
-use crate::full::app::{App, Mode, SendConfirmation};
+use crate::full::app::{App, Confirmation, Mode, SearchResults};
 use crate::full::input::completion::Candidate;
 use crate::full::input::keys::KeyContext;
 use crate::full::input::picker::Picker;
+use crate::full::input::switcher::Switcher;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
+use hubbub_console::render::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::{Modifier, Style};
 
 /// Maximum number of visible list items.
 const MAX_ROWS: usize = 10;
+/// Maximum width of the first column of the switcher.
+const MAX_TITLE_COLUMNS: usize = 40;
+/// Maximum width of the conversation's name in a search result.
+const MAX_PLACE_COLUMNS: usize = 16;
 /// Maximum width of the help popup, for readability.
 const HELP_COLUMNS: u16 = 84;
 /// Width of the key column in the help.
@@ -30,10 +36,7 @@ pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> O
             let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)));
             let candidates = menu.candidates();
             let selected = menu.selected_index().unwrap_or(0);
-            let first = selected
-                .saturating_sub(height / 2)
-                .min(candidates.len().saturating_sub(height));
-            let visible = candidates.iter().enumerate().skip(first).take(height);
+            let visible = window(candidates, selected, height);
             let to_row = |(index, candidate): (usize, &Candidate)| {
                 let text = sanitize_line(candidate.text.trim_end()).into_owned();
                 (
@@ -51,8 +54,12 @@ pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> O
             );
             None
         }
-        Mode::Switcher(picker) => draw_picker(app, buffer, area, bottom, "go to: ", picker),
-        Mode::HistorySearch(picker) => draw_picker(app, buffer, area, bottom, "history: ", picker),
+        Mode::Switcher(switcher) => draw_switcher(app, buffer, area, bottom, switcher),
+        Mode::HistorySearch(picker) => draw_history_search(app, buffer, area, bottom, picker),
+        Mode::Results(results) => {
+            draw_results(app, buffer, area, bottom, results);
+            None
+        }
         Mode::Help(top) => {
             draw_help(app, buffer, area, *top);
             None
@@ -64,12 +71,74 @@ pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> O
     }
 }
 
-fn draw_picker(
+/// Returns up to `height` of `items` with their indices, centered on `selected` if possible.
+fn window<T>(items: &[T], selected: usize, height: usize) -> impl Iterator<Item = (usize, &T)> {
+    let first = selected
+        .saturating_sub(height / 2)
+        .min(items.len().saturating_sub(height));
+    items.iter().enumerate().skip(first).take(height)
+}
+
+fn draw_switcher(
     app: &App,
     buffer: &mut Buffer,
     area: Rect,
     bottom: u16,
-    title: &str,
+    switcher: &Switcher,
+) -> Option<Position> {
+    let height = (2 * MAX_ROWS).min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
+    let selected = switcher.selected();
+    let rows: Vec<_> = window(switcher.rows(), selected.unwrap_or(0), height)
+        .map(|(index, item)| {
+            let title = truncate(&sanitize_line(&item.title), MAX_TITLE_COLUMNS).into_owned();
+            (vec![title, item.about.clone()], Some(index) == selected)
+        })
+        .collect();
+    let query = format!("go to: {}", sanitize_line(switcher.query()));
+    let note = if selected.is_none() { "  no match" } else { "" };
+    let popup = draw_list(app, buffer, area, bottom, &format!("{query}{note}"), &rows)?;
+    Some(cursor_after(&query, popup))
+}
+
+fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16, results: &SearchResults) {
+    let height = usize::from(bottom.saturating_sub(area.y)).saturating_sub(2);
+    let rows: Vec<_> = window(&results.hits, results.selected, height)
+        .map(|(index, hit)| {
+            let time = (app.clock)(hit.timestamp).format("%d %b %H:%M");
+            let place = truncate(&sanitize_line(&hit.place), MAX_PLACE_COLUMNS).into_owned();
+            let columns = vec![
+                format!("{time}  {place}"),
+                sanitize_line(&hit.snippet).into_owned(),
+            ];
+            (columns, index == results.selected)
+        })
+        .collect();
+
+    let more = if results.next.is_some() {
+        " so far"
+    } else {
+        ""
+    };
+    let status = match (&results.error, results.hits.len()) {
+        (Some(error), _) => error.clone(),
+        (None, 0) if results.loading => "searching".to_owned(),
+        (None, 0) => "no results".to_owned(),
+        (None, n) => format!(
+            "{}{more}; Enter opens, Esc closes",
+            pluralize(n as u64, "result")
+        ),
+    };
+    let title = sanitize_line(&format!("search: {}  {status}", results.words())).into_owned();
+    // The padding makes the list as wide as the screen.
+    let title = pad_or_truncate(&title, usize::from(area.width));
+    draw_list(app, buffer, area, bottom, &title, &rows);
+}
+
+fn draw_history_search(
+    app: &App,
+    buffer: &mut Buffer,
+    area: Rect,
+    bottom: u16,
     picker: &Picker,
 ) -> Option<Position> {
     let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
@@ -77,20 +146,22 @@ fn draw_picker(
     let rows: Vec<_> = rows
         .map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected))
         .collect();
-    let query = format!("{title}{}", sanitize_line(picker.query()));
+    let query = format!("history: {}", sanitize_line(picker.query()));
     let count = if picker.is_empty() {
         "  no match".to_owned()
     } else {
         format!("  {}", picker.len())
     };
     let popup = draw_list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
+    Some(cursor_after(&query, popup))
+}
+
+/// Returns the position after `query` in the title of `popup`.
+fn cursor_after(query: &str, popup: Rect) -> Position {
     let x = popup
         .x
-        .saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
-    Some(Position::new(
-        x.min(popup.right().saturating_sub(1)),
-        popup.y,
-    ))
+        .saturating_add(u16::try_from(1 + width(query)).unwrap_or(0));
+    Position::new(x.min(popup.right().saturating_sub(1)), popup.y)
 }
 
 /// Draws a list that ends just above row `bottom` and returns its area. Each of `rows` has one or
@@ -260,22 +331,11 @@ fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
     }
 }
 
-fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendConfirmation) {
-    let to = sanitize_line(app.active().name()).into_owned();
-    let preview: Vec<&str> = confirm.text.lines().take(3).collect();
-    let mut rows = vec![format!(
-        " Send {} lines to {to} as one message?",
-        confirm.line_count
-    )];
-    rows.extend(
-        preview
-            .iter()
-            .map(|line| format!("   {}", sanitize_line(line))),
-    );
-    if confirm.line_count > preview.len() {
-        rows.push(format!("   … {} more", confirm.line_count - preview.len()));
-    }
-    rows.push(" Enter or y to send, Esc or n to keep editing".to_owned());
+fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confirmation) {
+    let mut rows = vec![format!(" {}", sanitize_line(&confirm.question))];
+    let preview = confirm.preview.iter();
+    rows.extend(preview.map(|line| format!("   {}", sanitize_line(line))));
+    rows.push(format!(" {}", confirm.keys));
 
     let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
     clear(buffer, popup, app.theme.popup);

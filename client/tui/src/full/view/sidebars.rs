@@ -37,7 +37,7 @@ pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> 
             _ => "  ".to_owned(),
         };
         let name_width = usize::from(row.width).saturating_sub(2 + width(&count));
-        let name = pad_or_truncate(&sanitize_line(&conversation.label()), name_width);
+        let name = pad_or_truncate(&sanitize_line(&conversation.title()), name_width);
         let segments = [
             (number, app.theme.dim),
             (name, name_style),
@@ -60,13 +60,13 @@ fn scroll_offset(selected: usize, count: usize, height: usize) -> usize {
 /// Returns the unread and mention counts as a styled badge.
 pub(super) fn unread_badge(app: &App, conversation: &Conversation) -> (String, Style) {
     let abbreviate = |n: u64| match n {
-        0..=999 => n.to_string(),
-        1_000..=999_999 => format!("{}k", n / 1_000),
+        0..=9_999 => n.to_string(),
+        10_000..=999_999 => format!("{}k", n / 1_000),
         _ => "many".to_owned(),
     };
     match (conversation.unread, conversation.mentions) {
         (0, _) => (String::new(), app.theme.dim),
-        (n, _) if conversation.muted => (format!(" {}", abbreviate(n)), app.theme.muted),
+        (n, _) if conversation.is_muted() => (format!(" {}", abbreviate(n)), app.theme.muted),
         (n, 0) => (format!(" {}", abbreviate(n)), app.theme.unread),
         (n, m) if n == m => (format!(" {}!", abbreviate(m)), app.theme.unread_mention),
         (n, m) => (
@@ -78,7 +78,7 @@ pub(super) fn unread_badge(app: &App, conversation: &Conversation) -> (String, S
 
 fn label_style(app: &App, conversation: &Conversation) -> Style {
     match (
-        conversation.muted,
+        conversation.is_muted(),
         conversation.unread,
         conversation.mentions,
     ) {
@@ -114,19 +114,28 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let mut rows = vec![vec![(pad_or_truncate(&count, columns), app.theme.dim)]];
     for member in members.iter().take(height.saturating_sub(1)) {
         let own = member.name == app.identity.name && member.server == app.identity.server;
-        let style = if own {
-            app.theme.own
+        let (marker, style) = if member.absent {
+            ('○', app.theme.dim)
+        } else if own {
+            (' ', app.theme.own)
         } else {
-            app.theme.name(&member.name)
+            (' ', app.theme.name(&member.name))
         };
-        let name = truncate(&format!(" {}", sanitize_line(&member.name)), columns).into_owned();
-        let mut row = vec![(name.clone(), style)];
-        // For a member on another server, show that server's name if it fits.
+        let name = format!("{marker}{}", sanitize_line(&member.name));
+        let name = truncate(&name, columns).into_owned();
+        let rest = columns.saturating_sub(width(&name));
+
+        // The display name follows the name. Without one, a remote server's name does, if it fits.
+        let display_name = app
+            .person(&member.name)
+            .and_then(|person| person.display_name.as_ref());
         let server = format!(" {}", sanitize_line(&member.server));
-        if member.server != app.identity.server && width(&name) + width(&server) <= columns {
-            row.push((server, app.theme.dim));
-        }
-        rows.push(row);
+        let detail = match display_name {
+            Some(text) => truncate(&format!(" {}", sanitize_line(text)), rest).into_owned(),
+            None if member.server != app.identity.server && width(&server) <= rest => server,
+            None => String::new(),
+        };
+        rows.push(vec![(name, style), (detail, app.theme.dim)]);
     }
 
     if members.len() + 1 > height {

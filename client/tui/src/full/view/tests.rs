@@ -47,25 +47,17 @@ fn sample_app() -> App {
         "eve",
         json!("Build 512 failed, see the log of the third step"),
     );
-    receive(&mut app, "dev", "eve", json!("bob?"));
+    receive(&mut app, "dev", "eve", json!("@bob?"));
     app
 }
 
 #[test]
-fn late_history_does_not_move_unread_separator() {
+fn separator_is_above_first_unread_message() {
     let mut app = new_app("");
     join(&mut app, &["ops", "dev"]);
     app.activate(1);
     receive(&mut app, "ops", "eve", json!("already read"));
     app.activate(2);
-    let old = json!({
-        "channel": "ops", "from": "eve", "seq": 1, "origin": "gamma-0000cc",
-        "at": "2026-04-30T11:00:00Z", "data": "from history",
-    });
-    app.handle_query_result(QueryResult::History(
-        "ops".into(),
-        vec![serde_json::from_value(old).unwrap()],
-    ));
     app.activate(1);
     let rows = render(&mut app, 80, 24);
     assert!(!rows.iter().any(|row| row.contains(" new ")), "{rows:#?}");
@@ -74,9 +66,21 @@ fn late_history_does_not_move_unread_separator() {
     receive(&mut app, "ops", "eve", json!("not read yet"));
     app.activate(1);
     let rows = render(&mut app, 80, 24);
-    let order = ["from history", "already read", " new ", "not read yet"]
+    let order = ["already read", " new ", "not read yet"]
         .map(|text| rows.iter().position(|row| row.contains(text)).expect(text));
     assert!(order.is_sorted(), "{rows:#?}");
+}
+
+#[test]
+fn text_is_shown_verbatim_except_for_color_codes() {
+    let mut app = sample_app();
+    let text = "\x1b[1;31mrm\x1b[0m -rf /var/*/tmp/*.log \x1b[2J _a_ `b`";
+    receive(&mut app, "ops", "eve", json!(text));
+    let rows = render(&mut app, 63, 8);
+    assert!(
+        rows[5].ends_with("│ rm -rf /var/*/tmp/*.log \\x1b[2J _a_ `b`"),
+        "{rows:#?}"
+    );
 }
 
 #[test]

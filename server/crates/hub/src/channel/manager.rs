@@ -18,6 +18,7 @@ use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::time::Now;
 use crate::turn::TurnContext;
 use dashmap::DashMap;
+use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{
     Pattern, is_dead_letter_channel, is_inbox, is_system_channel, validate_channel_name,
 };
@@ -47,7 +48,10 @@ fn subscription_bytes(pattern: &Pattern) -> usize {
 
 /// Returns `true` if `name` is a system channel whose messages are not forwarded to other servers.
 pub fn is_server_local(name: &str) -> bool {
-    is_system_channel(name) && !is_inbox(name) && !is_dead_letter_channel(name)
+    is_system_channel(name)
+        && !is_inbox(name)
+        && !is_dead_letter_channel(name)
+        && !is_personal_channel(name)
 }
 
 /// One set of subscribers that receives a channel's messages.

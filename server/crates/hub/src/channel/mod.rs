@@ -554,6 +554,16 @@ impl Channel {
             .read(&history.log.lock(), since, limit, state.seq, history.limits)
     }
 
+    /// Makes reads take the messages up to `seq` from the database, where one of them was changed.
+    pub fn invalidate_history(&self, seq: u64) {
+        self.state.lock().history_index.invalidate(seq);
+    }
+
+    /// Returns `true` if this server has accepted messages that are not yet in the database.
+    pub fn has_unsaved(&self) -> bool {
+        self.state.lock().unsaved_hlc > 0
+    }
+
     /// Spills the channel's messages, after [`History`] has taken the channel from the log's list
     /// of registered channels. This happens before the log drops a segment, and before the channel
     /// is saved. `is_saving` is set in the latter case.

@@ -86,12 +86,13 @@ impl Groups {
 
     /// Returns the groups that match a channel, and the [`Groups::version`] at the time of the
     /// lookup.
-    pub fn matching(&self, channel: &str) -> (Vec<GroupId>, Option<i64>) {
+    pub fn matching(&self, channel: &str, is_private: bool) -> (Vec<GroupId>, Option<i64>) {
         let cache = self.cache.read();
         let groups = cache
             .by_key
             .values()
-            .filter(|group| group.pattern().matches(channel));
+            .filter(|group| group.pattern().matches(channel))
+            .filter(|group| !(is_private && group.pattern().has_wildcards()));
         (groups.map(|group| group.id).collect(), cache.version)
     }
 

@@ -29,6 +29,9 @@ pub(crate) struct HistoryIndex {
     spilled_seq: u64,
     /// Messages up to this sequence number are saved, or were dropped before they could be.
     saved_seq: u64,
+    /// Reads omit the messages up to this sequence number, because the database has a newer form of
+    /// at least one of them.
+    stale_seq: u64,
     /// Whether the log lists this channel as having records that are not spilled yet.
     pub is_registered: bool,
 }
@@ -182,7 +185,15 @@ impl HistoryIndex {
             StopReason::Limit(hlc) => hlc,
             StopReason::Exhausted => self.lost_before(&buffer),
         };
+        if self.stale_seq >= buffer.first_seq() {
+            buffer.drop_until(self.stale_seq);
+        }
         buffer
+    }
+
+    /// Stops serving the messages up to `seq`, which must be in the database.
+    pub(crate) fn invalidate(&mut self, seq: u64) {
+        self.stale_seq = self.stale_seq.max(seq);
     }
 
     /// Returns the messages that are waiting to be saved.

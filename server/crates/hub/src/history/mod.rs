@@ -28,8 +28,11 @@ use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{Pattern, is_dead_letter_channel, is_inbox};
-use hubbub_shared::protocol::limits::{CONSUMER_GROUP_TTL, Limits, MAX_DEAD_LETTER_BYTES};
+use hubbub_shared::protocol::limits::{
+    CONSUMER_GROUP_TTL, Limits, MAX_DEAD_LETTER_BYTES, MAX_DIRECT_HISTORY_BYTES,
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -163,14 +166,18 @@ impl History {
         rule.or_else(|| self.default_retention(channel))
     }
 
-    /// Returns the retention of a channel that matches no rule. This is `None`, except for
-    /// dead-letter channels on a server with a database.
+    /// Returns the retention of a channel that matches no rule. This is `None`, except for dead
+    /// letters and direct conversations on a server with a database.
     pub fn default_retention(&self, channel: &str) -> Option<Retention> {
-        let retention = Retention {
-            seconds: Some(CONSUMER_GROUP_TTL.as_secs()),
-            bytes: Some(MAX_DEAD_LETTER_BYTES),
+        let (seconds, bytes) = if is_dead_letter_channel(channel) {
+            (Some(CONSUMER_GROUP_TTL.as_secs()), MAX_DEAD_LETTER_BYTES)
+        } else if is_direct_channel(channel) {
+            (None, MAX_DIRECT_HISTORY_BYTES)
+        } else {
+            return None;
         };
-        (is_dead_letter_channel(channel) && self.is_persistent()).then_some(retention)
+        let bytes = Some(bytes);
+        self.is_persistent().then_some(Retention { seconds, bytes })
     }
 
     /// Allocates `messages` consecutive IDs and returns the first.

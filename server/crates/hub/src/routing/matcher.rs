@@ -6,13 +6,14 @@
 
 use crate::client::{Client, Subscription};
 use crate::groups::group::ConsumerGroup;
+use crate::routing::private::PrivateChannels;
 use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
 use hubbub_shared::names::Pattern;
 use parking_lot::RwLock;
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// A wildcard pattern and its subscribers.
 pub struct PatternNode {
@@ -57,13 +58,28 @@ pub struct Matcher {
     /// Incremented by changes that may add per-message work, such as a new group or handler.
     group_version: AtomicU64,
     pattern_count: AtomicU64,
+    private: OnceLock<Arc<PrivateChannels>>,
 }
 
 impl Matcher {
-    /// Returns a counter that changes whenever a pattern is added or removed. Cached matches are
-    /// valid until it changes.
+    /// Sets the channels that no pattern matches. Only the first call has an effect.
+    pub fn exclude(&self, private: Arc<PrivateChannels>) {
+        self.private.get_or_init(|| private);
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns `true` if wildcards do not match the channel.
+    pub fn is_private(&self, channel: &str) -> bool {
+        let private = self.private.get();
+        private.is_some_and(|private| private.contains(channel))
+    }
+
+    /// Returns a counter that changes whenever a pattern or a private channel is added or removed.
+    /// Cached matches are valid until it changes.
+    #[inline]
     pub fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
+        let private = self.private.get().map_or(0, |private| private.version());
+        self.version.load(Ordering::Acquire) + private
     }
 
     /// Like [`Matcher::version`], but also changes when a group or handler is added to a pattern.
@@ -194,13 +210,17 @@ impl Matcher {
         self.prune(&mut tree, &node);
     }
 
-    /// Returns the patterns that match a channel.
+    /// Returns the patterns that match a channel. None match a private channel.
     pub fn matching(&self, channel: &str) -> Matches {
         let tree = self.tree.read();
-        let mut nodes = Vec::new();
-        let compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
+        // Read the version first, so that a concurrent change of privacy invalidates the result.
+        let version = self.version();
+        let (mut nodes, mut compared) = (Vec::new(), 0);
+        if !tree.is_empty() && !self.is_private(channel) {
+            compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
+        }
         Matches {
-            version: self.version(),
+            version,
             nodes,
             compared,
         }

@@ -3,5 +3,6 @@
 pub(crate) mod fan_out;
 pub(crate) mod interest;
 pub(crate) mod matcher;
+pub(crate) mod private;
 pub(crate) mod remote;
 pub(crate) mod subscribers;

@@ -41,7 +41,7 @@ macro_rules! columns {
 /// Durable messages have `origin = 1` and `server = 0`. All others are *write-behind* messages,
 /// which are stored after their delivery.
 macro_rules! add_messages {
-    ($on_conflict:literal) => {
+    ($on_conflict:literal, $also:literal) => {
         concat!(
             "WITH added AS (
                 INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes,
@@ -51,8 +51,9 @@ macro_rules! add_messages {
                     $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[]) ",
             $on_conflict,
             " RETURNING channel, place, server, seq, origin, at_ms, bytes
-            )
-            UPDATE hubbub.channel
+            )",
+            $also,
+            " UPDATE hubbub.channel
             SET last_seq = greatest(last_seq, new.seq),
                 last_place = greatest(last_place, new.place),
                 write_behind_place = greatest(write_behind_place, new.write_behind),
@@ -70,19 +71,25 @@ macro_rules! add_messages {
     };
 }
 
-/// A variant of the [`MessageRows`] statement for rows that are known to be new. It is cheaper
-/// because it has no `ON CONFLICT` clause.
-pub(super) const INSERT_NEW_MESSAGES: &str = add_messages!("");
+/// A variant of the [`MessageRows`] statement for rows that are known to be new and durable. It is
+/// cheaper because it has no `ON CONFLICT` clause, and need not queue them for the search index.
+pub(super) const INSERT_NEW_MESSAGES: &str = add_messages!("", "");
 
 columns! {
     /// Messages to insert. Duplicates, which come from retrying an unconfirmed commit, are skipped
-    /// and not counted again.
+    /// and not counted again. All messages are queued for the search index, because the indexer may
+    /// pass them before this transaction commits.
     MessageRows {
         channel: i64, hlc: i64, server: i32, seq: i64, origin: i32, at_ms: i64, bytes: i32,
         is_json: bool, sender: String, headers: Option<String>, reply: Option<String>,
         payload: String, payload_bytes: Option<Vec<u8>>
     }
-    add_messages!("ON CONFLICT DO NOTHING")
+    add_messages!(
+        "ON CONFLICT DO NOTHING",
+        ", queued AS (
+            INSERT INTO hubbub.search_queue SELECT place, server, channel FROM added
+            ON CONFLICT DO NOTHING)"
+    )
 }
 
 columns! {

@@ -6,6 +6,7 @@
 use super::socket::Socket;
 use super::url::{Host, PostgresUrl};
 use super::{dialect, tls};
+use crate::sql::Dialect;
 use crate::{Error, ErrorKind, Param, Sql, ToParam};
 use futures::StreamExt;
 use futures::future::poll_fn;
@@ -365,6 +366,10 @@ impl Connection {
 }
 
 impl Sql for Connection {
+    fn dialect(&self) -> Dialect {
+        Dialect::Postgres
+    }
+
     fn query(
         &mut self,
         sql: &'static str,

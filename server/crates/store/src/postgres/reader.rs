@@ -2,6 +2,7 @@
 
 use super::connection::Connection;
 use super::url::PostgresUrl;
+use crate::sql::Dialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Row, Sql, ToParam};
 use std::time::{Duration, Instant};
 
@@ -52,6 +53,10 @@ impl PostgresReader {
 }
 
 impl Sql for PostgresReader {
+    fn dialect(&self) -> Dialect {
+        Dialect::Postgres
+    }
+
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
         self.connection()?.query(sql, params)
     }

@@ -13,6 +13,7 @@ use super::connection::{Connection, Values};
 use crate::page::{from_columns, to_columns};
 use crate::repository::groups::GroupId;
 use crate::repository::queue::NewJob;
+use crate::sql::Dialect;
 use crate::{
     ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
     Transaction, WriteIntent,
@@ -320,6 +321,10 @@ impl<'a> PostgresTransaction<'a> {
 }
 
 impl Sql for PostgresTransaction<'_> {
+    fn dialect(&self) -> Dialect {
+        Dialect::Postgres
+    }
+
     fn query(
         &mut self,
         sql: &'static str,
@@ -490,6 +495,14 @@ impl Transaction for PostgresTransaction<'_> {
         self.flush()?;
         self.channels.remove(name);
         Ok(())
+    }
+
+    fn set_message_size(&mut self, channel: &str, id: MessageId, size: u64) -> Result<(), Error> {
+        let update = "UPDATE message SET bytes = $4
+            WHERE channel = (SELECT id FROM channel WHERE name = $1)
+                AND place = $2 AND server + 0 = $3";
+        self.execute(update, &[&channel, &id.hlc, &id.server, &size])
+            .map(drop)
     }
 
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {

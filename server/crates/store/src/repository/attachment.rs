@@ -267,6 +267,20 @@ pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
     delete(sql, &ids)
 }
 
+/// Deletes the attachment with this name if it was uploaded to `channel`, or to a person if that is
+/// `None`. With an `owner`, it must also be charged to that tenant.
+pub fn delete_upload(
+    sql: &mut dyn Sql,
+    name: &str,
+    channel: Option<&str>,
+    owner: Option<&str>,
+) -> Result<(), Error> {
+    let select = "SELECT id FROM attachment
+        WHERE name = $1 AND coalesce(channel, '') = $2 AND owner = coalesce($3, owner)";
+    let ids = decode_ids(sql.query(select, &[&name, &channel.unwrap_or_default(), &owner])?)?;
+    delete(sql, &ids)
+}
+
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
     let ids = decode_ids(sql.query(
         "SELECT id FROM attachment WHERE channel = $1 AND state < 2",

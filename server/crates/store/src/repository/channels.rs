@@ -283,6 +283,7 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     queue::delete_by_channel(sql, name)?;
     alerts::delete_by_channel(sql, name)?;
     monitors::delete(sql, name)?;
+    super::amendments::delete_by_channel(sql, name)?;
     attachment::delete_by_channel(sql, name).map(drop)
 }
 

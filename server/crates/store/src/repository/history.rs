@@ -215,6 +215,14 @@ pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
     .map_or(Ok(0), |row| row.get(0))
 }
 
+/// Returns `true` if a channel has had messages before the HLC value `before`, whether or not they
+/// are still stored.
+pub fn had_messages_before(sql: &mut dyn Sql, channel: &str, before: u64) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM channel WHERE name = $1 AND (evicted_place > 0
+        OR (SELECT min(place) FROM message WHERE message.channel = channel.id) < $2)";
+    Ok(sql.query_opt(select, &[&channel, &before])?.is_some())
+}
+
 /// Returns the matching channels that have lost messages after the query's start, each with the id
 /// of the last lost message.
 ///

@@ -7,15 +7,19 @@ use super::envelope;
 use super::queue::{self, NewJob, QueueId};
 use crate::{Error, Sql};
 use hubbub_shared::message::Message;
+use hubbub_shared::protocol::event::StoredDirect;
 use serde::{Deserialize, Serialize};
 
 /// The [`envelope`] of an offline direct message.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Envelope {
     /// The sender's display name.
     pub from: String,
     /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
+    /// The original in the history, if this is a copy of a message between two accounts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored: Option<StoredDirect>,
 }
 
 /// The storage that inboxes use: in total, and broken down for one sender and one recipient.
@@ -82,6 +86,7 @@ pub fn push(
     let job = NewJob {
         key,
         owner: Some(&owner),
+        channel: envelope.stored.as_ref().map(|stored| &*stored.channel),
         metadata,
         payload,
         ..NewJob::default()

@@ -2,8 +2,10 @@
 //! [`Sql`].
 
 pub mod alerts;
+pub mod amendments;
 pub mod attachment;
 pub mod channels;
+pub mod conversations;
 pub mod envelope;
 mod feed;
 pub mod groups;
@@ -16,7 +18,9 @@ pub mod queue;
 pub mod retention;
 pub mod routes;
 pub mod schedule;
+pub mod search;
 pub mod silences;
+pub mod unread;
 
 pub use feed::{Changes, FeedCursor};
 

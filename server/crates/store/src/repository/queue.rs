@@ -394,6 +394,30 @@ pub fn delete_by_owner(sql: &mut dyn Sql, owner: &str) -> Result<u64, Error> {
     sql.execute("DELETE FROM job WHERE owner = $1", &[&owner])
 }
 
+/// Locks and returns a channel's jobs that have one of these keys, from all queues.
+pub fn find_by_keys(sql: &mut dyn Sql, channel: &str, keys: &[String]) -> Result<Vec<Job>, Error> {
+    let select = concat!(
+        "SELECT ",
+        columns!(),
+        " FROM job WHERE channel = $1 AND key = ANY($2) FOR UPDATE"
+    );
+    let rows = sql.query(select, &[&channel, &keys])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Replaces the metadata and the payload of a job, without affecting its lease or due time.
+pub fn set_content(
+    sql: &mut dyn Sql,
+    job: i64,
+    metadata: &str,
+    payload: &[u8],
+) -> Result<(), Error> {
+    let bytes = JOB_OVERHEAD + metadata.len() + payload.len();
+    let update = "UPDATE job SET metadata = $2, payload = $3, bytes = $4 WHERE id = $1";
+    sql.execute(update, &[&job, &metadata, &payload, &bytes])
+        .map(drop)
+}
+
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
     sql.execute("DELETE FROM job WHERE channel = $1", &[&channel])
 }

@@ -10,6 +10,7 @@
 //! the retention limits, and the table `once` stores idempotency keys.
 
 use super::history::raise_watermark;
+use super::search;
 use crate::key_expiry::KeyExpiry;
 use crate::{ChannelState, Error, Row, Sql, Transaction};
 use hubbub_shared::message::id::MessageId;
@@ -391,6 +392,9 @@ impl LockedChannel {
     }
 
     fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        if self.evicted_hlc > 0 {
+            super::amendments::prune(sql, self.id, self.evicted_hlc)?;
+        }
         let update = "UPDATE channel
             SET messages = $2, bytes = $3, oldest_ms = $4,
                 evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END
@@ -509,6 +513,7 @@ impl Deleter<'_> {
             channel.messages = (channel.messages - 1).max(0);
             channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
         }
+        search::forget(self.sql, channel.id, &hlcs)?;
         channel.evicted_hlc = hlcs.into_iter().fold(channel.evicted_hlc, i64::max);
         Ok(())
     }

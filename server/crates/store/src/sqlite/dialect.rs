@@ -102,6 +102,7 @@ fn translate(sql: &str) -> String {
         .replace("FOR UPDATE SKIP LOCKED", "")
         .replace("FOR UPDATE", "")
         .replace(r#"COLLATE "C""#, "COLLATE BINARY")
+        .replace("strpos(", "instr(")
         .replace("message.bytes", super::transaction::MESSAGE_BYTES_SQL)
         .replace("now_ms()", "CAST(unixepoch('subsec') * 1000 AS INTEGER)");
 

@@ -52,6 +52,12 @@ UPDATE main.channel SET (messages, bytes, last_place) = (
 ) WHERE name IN (SELECT name FROM source.channel);
 UPDATE main.channel SET write_behind_place = last_place, oldest_ms = 0 WHERE name IN (SELECT name FROM source.channel);
 
+-- The server rebuilds the search index.
+INSERT INTO main.search_index (search_index) VALUES ('delete-all');
+DELETE FROM main.search_mention;
+DELETE FROM main.search_queue;
+UPDATE main.search_progress SET durable_place = 0, write_behind_place = 0;
+
 -- Everything else goes to the staging tables, from which the server imports it.
 INSERT OR IGNORE INTO main.legacy_schedule SELECT * FROM source.legacy_schedule;
 INSERT OR IGNORE INTO main.legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)

@@ -3,6 +3,7 @@
 use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
+use crate::sql::Dialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
@@ -100,6 +101,10 @@ impl SqliteReader {
 }
 
 impl Sql for SqliteReader {
+    fn dialect(&self) -> Dialect {
+        Dialect::Sqlite
+    }
+
     fn query(
         &mut self,
         sql: &'static str,

@@ -2,6 +2,7 @@
 
 use super::dialect::{self, translate_migration};
 use crate::migrations::{SHARED, needs_name_conversion, shared};
+use crate::sql::Dialect;
 use crate::{Error, Row, Sql, ToParam, name_migration};
 use rusqlite::{Connection, Result};
 
@@ -59,6 +60,10 @@ pub(super) fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), E
 struct MigrationSql<'a>(&'a Connection);
 
 impl Sql for MigrationSql<'_> {
+    fn dialect(&self) -> Dialect {
+        Dialect::Sqlite
+    }
+
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
         Ok(dialect::query(self.0, sql, params)?)
     }

@@ -84,6 +84,7 @@ impl SqliteTransaction<'_> {
                 .get::<i64>(0)?
                 >= MAX_ROWS
         {
+            self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
             for name in self.run(|this| this.merge_staged(None))? {
                 trim_now(self, &name, limits)?;
@@ -94,6 +95,28 @@ impl SqliteTransaction<'_> {
         self.run(|this| this.insert_staged(cached.id, records, published))?;
         self.last_hlc = self.last_hlc.max(last.hlc);
         Ok(true)
+    }
+
+    /// Trims channels so that they are within `limits` after the next merge. The merge then reuses
+    /// the freed pages, which was measured to save 350 bytes of writes per message.
+    fn make_room(&mut self, (max_messages, max_bytes): (u64, u64)) -> Result<(), Error> {
+        self.run(|this| this.writer.channels.flush(this.connection))?;
+        self.writer.channels.clear();
+
+        // Skip a channel unless its staged messages are its newest, or its history could get a gap.
+        let select = "SELECT name, count, size FROM channel JOIN (
+                SELECT channel, count(*) AS count, sum(message.bytes) AS size, min(place) AS first
+                FROM staged_message GROUP BY channel
+            ) AS staged ON staged.channel = channel.id
+            WHERE name IS NOT NULL AND first > last_place";
+        for row in self.query(select, &[])? {
+            let limits = (
+                max_messages.saturating_sub(row.get(1)?),
+                max_bytes.saturating_sub(row.get(2)?),
+            );
+            trim_now(self, row.get(0)?, limits)?;
+        }
+        Ok(())
     }
 
     fn insert_staged(
@@ -191,6 +214,14 @@ impl SqliteTransaction<'_> {
         );
         self.connection
             .prepare_cached(&insert)?
+            .execute([channel])?;
+        let enqueue = format!(
+            "INSERT OR IGNORE INTO search_queue
+            SELECT * FROM (SELECT place, server, channel FROM {staged})
+            WHERE place <= (SELECT write_behind_place FROM search_progress)"
+        );
+        self.connection
+            .prepare_cached(&enqueue)?
             .execute([channel])?;
         match channel {
             Some(name) => self

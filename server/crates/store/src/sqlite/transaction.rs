@@ -9,6 +9,8 @@ use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::page::to_columns;
+use crate::repository::search::Watermarks;
+use crate::sql::Dialect;
 use crate::{
     ChannelState, DedupRecord, Error, ErrorKind, Param, Record, Row, Sql, ToParam, Transaction,
 };
@@ -104,6 +106,8 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(crate) writer: &'a mut WriterState,
     insert: CachedStatement<'a>,
     pub(super) last_hlc: u64,
+    /// The watermarks of the search index, once they have been read.
+    watermarks: Option<Watermarks>,
     state: State,
     /// Released after the rollback in [`Drop::drop`].
     _guard: Option<WriteGuard>,
@@ -137,6 +141,7 @@ impl<'a> SqliteTransaction<'a> {
             writer,
             insert,
             last_hlc,
+            watermarks: None,
             state: State::Open,
             _guard: guard,
         };
@@ -178,6 +183,7 @@ impl<'a> SqliteTransaction<'a> {
         record: &Record<'_>,
         assign_seq: impl FnOnce(&mut CachedChannel) -> u64,
     ) -> Result<u64, Error> {
+        let is_late = self.is_behind_search_index(record)?;
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;
             let server = record.server.unwrap_or(this.writer.server);
@@ -215,6 +221,15 @@ impl<'a> SqliteTransaction<'a> {
                 payload_bytes
             ])?;
 
+            if is_late {
+                let enqueue = "INSERT OR IGNORE INTO search_queue VALUES (?1, ?2, ?3)";
+                this.connection.prepare_cached(enqueue)?.execute((
+                    record.hlc as i64,
+                    server,
+                    cached.id,
+                ))?;
+            }
+
             cached.last_seq = cached.last_seq.max(seq);
             cached.last_hlc = cached.last_hlc.max(record.hlc);
             if server != MessageId::DURABLE {
@@ -235,6 +250,26 @@ impl<'a> SqliteTransaction<'a> {
             this.last_hlc = this.last_hlc.max(record.hlc);
             Ok(seq)
         })
+    }
+
+    /// Returns `true` if the search indexer has passed the record's id.
+    fn is_behind_search_index(&mut self, record: &Record<'_>) -> Result<bool, Error> {
+        let id = MessageId {
+            hlc: record.hlc,
+            server: record.server.unwrap_or(self.writer.server),
+        };
+        // A durable publish needs no query, because it follows all stored durable messages.
+        let last_position = self.writer.versions.map(|versions| versions.position);
+        if last_position.is_some() && id.position() > last_position {
+            return Ok(false);
+        }
+
+        let watermarks = match self.watermarks {
+            Some(watermarks) => watermarks,
+            None => Watermarks::read(self)?,
+        };
+        self.watermarks = Some(watermarks);
+        Ok(watermarks.have_passed(id))
     }
 
     /// Removes the name from a channel's row, which hides its messages until `clean` deletes them.
@@ -295,6 +330,10 @@ impl<'a> SqliteTransaction<'a> {
 }
 
 impl Sql for SqliteTransaction<'_> {
+    fn dialect(&self) -> Dialect {
+        Dialect::Sqlite
+    }
+
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
         self.writer.versions = None;
         self.run(|this| dialect::query(this.connection, sql, params))

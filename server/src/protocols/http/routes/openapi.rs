@@ -14,7 +14,7 @@ use crate::protocols::ntfy::stream::{self, STREAM_KINDS};
 use crate::rt;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec};
-use hubbub_shared::protocol::{delivery, reply};
+use hubbub_shared::protocol::{conversation, delivery, people, reply};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -172,6 +172,15 @@ impl Builder {
             Op::Alerts => self.schema::<delivery::AlertsReply>(),
             Op::Channels => self.schema::<reply::ChannelsReply>(),
             Op::Clients | Op::Who => self.schema::<reply::ClientsReply>(),
+            Op::Conversation => self.any_of::<conversation::ConversationsReply, reply::Done>(),
+            Op::Conversations => self.schema::<conversation::ConversationsReply>(),
+            Op::Search => self.schema::<reply::SearchReply>(),
+            Op::People | Op::Profile => self.schema::<people::PeopleReply>(),
+            Op::Private | Op::Members => self.schema::<people::MembersReply>(),
+            Op::Invite => self.any_of::<people::InviteReply, reply::Done>(),
+            Op::Invites => self.schema::<people::InvitesReply>(),
+            Op::Qr => self.schema::<people::QrReply>(),
+            Op::Allow | Op::Deny => self.schema::<people::RuleReply>(),
             Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
             Op::Groups => self.schema::<reply::GroupsReply>(),
             Op::Heartbeat => self.any_of::<delivery::HeartbeatReply, reply::Done>(),

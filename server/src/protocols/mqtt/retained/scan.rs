@@ -68,7 +68,7 @@ impl RetainedScan {
             .parent
             .iter()
             .chain([&self.parsed.pattern])
-            .any(|pattern| pattern.matches(&channel))
+            .any(|pattern| session.server.access.private.matches(pattern, &channel))
             && !self.filter.excludes(&channel)
             && session.can_read(&channel)
         {

@@ -285,11 +285,12 @@ impl Mqtt {
             .is_empty()
     }
 
-    /// Returns `true` if the target's session has read permission for `channel`.
+    /// Returns `true` if the target's session has read permission for `channel` and, if that is
+    /// private, subscribes to its exact name.
     fn can_receive(&self, target: &Target, channel: &str) -> bool {
-        self.server
-            .access
-            .can_see(Some(&target.session.login), SubjectKind::Channel, channel)
+        let access = &self.server.access;
+        (target.route().pattern.as_str() == channel || !access.is_private(channel))
+            && access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
     }
 
     /// Returns `true` if the target has No Local set and published the batch itself.

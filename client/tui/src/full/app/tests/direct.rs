@@ -1,6 +1,15 @@
 //! Tests for direct conversations, including users with the same name on different servers.
 
 use super::*;
+use crate::session::SentDirect;
+
+fn sent(to: &str, text: &str) -> Option<SentDirect> {
+    Some(SentDirect {
+        to: to.into(),
+        text: text.into(),
+        channel: None,
+    })
+}
 
 #[test]
 fn direct_conversation_follows_user_across_servers() {
@@ -17,7 +26,7 @@ fn direct_conversation_follows_user_across_servers() {
         [("yes?".into(), user("eve@beta"))],
         "the reply goes to the sender's server"
     );
-    let sent_direct = Some(("eve@beta".into(), "yes?".into()));
+    let sent_direct = sent("eve@beta", "yes?");
     let source = app.active().kind.clone();
     app.handle_line_result(
         &source,
@@ -109,7 +118,7 @@ fn anonymous_senders_share_one_saved_conversation() {
     assert!(app.flash.as_ref().unwrap().0.contains("/msg NAME TEXT"));
 
     // Replying to an anonymous sender creates a separate conversation, which is not saved.
-    let sent_direct = Some(("anon-000002@beta".into(), "thanks".into()));
+    let sent_direct = sent("anon-000002@beta", "thanks");
     app.handle_line_result(
         &ConversationKind::Hub,
         "/msg anon-000002@beta thanks",

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod direct;
+mod sync;
 mod typing;
 
 use super::{App, Effect, Identity, LineResult, Mode, Query, QueryResult};
@@ -31,8 +32,6 @@ pub(crate) fn new_app(config: &str) -> App {
     let identity = Identity {
         name: "bob".into(),
         server: "alpha".into(),
-        // An origin identifies one run of a server: its name plus six hex digits.
-        origin: "alpha-0000aa".into(),
         account: None,
     };
     let mut app = App::new(config, theme, identity, NOON);
@@ -45,13 +44,18 @@ pub(crate) fn new_app(config: &str) -> App {
     app
 }
 
-/// Sets the joined channels to exactly `channels`, leaving any others.
+/// Sets the joined channels to exactly `channels`, leaving any others. The hub has no messages in
+/// them yet.
 pub(crate) fn join(app: &mut App, channels: &[&str]) {
     let patterns: Vec<Pattern> = channels
         .iter()
         .map(|c| Pattern::parse(c).unwrap())
         .collect();
     app.sync_channels(&patterns);
+    for conversation in &mut app.conversations {
+        (conversation.sync.stale, conversation.sync.settled) = (false, true);
+        conversation.paging.loaded = true;
+    }
 }
 
 /// Creates an app that has joined `ops` and `dev`, with `ops` active.
@@ -201,7 +205,7 @@ fn unread_counts_reset_on_activation() {
     let mut app = app_in_ops();
     receive(&mut app, "ops", "eve", json!("seen"));
     receive(&mut app, "dev", "eve", json!("one"));
-    receive(&mut app, "dev", "eve", json!("two, Bob?"));
+    receive(&mut app, "dev", "eve", json!("two, @Bob?"));
     receive(&mut app, "dev", "eve", json!({"user": "bob"}));
     assert_eq!(
         (unread_counts(&app, "ops"), unread_counts(&app, "dev")),
@@ -250,7 +254,12 @@ fn inactive_conversation_counts_no_skipped_messages() {
     }
     // Leaving `dev` activates the conversation above it.
     join(&mut app, &["ops"]);
-    assert_eq!((app.active().name(), app.active().unread), ("ops", 0));
+    assert_eq!((app.active().name(), app.active().unread), ("ops", 50));
+    assert!(
+        !app.active().is_following(),
+        "it opens at the first unread message"
+    );
+    press(&mut app, "end");
     app.active_mut().record_frame(10);
     assert_eq!(app.active().skipped, 0);
 }
@@ -281,9 +290,9 @@ fn scrolling_works_after_visible_entries_are_evicted() {
 fn bell_rings_for_mentions_unless_watching_or_muted() {
     let rings = |app: &mut App| app.take_effects().contains(&Effect::Bell);
     let mut app = app_in_ops();
-    receive(&mut app, "dev", "eve", json!("nothing of note"));
+    receive(&mut app, "dev", "eve", json!("bob is only a word here"));
     assert!(!rings(&mut app));
-    receive(&mut app, "dev", "eve", json!("bob!"));
+    receive(&mut app, "dev", "eve", json!("@bob!"));
     assert!(rings(&mut app));
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     assert!(!rings(&mut app), "the bell is rate-limited");
@@ -292,17 +301,17 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
     assert!(rings(&mut app));
     advance_clock(&mut app, 2_000);
     type_text(&mut app, "x");
-    receive(&mut app, "ops", "eve", json!("bob, here"));
+    receive(&mut app, "ops", "eve", json!("bob: here"));
     assert!(!rings(&mut app), "the user is watching");
     app.set_focused(false);
-    receive(&mut app, "ops", "eve", json!("bob, are you there?"));
+    receive(&mut app, "ops", "eve", json!("bob: are you there?"));
     assert!(rings(&mut app), "the terminal is not focused");
     assert_eq!(unread_counts(&app, "ops"), (1, 1));
     app.set_focused(true);
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
     advance_clock(&mut app, 2_000);
     press(&mut app, "alt-3 alt-m alt-2");
-    receive(&mut app, "dev", "eve", json!("bob!"));
+    receive(&mut app, "dev", "eve", json!("@bob!"));
     assert!(!rings(&mut app), "dev is muted");
     assert_eq!(
         (unread_counts(&app, "dev"), app.title().as_str()),
@@ -342,10 +351,15 @@ fn notification_shows_metadata_and_rings_by_priority() {
             "{priority}"
         );
     }
-    assert_eq!(unread_counts(&app, "dev"), (4, 2));
+    assert_eq!(
+        unread_counts(&app, "dev"),
+        (4, 0),
+        "only mentions are counted"
+    );
+    app.config.highlight = vec!["db1".into()];
     assert!(
         rings(&mut app, json!({"title": "Bob's db1"})),
-        "a title can contain a mention"
+        "a title can contain a highlighted word"
     );
     let file = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
     receive_notification(
@@ -446,14 +460,14 @@ fn away_status_is_set_when_idle_and_cleared_on_input() {
 }
 
 #[test]
-fn exact_channel_takes_precedence_over_pattern() {
+fn message_appears_in_every_matching_conversation() {
     let mut app = new_app("");
     join(&mut app, &["ops.>", "ops.db"]);
     receive(&mut app, "ops.db", "eve", json!("to the channel"));
     receive(&mut app, "ops.web", "eve", json!("to the pattern"));
     assert_eq!(
         (unread_counts(&app, "ops.db"), unread_counts(&app, "ops.>")),
-        ((1, 0), (1, 0))
+        ((1, 0), (2, 0))
     );
     app.activate(1);
     let entry = app.active().scrollback.last().unwrap();
@@ -497,7 +511,7 @@ fn saved_state_restores_conversations() {
         "the server is restored too"
     );
     assert_eq!(
-        (restored.active().name(), restored.active().muted),
+        (restored.active().name(), restored.active().is_muted()),
         ("dev", true)
     );
     assert!(matches!(

@@ -37,7 +37,7 @@ fn long_paste_requires_confirmation() {
     let Mode::Confirm(confirm) = &app.mode else {
         panic!("expected a confirmation")
     };
-    assert_eq!(confirm.line_count, 6);
+    assert_eq!(confirm.question, "Send 6 lines to ops as one message?");
     press(&mut app, "esc");
     assert_eq!(
         (submitted_lines(&mut app), app.active().draft.lines().len()),
@@ -117,14 +117,14 @@ fn history_is_recalled_by_arrows_and_search() {
 fn switcher_selects_conversation_by_fuzzy_match() {
     let mut app = new_app("");
     join(&mut app, &["ops.deploy", "ops.db", "dev"]);
-    receive(&mut app, "dev", "eve", json!("bob?"));
+    receive(&mut app, "dev", "eve", json!("@bob?"));
     press(&mut app, "ctrl-k");
-    let Mode::Switcher(picker) = &app.mode else {
+    let Mode::Switcher(switcher) = &app.mode else {
         panic!("expected the switcher")
     };
     assert_eq!(
-        picker.selected_item(),
-        Some("dev"),
+        switcher.rows()[0].title,
+        "dev",
         "conversations with mentions come first"
     );
     type_text(&mut app, "odb");
@@ -404,8 +404,8 @@ fn local_commands_update_state() {
     app.run_local(LocalOp::Go, "nowhere");
     assert!(entry_texts(&app)[1].starts_with("! no conversation named nowhere"));
     app.run_local(LocalOp::Mute, "dev");
-    assert!(app.conversations[2].muted);
-    app.run_local(LocalOp::Search, "needle");
+    assert!(app.conversations[2].is_muted());
+    app.run_local(LocalOp::Find, "needle");
     assert!(matches!(&app.mode, Mode::Search(search) if search.match_id.is_some()));
     press(&mut app, "esc");
     app.run_local(LocalOp::Keys, "");

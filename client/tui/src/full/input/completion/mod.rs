@@ -86,6 +86,7 @@ impl CommandInfo<'static> {
         let hub = COMMANDS
             .iter()
             .filter(|spec| spec.encodings != Encodings::JsonOnly)
+            .filter(|spec| LocalCommand::find(spec.name).is_none())
             .map(CommandInfo::from_spec);
         hub.chain(LOCAL_COMMANDS.iter().map(CommandInfo::from_local))
             .collect()
@@ -138,7 +139,7 @@ pub(crate) fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
         (ArgKind::RestOfLine | ArgKind::Data, ..) => ArgType::Text,
         (_, "channel" | "channels", _) => ArgType::Channel,
         (_, "service", _) => ArgType::Service,
-        (_, "to", _) | (_, "name", Op::Whois) => ArgType::User,
+        (_, "to" | "members", _) | (_, "name", Op::Whois | Op::People) => ArgType::User,
         _ => ArgType::Other,
     }
 }

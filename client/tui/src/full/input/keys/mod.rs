@@ -84,6 +84,8 @@ pub(crate) enum KeyAction {
     CopyMark,
     CopySelection,
     CopyExpand,
+    CopyEdit,
+    CopyRedact,
     CopyClose,
 }
 
@@ -117,7 +119,7 @@ impl KeyContext {
         match self {
             KeyContext::Anywhere => "Global",
             KeyContext::Typing => "Editing",
-            KeyContext::List => "Switcher, completion and history search",
+            KeyContext::List => "Switcher, completion and other lists",
             KeyContext::Search => "Message search",
             KeyContext::Copy => "Copy mode",
         }
@@ -183,7 +185,7 @@ pub(crate) const BINDINGS: &[Binding] = {
     use KeyContext::{Anywhere, Copy, List, Search, Typing};
     &[
         row(Anywhere, KeyAction::Help, "help", &["f1"], "Toggle this help"),
-        row(Anywhere, KeyAction::Switcher, "switcher", &["ctrl-k"], "Find a conversation by name"),
+        row(Anywhere, KeyAction::Switcher, "switcher", &["ctrl-k"], "Find a conversation, person or channel"),
         conversation(1, "conversation-1", &["alt-1"]),
         conversation(2, "conversation-2", &["alt-2"]),
         conversation(3, "conversation-3", &["alt-3"]),
@@ -233,7 +235,7 @@ pub(crate) const BINDINGS: &[Binding] = {
         row(Typing, KeyAction::DeleteToStart, "delete-to-start", &["ctrl-u"], "Delete to the start of the line"),
         row(Typing, KeyAction::DeleteToEnd, "delete-to-end", &["alt-k"], "Delete to the end of the line"),
         row(Typing, KeyAction::Undo, "undo", &["ctrl-_", "alt-z"], "Undo the last change"),
-        row(Typing, KeyAction::Cancel, "cancel", &["esc"], "Dismiss the status message"),
+        row(Typing, KeyAction::Cancel, "cancel", &["esc"], "Dismiss the status message and the highlight"),
 
         row(List, KeyAction::ListUp, "list-up", &["up", "ctrl-p", "shift-tab"], "Select the previous item"),
         row(List, KeyAction::ListDown, "list-down", &["down", "ctrl-n", "ctrl-r"], "Select the next item"),
@@ -255,6 +257,8 @@ pub(crate) const BINDINGS: &[Binding] = {
         row(Copy, KeyAction::CopyMark, "copy-mark", &["space"], "Start or cancel a range selection"),
         row(Copy, KeyAction::CopySelection, "copy-take", &["enter", "y"], "Copy the selection and exit copy mode"),
         row(Copy, KeyAction::CopyExpand, "copy-expand", &["e"], "Expand or collapse the message"),
+        row(Copy, KeyAction::CopyEdit, "copy-edit", &["c"], "Edit the message"),
+        row(Copy, KeyAction::CopyRedact, "copy-redact", &["d", "delete"], "Delete the message"),
         row(Copy, KeyAction::CopyClose, "copy-close", &["esc", "q"], "Exit copy mode"),
     ]
 };

@@ -52,7 +52,10 @@ pub struct SaveOutcome {
     pub superseded: Vec<(String, Option<Retained>)>,
 }
 
-/// A retained message without its content.
+/// The size limit of [`Summary::preview`].
+pub const MAX_PREVIEW_BYTES: usize = 128;
+
+/// A retained message as it is listed.
 #[derive(Debug)]
 pub struct Summary {
     pub channel: String,
@@ -62,6 +65,8 @@ pub struct Summary {
     pub updated_ms: i64,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
+    /// The payload, if it is UTF-8 and at most [`MAX_PREVIEW_BYTES`] long.
+    pub preview: Option<String>,
 }
 
 /// Applies updates, each to a different channel. Skips an update if a later one is already stored.
@@ -143,6 +148,14 @@ pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
     Ok(sql.execute("DELETE FROM mqtt_retained WHERE channel = $1", &[&channel])? > 0)
 }
 
+/// Returns a channel's retained message, unless it has expired.
+pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Retained>, Error> {
+    let select = "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained
+        WHERE channel = $1 AND (expires_ms IS NULL OR expires_ms > now_ms())";
+    let row = sql.query_opt(select, &[&channel])?;
+    row.as_ref().map(decode).transpose()
+}
+
 /// Deletes expired messages. The deletions are not logged, because each cache expires its own
 /// copies.
 pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
@@ -170,21 +183,32 @@ pub fn changes(
     })
 }
 
-/// Lists up to `limit` unexpired messages in channel order, starting after the channel `after`.
-pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>, Error> {
-    let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms
+/// Lists up to `limit` unexpired messages of the channels that start with `prefix`, in byte order,
+/// starting after the channel `after`.
+pub fn list(
+    sql: &mut dyn Sql,
+    prefix: &str,
+    after: &str,
+    limit: usize,
+) -> Result<Vec<Summary>, Error> {
+    let select = r#"SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms,
+            CASE WHEN length(payload) <= CAST($5 AS BIGINT) THEN payload END
         FROM mqtt_retained
-        WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms())
-        ORDER BY channel LIMIT $2";
+        WHERE channel COLLATE "C" >= $1 AND channel COLLATE "C" < $2 AND channel <> $3
+            AND (expires_ms IS NULL OR expires_ms > now_ms())
+        ORDER BY channel COLLATE "C" LIMIT $4"#;
+    // `char::MAX` is a noncharacter, which no name contains.
+    let (start, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
     let summary = |row: &Row| {
         Ok(Summary {
             channel: row.get(0)?,
             bytes: row.get(1)?,
             updated_ms: row.get(2)?,
             expires_ms: row.get(3)?,
+            preview: (row.get::<Option<Vec<u8>>>(4)?).and_then(|raw| String::from_utf8(raw).ok()),
         })
     };
-    sql.query(select, &[&after, &limit])?
+    sql.query(select, &[&start, &end, &after, &limit, &MAX_PREVIEW_BYTES])?
         .iter()
         .map(summary)
         .collect()

@@ -3,18 +3,30 @@
 //!
 //! A session does not access the terminal. It returns its output as bytes.
 
+mod account;
+mod help;
+
+use self::help::{push_full_screen_help, push_help};
+use crate::account::{AccountFeeds, resolve_channel_argument};
 use crate::format::push_incoming;
 use crate::inbox::{Inbox, Incoming};
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use crate::parser::{
     Action, HubCommand, InputMode, ParseContext, Target, last_channel, parse_line, send_action,
 };
-use crate::reply::{push_done, push_reply, without_json_only};
+use crate::reply::{push_done, push_reply};
+use crate::upload::LocalFile;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use hubbub_client::{Client, DenialReason, Error, Event, ProtocolError, Requests, Subscription};
+use hubbub_client::direct::is_direct_channel;
+use hubbub_client::people::InviteReply;
+use hubbub_client::reply::MsgReply;
+use hubbub_client::{
+    Client, DenialReason, Error, Event, MessageId, ProtocolError, Requests, Subscription,
+};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::link;
 use hubbub_console::output::{OutputFormat, push_json};
 use hubbub_console::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
@@ -26,20 +38,10 @@ use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use serde_json::json;
 use serde_json::value::{RawValue, to_raw_value};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
-
-/// Usage notes appended to the hub's command list.
-const HELP: &str = "\
-* commands start with /; other lines are sent to the channel or user shown in the prompt
-* /join CHANNEL and /query NAME change the recipient, // escapes a leading slash, Ctrl-D quits
-";
-/// Usage notes for the full-screen interface. They are appended to the `ok` line of the help
-/// output, because that interface displays the `ok` line first.
-const FULL_SCREEN_HELP: &str = "commands start with /, other lines are sent to the current \
-                                conversation, // escapes a leading slash, F1 shows the key \
-                                bindings";
 
 /// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;
@@ -65,6 +67,19 @@ pub(crate) struct Session {
     draining: bool,
     /// Patterns for which the subscription was denied. They are retried after a login.
     denied: Vec<Pattern>,
+    /// The texts of the direct messages that were typed here, and so need not be printed when they
+    /// come back from the hub.
+    pending_echoes: VecDeque<String>,
+}
+
+/// A direct message that the hub has accepted.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SentDirect {
+    /// The recipient, as `NAME` or `NAME@SERVER`.
+    pub to: String,
+    pub text: String,
+    /// The channel in which the hub has stored the message. The hub echoes only stored messages.
+    pub channel: Option<String>,
 }
 
 /// The result of executing a line.
@@ -74,8 +89,11 @@ pub(crate) struct Outcome {
     pub lines: Vec<u8>,
     /// Errors to display.
     pub failures: Vec<Failure>,
-    /// The recipient and text of a sent direct message, which the hub does not echo.
-    pub sent_direct: Option<(String, String)>,
+    pub sent_direct: Option<SentDirect>,
+    /// The id of a message that was published to a channel.
+    pub published: Option<MessageId>,
+    /// The patterns that the user has left.
+    pub left: Vec<Pattern>,
     /// The user whose conversation was closed.
     pub closed_direct: Option<String>,
     changes: Vec<Change>,
@@ -85,6 +103,7 @@ pub(crate) struct Outcome {
 enum Change {
     Denied(Pattern),
     Joined(Pattern, Subscription),
+    Feeds(AccountFeeds),
     Serving(String, Requests),
     Draining,
 }
@@ -113,6 +132,7 @@ impl Session {
             quiet: false,
             draining: false,
             denied: Vec::new(),
+            pending_echoes: VecDeque::new(),
         }
     }
 
@@ -194,6 +214,17 @@ impl Session {
         }
     }
 
+    /// Starts subscribing to `patterns`, without making one of them the target.
+    pub(crate) fn join_in_background(
+        &mut self,
+        patterns: Vec<Pattern>,
+    ) -> LocalBoxFuture<'static, Outcome> {
+        let target = self.target.clone();
+        let joined = self.subscribe(patterns, None);
+        self.target = target;
+        joined
+    }
+
     fn perform(&mut self, action: Action) -> LocalBoxFuture<'static, Outcome> {
         match action {
             Action::Empty | Action::Quit => async { Outcome::default() }.boxed_local(),
@@ -270,6 +301,26 @@ impl Session {
                 }
                 .boxed_local()
             }
+            Action::Upload { target, path, text } => {
+                let (client, format) = (self.client.clone(), self.format);
+                let full_screen = self.full_screen;
+                let sent = async move {
+                    let file = LocalFile::read(&path)?;
+                    file.send(&client, &target, &text).await.map(|()| file)
+                };
+                sent.map(move |sent| match sent {
+                    Ok(_) if full_screen => Outcome::default(),
+                    Ok(file) => Outcome {
+                        lines: ok_line(format, format!("sent {}", file.summary())),
+                        ..Outcome::default()
+                    },
+                    Err(failure) => Outcome {
+                        failures: vec![failure],
+                        ..Outcome::default()
+                    },
+                })
+                .boxed_local()
+            }
             Action::Local(op, _) => {
                 let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
                 let usage = row.map(LocalCommand::usage_line).unwrap_or_default();
@@ -279,45 +330,11 @@ impl Session {
                 rejected(ProtocolError::new(Code::BadCommand, message))
             }
             Action::Forward(command) if command.op == Op::Login => self.log_in(&command),
-            Action::Forward(command) => self.forward(command),
-        }
-    }
-
-    /// Logs in, then retries the subscriptions that were denied.
-    fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
-        // If a password is given, the `token` argument holds the account name.
-        let (token, password) = (
-            command.text("token").to_owned(),
-            command.text("password").to_owned(),
-        );
-        if token.is_empty() {
-            return rejected(ProtocolError::bad_argument(
-                "usage: /login NAME (you will be prompted for the password)",
-            ));
-        }
-        let (client, format, denied) = (self.client.clone(), self.format, self.denied.clone());
-        let resubscribe = if denied.is_empty() {
-            None
-        } else {
-            Some(self.subscribe(denied, None))
-        };
-        catch_errors(async move {
-            match password.as_str() {
-                "" => client.login_with_token(&token).await?,
-                password => client.login(&token, password).await?,
+            Action::Forward(command) => {
+                self.expect_echo(&command);
+                self.forward(command)
             }
-            let summary = client
-                .account()
-                .map_or("logged in as operator".to_owned(), |name| {
-                    format!("logged in as {name}")
-                });
-            let mut outcome = match resubscribe {
-                Some(resubscribe) => resubscribe.await,
-                None => Outcome::default(),
-            };
-            outcome.lines.splice(..0, ok_line(format, summary));
-            Ok(outcome)
-        })
+        }
     }
 
     fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
@@ -335,6 +352,7 @@ impl Session {
             }
             Ok(Outcome {
                 lines,
+                published: Some(reply.id),
                 ..Outcome::default()
             })
         })
@@ -415,6 +433,7 @@ impl Session {
                     Ok(()) => names.push(pattern.to_string()),
                     Err(e) => outcome.failures.push(e.into()),
                 }
+                outcome.left.push(pattern);
             }
             if !names.is_empty() {
                 outcome.lines =
@@ -425,7 +444,7 @@ impl Session {
         .boxed_local()
     }
 
-    fn forward(&self, command: HubCommand) -> LocalBoxFuture<'static, Outcome> {
+    fn forward(&self, mut command: HubCommand) -> LocalBoxFuture<'static, Outcome> {
         let client = self.client.clone();
         let globals = self.globals.clone();
         let format = self.format;
@@ -447,6 +466,10 @@ impl Session {
                 let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
             }
 
+            if is_interactive {
+                resolve_channel_argument(&client, &mut command.args).await?;
+            }
+
             let reply: Box<RawValue> = match (command.op, command.tested_route()) {
                 (Op::Request, _) => {
                     let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
@@ -459,18 +482,28 @@ impl Session {
                 }
                 (_, Some(id)) => to_raw_value(&client.test_route(id).await?)
                     .map_err(|e| Error::BadReply(e.to_string()))?,
+                (Op::Invite, _) if command.text("action").eq_ignore_ascii_case("create") => {
+                    let mut reply: InviteReply = client.command("invite", &command.args).await?;
+                    reply
+                        .url
+                        .get_or_insert_with(|| link::invitation(&client.addr(), &reply.token));
+                    to_raw_value(&reply).map_err(|e| Error::BadReply(e.to_string()))?
+                }
                 _ => client.command(command.name, &command.args).await?,
             };
 
             if command.op == Op::Msg {
-                outcome.sent_direct = Some((
-                    command.text("to").to_owned(),
-                    command.text("data").to_owned(),
-                ));
+                let sent: MsgReply = serde_json::from_str(reply.get()).unwrap_or_default();
+                outcome.sent_direct = Some(SentDirect {
+                    to: command.text("to").to_owned(),
+                    text: command.text("data").to_owned(),
+                    channel: sent.stored.map(|stored| stored.channel),
+                });
             }
+            // The full-screen interface displays the effect of these commands instead.
+            let has_visible_effect = matches!(command.op, Op::Msg | Op::Edit | Op::Redact);
             match format {
-                // The full-screen interface displays a direct message in its conversation instead.
-                _ if silent || (full_screen && command.op == Op::Msg) => {}
+                _ if silent || (full_screen && has_visible_effect) => {}
                 OutputFormat::Json => {
                     push_json(reply.get(), &mut outcome.lines);
                     outcome.lines.push(b'\n');
@@ -506,6 +539,7 @@ impl Session {
                 }
                 Change::Denied(pattern) if self.denied.contains(&pattern) => {}
                 Change::Denied(pattern) => self.denied.push(pattern),
+                Change::Feeds(feeds) => self.inbox.set_feeds(feeds),
                 Change::Serving(service, requests) => self.inbox.serve(service, requests),
                 Change::Draining => self.draining = true,
             }
@@ -554,6 +588,11 @@ impl Session {
                 self.ensure_target();
             }
             match (&incoming, &identity) {
+                (Incoming::Message(m), Some(_)) if is_direct_channel(&m.channel) => {
+                    if !self.take_echo(m) {
+                        push_incoming(&incoming, self.format, self.style, &mut out);
+                    }
+                }
                 // Do not print the user's own messages. The hub must still send them, because the
                 // library needs every sequence number to detect gaps. `origin` identifies the
                 // server that a message was published on.
@@ -594,40 +633,6 @@ impl Outcome {
             .max()
             .unwrap_or(Exit::Success)
     }
-}
-
-/// Appends the usage notes and the local commands to the hub's command list.
-fn push_help(lines: &mut Vec<u8>) {
-    lines.extend_from_slice(HELP.as_bytes());
-    for local in LOCAL_COMMANDS
-        .iter()
-        .filter(|local| !local.full_screen_only)
-    {
-        lines.extend_from_slice(format!("* /{}: {}\n", local.usage_line(), local.about).as_bytes());
-    }
-}
-
-/// Appends all hub and local commands, one per line. Long lines are not wrapped here, because the
-/// full-screen interface wraps them itself.
-fn push_full_screen_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
-    let hub_commands = without_json_only(serde_json::from_str(reply.get())?).commands;
-    let hub_commands = hub_commands
-        .iter()
-        .map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
-    let commands: Vec<_> = hub_commands
-        .chain(
-            LOCAL_COMMANDS
-                .iter()
-                .map(|local| (local.usage_line(), local.about)),
-        )
-        .collect();
-    for (usage, about) in &commands {
-        lines.extend_from_slice(format!("  {}: {about}\n", usage.trim_end()).as_bytes());
-    }
-    lines.extend_from_slice(
-        format!("ok {} commands; {FULL_SCREEN_HELP}\n", commands.len()).as_bytes(),
-    );
-    Ok(())
 }
 
 fn ok_line(format: OutputFormat, summary: String) -> Vec<u8> {

@@ -1,0 +1,55 @@
+//! The `--file` and `--filename` options of `hubbub pub` and `hubbub msg`.
+
+use crate::commands::messaging::connection::RetryingConnection;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_shared::message::notification::Attachment;
+use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+/// Returns the name of the attachment: the `--filename` value, or else one derived from `path`.
+pub(crate) fn file_name(path: &Path, explicit: Option<&str>) -> String {
+    match explicit {
+        Some(name) => name.to_owned(),
+        None if path == Path::new("-") => "stdin".to_owned(),
+        None => path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
+    }
+}
+
+/// Uploads a file, or standard input if `path` is `-`. `subject` is the channel or the
+/// `person:NAME` that it will be sent to.
+pub(crate) async fn upload(
+    globals: &Globals,
+    subject: &str,
+    path: &Path,
+    name: Option<&str>,
+) -> Result<Attachment, Failure> {
+    let limit = MAX_ATTACHMENT_BYTES as u64 + 1;
+    let mut content = Vec::new();
+    let result = if path == Path::new("-") {
+        std::io::stdin().take(limit).read_to_end(&mut content)
+    } else {
+        File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content))
+    };
+    result.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
+    if content.len() > MAX_ATTACHMENT_BYTES {
+        return Err(Failure::usage(format!(
+            "{} is too large: attachments are limited to {} MiB",
+            path.display(),
+            MAX_ATTACHMENT_BYTES >> 20
+        )));
+    }
+
+    let client = RetryingConnection::open(globals).await?.client;
+    let attachment = client
+        .upload(subject, &file_name(path, name), &content)
+        .await?;
+    let _ = client.close().await;
+    Ok(attachment)
+}

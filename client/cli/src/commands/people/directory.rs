@@ -1,0 +1,84 @@
+//! `hubbub people` and `hubbub profile`, which list accounts and set their display names.
+
+use crate::commands::lists::print_list;
+use crate::commands::target;
+use clap::Args;
+use hubbub_client::people::PeopleReply;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::Output;
+use hubbub_console::table::{Align, Table};
+use serde_json::json;
+
+/// List the accounts, and whether they are online
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub people
+  hubbub people --json | jq -r '.people[] | select(.online) | .name'")]
+pub(crate) struct PeopleArgs {
+    /// List only this account
+    #[arg(value_name = "NAME")]
+    account: Option<String>,
+}
+
+/// Runs `hubbub people`.
+pub(crate) async fn people(globals: &Globals, args: PeopleArgs) -> Result<(), Failure> {
+    let params = json!({ "name": args.account.as_deref().map(target::person) });
+    globals.run_command("people", params, print_people).await
+}
+
+/// Show or set your display name
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub profile
+  hubbub profile 'Zoë Müller'
+  hubbub profile ''                      (removes the display name)
+  hubbub profile --account bob 'Bob Li'
+
+Mentions and commands always use the account name.")]
+pub(crate) struct ProfileArgs {
+    /// New display name
+    display_name: Vec<String>,
+    /// Use another account, which only admins can change
+    #[arg(long, value_name = "NAME")]
+    account: Option<String>,
+}
+
+/// Runs `hubbub profile`.
+pub(crate) async fn profile(globals: &Globals, args: ProfileArgs) -> Result<(), Failure> {
+    let words = &args.display_name;
+    let params = json!({
+        "account": args.account.as_deref().map(target::person),
+        "display_name": (!words.is_empty()).then(|| words.join(" ")),
+    });
+    let client = globals.connect_as_account_or_operator().await?;
+    globals
+        .run_command_on(client, "profile", params, print_people)
+        .await
+}
+
+fn print_people(list: &PeopleReply, out: &mut Output) -> Result<(), Failure> {
+    let mut table = Table::new(&[
+        ("NAME", Align::Left),
+        ("STATUS", Align::Left),
+        ("ROLE", Align::Left),
+        ("DISPLAY NAME", Align::Left),
+    ]);
+    for person in &list.people {
+        let role = match (person.admin, person.bot) {
+            (true, _) => "admin",
+            (false, true) => "bot",
+            (false, false) => "user",
+        };
+        table.add_row([
+            format!("@{}", person.name),
+            if person.online { "online" } else { "offline" }.to_owned(),
+            role.to_owned(),
+            person.display_name.clone().unwrap_or_default(),
+        ]);
+    }
+    let table = table.render(out.style);
+    print_list(out, &table, "no accounts", list.truncated, &[])
+}

@@ -1,0 +1,114 @@
+//! `hubbub private` and `hubbub members`, which manage and list the members of a channel.
+
+use crate::commands::target;
+use clap::{Args, Subcommand};
+use hubbub_client::people::MembersReply;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, print_notice};
+use hubbub_console::render;
+use hubbub_shared::encoding::escape::escape_text;
+use serde_json::{Value, json};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PrivateCommand {
+    /// Create a channel that only you, the other members and admins can use
+    #[command(after_help = "\
+Example:
+  hubbub private create leads ann bob
+
+The name must be unused, unless you own the channel or are an admin.")]
+    Create {
+        /// Channel name
+        channel: String,
+        /// Account names of the other members
+        #[arg(value_name = "NAME")]
+        members: Vec<String>,
+    },
+    /// Add members, who can then read the whole history
+    #[command(after_help = "Example:\n  hubbub private add leads carol")]
+    Add(ChangeArgs),
+    /// Remove members
+    #[command(after_help = "Example:\n  hubbub private remove leads bob")]
+    Remove(ChangeArgs),
+    /// Make a private channel public, including its history
+    #[command(after_help = "Example:\n  hubbub private off leads")]
+    Off {
+        /// Channel name
+        channel: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ChangeArgs {
+    /// Channel name
+    channel: String,
+    /// Account names
+    #[arg(required = true, value_name = "NAME")]
+    members: Vec<String>,
+}
+
+/// Runs `hubbub private`.
+pub(crate) async fn private(globals: &Globals, command: PrivateCommand) -> Result<(), Failure> {
+    let (action, channel, members) = match command {
+        PrivateCommand::Create { channel, members } => ("create", channel, members),
+        PrivateCommand::Add(args) => ("add", args.channel, args.members),
+        PrivateCommand::Remove(args) => ("remove", args.channel, args.members),
+        PrivateCommand::Off { channel } => ("off", channel, Vec::new()),
+    };
+    let mut params = json!({ "action": action, "channel": channel });
+    if !members.is_empty() {
+        params["members"] = Value::from_iter(members.iter().map(|name| target::person(name)));
+    }
+
+    let client = globals.connect_as_account_or_operator().await?;
+    globals
+        .run_command_on(client, "private", params, |reply: &MembersReply, out| {
+            let channel = render::channel_label(&reply.channel);
+            let status = match (reply.private, reply.members.as_slice()) {
+                (false, _) => "public".to_owned(),
+                (true, []) => "private, without members".to_owned(),
+                (true, members) => format!("private: @{}", members.join(" @")),
+            };
+            out.text(&(escape_text(&format!("{channel} is {status}")) + "\n"))
+        })
+        .await
+}
+
+/// List the members of a private channel, or the followers of a public one
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  hubbub members leads
+
+Includes the people who are offline. To list connected clients, use hubbub who.")]
+pub(crate) struct MembersArgs {
+    /// Channel name
+    channel: String,
+}
+
+/// Runs `hubbub members`.
+pub(crate) async fn members(globals: &Globals, args: MembersArgs) -> Result<(), Failure> {
+    let client = globals.connect_as_account_or_operator().await?;
+    let params = json!({ "channel": args.channel });
+    globals
+        .run_command_on(client, "members", params, print_members)
+        .await
+}
+
+fn print_members(reply: &MembersReply, out: &mut Output) -> Result<(), Failure> {
+    for name in &reply.members {
+        let is_owner = reply.owner.as_ref() == Some(name);
+        let note = out.style.dim(if is_owner { " (owner)" } else { "" });
+        out.text(&format!("@{}{note}\n", escape_text(name)))?;
+    }
+    out.flush()?;
+
+    if !reply.private {
+        let channel = render::channel_label(&reply.channel);
+        print_notice(&format!(
+            "{channel} is not private, so others may read it too"
+        ));
+    }
+    Ok(())
+}

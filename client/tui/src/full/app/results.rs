@@ -1,0 +1,225 @@
+//! Searches the messages on the hub, and jumps to a result.
+
+use super::reading::Jump;
+use super::{App, Mode, Query};
+use crate::full::model::entry::{ChatMessage, parse_timestamp};
+use crate::full::text::mention::find_ignore_case;
+use crate::parser::{Action, InputMode, ParseContext, parse_line};
+use hubbub_client::direct::{is_direct_channel, other_participant};
+use hubbub_client::reply::SearchReply;
+use hubbub_client::{Message, MessageId};
+use hubbub_console::render::channel_label;
+use serde_json::{Map, Value};
+
+/// Maximum number of results of one search.
+const MAX_HITS: usize = 1_000;
+/// The next page is requested once fewer results than this follow the selected one.
+const PREFETCH_HITS: usize = 20;
+/// Maximum size of a result's text, in bytes: more than a row can show.
+const MAX_SNIPPET_BYTES: usize = 400;
+/// The number of bytes shown before the first word that matches.
+const SNIPPET_LEAD_BYTES: usize = 24;
+
+/// The results of a search on the hub, newest first.
+#[derive(Debug)]
+pub(crate) struct SearchResults {
+    /// The arguments of the `search` command for the page that was requested last.
+    args: Map<String, Value>,
+    pub hits: Vec<Hit>,
+    pub selected: usize,
+    /// The id before which the search continues.
+    pub next: Option<MessageId>,
+    pub loading: bool,
+    pub error: Option<String>,
+}
+
+/// A message that matches a search.
+#[derive(Debug)]
+pub(crate) struct Hit {
+    channel: String,
+    id: MessageId,
+    /// The time in Unix milliseconds.
+    pub timestamp: i64,
+    /// The name of the conversation.
+    pub place: String,
+    /// The sender, and the part of the text that matches.
+    pub snippet: String,
+}
+
+impl SearchResults {
+    /// Returns the words that were searched for.
+    pub(crate) fn words(&self) -> &str {
+        self.args
+            .get("text")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    }
+}
+
+impl App {
+    /// Runs the `/search` command `line`, or the previous one if `args` is empty.
+    pub(super) fn search_hub(&mut self, line: &str, args: &str) {
+        let line = self
+            .last_search
+            .clone()
+            .filter(|_| args.is_empty())
+            .unwrap_or(line.to_owned());
+        let context = ParseContext {
+            target: None,
+            mode: InputMode::Interactive,
+            joined: &[],
+        };
+        let Ok(Action::Forward(command)) = parse_line(&line, context) else {
+            // The session reports what is wrong with the line.
+            return self.execute(line);
+        };
+
+        self.last_search = Some(line);
+        self.send_query(Query::Search(command.args.clone()));
+        self.mode = Mode::Results(SearchResults {
+            args: command.args,
+            hits: Vec::new(),
+            selected: 0,
+            next: None,
+            loading: true,
+            error: None,
+        });
+    }
+
+    /// Runs the search again if its results are shown, because amendments may have been lost.
+    pub(super) fn refresh_results(&mut self) {
+        if matches!(self.mode, Mode::Results(_)) {
+            self.search_hub("", "");
+        }
+    }
+
+    /// Adds the page that was requested with `args` to the results.
+    pub(super) fn handle_results(
+        &mut self,
+        args: &Map<String, Value>,
+        page: Result<SearchReply, String>,
+    ) {
+        let Mode::Results(results) = &mut self.mode else {
+            return;
+        };
+        if results.args != *args || !std::mem::take(&mut results.loading) {
+            return;
+        }
+        match page {
+            Ok(page) => {
+                let (words, account) =
+                    (results.words().to_owned(), self.identity.account.as_deref());
+                let hits = page.messages.into_iter();
+                results
+                    .hits
+                    .extend(hits.filter_map(|message| to_hit(message, &words, account)));
+                results.next = page.next;
+                self.load_more_results();
+            }
+            Err(error) => results.error = Some(error),
+        }
+    }
+
+    fn load_more_results(&mut self) {
+        let Mode::Results(results) = &mut self.mode else {
+            return;
+        };
+        let count = results.hits.len();
+        let is_wanted = count < MAX_HITS.min(results.selected + PREFETCH_HITS) && !results.loading;
+        if let Some(next) = results.next.filter(|_| is_wanted) {
+            results
+                .args
+                .insert("before".to_owned(), next.to_string().into());
+            (results.loading, results.error) = (true, None);
+            let query = Query::Search(results.args.clone());
+            self.send_query(query);
+        }
+    }
+
+    /// Moves the selection down by `rows`, or up if it is negative.
+    pub(super) fn step_results(&mut self, rows: isize) {
+        if let Mode::Results(results) = &mut self.mode {
+            let last = results.hits.len().saturating_sub(1);
+            results.selected = results.selected.saturating_add_signed(rows).min(last);
+        }
+        self.load_more_results();
+    }
+
+    /// Shows the selected result in its conversation, joining its channel if necessary.
+    pub(super) fn open_result(&mut self) {
+        let Mode::Results(results) = &self.mode else {
+            return;
+        };
+        let Some(Hit { channel, id, .. }) = results.hits.get(results.selected) else {
+            return;
+        };
+        let (channel, id) = (channel.clone(), *id);
+        self.mode = Mode::Typing;
+
+        let index = if is_direct_channel(&channel) {
+            self.open_stored_direct(&channel, None)
+        } else {
+            self.find_channel(&channel)
+        };
+        self.jump = Some(Jump {
+            channel: channel.clone(),
+            id,
+        });
+        match index {
+            Some(index) if index == self.active_index => self.opening = true,
+            Some(index) => self.activate(index),
+            None => self.join_channel(&channel),
+        }
+    }
+
+    /// Updates or removes the result for a message that was edited or deleted.
+    pub(super) fn amend_results(&mut self, message: &Message) {
+        let Mode::Results(results) = &mut self.mode else {
+            return;
+        };
+        let Some(index) = results
+            .hits
+            .iter()
+            .position(|hit| Some(hit.id) == message.id)
+        else {
+            return;
+        };
+        match to_hit(
+            message.clone(),
+            results.words(),
+            self.identity.account.as_deref(),
+        ) {
+            Some(hit) => results.hits[index] = hit,
+            None => drop(results.hits.remove(index)),
+        }
+        self.step_results(0);
+    }
+}
+
+/// Summarizes a `message` that was found by searching for `words`. Returns `None` for a tombstone.
+fn to_hit(message: Message, words: &str, account: Option<&str>) -> Option<Hit> {
+    let (channel, timestamp) = (message.channel.clone(), parse_timestamp(&message.at));
+    let message = ChatMessage::from_message(message);
+    let id = message.id.filter(|_| !message.deleted)?;
+
+    let text = format!("{}{}{}", message.prefix, message.text(), message.suffix);
+    let matches = words
+        .split_whitespace()
+        .filter_map(|word| find_ignore_case(&text, word, 0));
+    let first = matches.min().unwrap_or(0);
+    let start = text.floor_char_boundary(first.saturating_sub(SNIPPET_LEAD_BYTES));
+    let end = text.floor_char_boundary(start + MAX_SNIPPET_BYTES);
+    let ellipsis = if start > 0 { "…" } else { "" };
+
+    let place = match account.and_then(|account| other_participant(&channel, account)) {
+        Some(name) => format!("@{name}"),
+        None => channel_label(&channel).into_owned(),
+    };
+    Some(Hit {
+        snippet: format!("{}: {ellipsis}{}", message.from, &text[start..end]),
+        channel,
+        id,
+        timestamp,
+        place,
+    })
+}

@@ -1,0 +1,51 @@
+//! The names of the private channels, which wildcards never match.
+
+use hubbub_shared::names::Pattern;
+use parking_lot::RwLock;
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The channels that only their exact name selects. The server's access control maintains the set,
+/// and decides who may use these channels.
+#[derive(Debug, Default)]
+pub struct PrivateChannels {
+    /// No other lock is taken while this one is held.
+    names: RwLock<HashSet<Box<str>>>,
+    version: AtomicU64,
+}
+
+impl PrivateChannels {
+    pub fn contains(&self, channel: &str) -> bool {
+        self.names.read().contains(channel)
+    }
+
+    /// Like [`Pattern::matches`], except that a wildcard does not match a private channel. Use this
+    /// wherever a pattern selects messages.
+    pub fn matches(&self, pattern: &Pattern, channel: &str) -> bool {
+        pattern.matches(channel) && (pattern.as_str() == channel || !self.contains(channel))
+    }
+
+    /// Makes a channel private or public.
+    pub fn set(&self, channel: &str, is_private: bool) {
+        let mut names = self.names.write();
+        let has_changed = if is_private {
+            names.insert(channel.into())
+        } else {
+            names.remove(channel)
+        };
+        self.version
+            .fetch_add(u64::from(has_changed), Ordering::Release);
+    }
+
+    /// Replaces the whole set atomically.
+    pub fn replace(&self, names: HashSet<Box<str>>) {
+        *self.names.write() = names;
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns a counter that increases after every change.
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+}

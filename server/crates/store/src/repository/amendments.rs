@@ -1,0 +1,143 @@
+//! Edits and deletions of stored messages.
+//!
+//! A message is rewritten in place. The table `amendment` records which messages were, so that each
+//! server can update its history cache and its subscribers. It has at most one row for each stored
+//! message.
+
+use super::{FeedCursor, feed, search};
+use crate::page::{is_live, select_messages, to_columns};
+use crate::{Error, Expiry, Page, Reader, Record, Sql, Transaction};
+use hubbub_shared::message::id::MessageId;
+
+const FEED: &str = "amendments";
+
+/// A message that was edited or deleted.
+#[derive(Debug, Clone)]
+pub struct Amendment {
+    pub channel: String,
+    pub id: MessageId,
+    /// The feed version of the change.
+    pub version: i64,
+}
+
+/// Returns a page with one message, or an empty page if there is no such message. To find a staged
+/// message, call [`Transaction::flush_channel`] first.
+pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Error> {
+    let select = concat!(
+        select_messages!(),
+        "message WHERE channel = (SELECT id FROM channel WHERE name = $1)
+            AND place = $4 AND server + 0 = $5"
+    );
+    let Expiry { now_ms, max_age_ms } = Expiry::NEVER;
+    let row = sql.query_opt(
+        select,
+        &[&channel, &now_ms, &max_age_ms, &id.hlc, &id.server],
+    )?;
+    let mut page = Page::default();
+    if let Some(row) = row {
+        page.push(row)?;
+    }
+    Ok(page)
+}
+
+/// Returns the ids of up to 100 messages whose headers contain `text`, among the 10,000 that follow
+/// the message `after`.
+pub fn later_with_header(
+    sql: &mut dyn Sql,
+    channel: &str,
+    after: MessageId,
+    text: &str,
+) -> Result<Vec<MessageId>, Error> {
+    let select = "SELECT place, server FROM (
+            SELECT place, server, headers FROM message
+            WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place > $2
+            ORDER BY place LIMIT 10000) AS later
+        WHERE strpos(headers, $3) > 0 LIMIT 100";
+    let rows = sql.query(select, &[&channel, &after.hlc, &text])?;
+    let ids = rows.iter().map(|row| {
+        Ok(MessageId {
+            hlc: row.get(0)?,
+            server: row.get(1)?,
+        })
+    });
+    ids.collect()
+}
+
+/// Replaces the payload, headers and reply channel of the message `old` with those of `new`. The
+/// transaction must have locked and flushed the channel.
+pub fn rewrite(
+    sql: &mut dyn Transaction,
+    channel: &str,
+    id: MessageId,
+    [old, new]: [&Record<'_>; 2],
+    is_deleted: bool,
+) -> Result<(), Error> {
+    let version = feed::advance(sql, FEED)?.number;
+    let (is_json, payload, payload_bytes) = to_columns(new.payload);
+    let update = "UPDATE message
+        SET is_json = $4, payload = $5, payload_bytes = $6, headers = $7, reply = $8
+        WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place = $2 AND server + 0 = $3";
+    sql.execute(
+        update,
+        &[
+            &channel,
+            &id.hlc,
+            &id.server,
+            &is_json,
+            &payload,
+            &payload_bytes,
+            &new.headers,
+            &new.reply,
+        ],
+    )?;
+    sql.set_message_size(channel, id, new.bytes())?;
+    let growth = new.bytes() as i64 - old.bytes() as i64;
+    sql.execute(
+        "UPDATE channel SET bytes = bytes + $2 WHERE name = $1",
+        &[&channel, &growth],
+    )?;
+
+    let upsert = "INSERT INTO amendment (channel, place, server, version, is_deleted)
+        VALUES ($1, $2, $3, $4, $5)
+        ON CONFLICT (channel, place, server) DO UPDATE SET version = $4, is_deleted = $5";
+    sql.execute(
+        upsert,
+        &[&channel, &id.hlc, &id.server, &version, &is_deleted],
+    )?;
+    search::reindex(sql, id)
+}
+
+/// Returns the cursor after the latest amendment.
+pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
+    Ok(feed::cursor(sql, FEED)?.0)
+}
+
+/// Returns the first `limit` amendments after a version.
+pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendment>, Error> {
+    let select = "SELECT channel, place, server, version FROM amendment
+        WHERE version > $1 ORDER BY version LIMIT $2";
+    let rows = sql.query(select, &[&version, &limit])?;
+    let amendments = rows.iter().map(|row| {
+        Ok(Amendment {
+            channel: row.get(0)?,
+            id: MessageId {
+                hlc: row.get(1)?,
+                server: row.get(2)?,
+            },
+            version: row.get(3)?,
+        })
+    });
+    amendments.collect()
+}
+
+/// Deletes the amendments of the messages up to `hlc` in the channel with this row id.
+pub(super) fn prune(sql: &mut dyn Sql, channel: i64, hlc: i64) -> Result<(), Error> {
+    let delete = "DELETE FROM amendment
+        WHERE channel = (SELECT name FROM channel WHERE id = $1) AND place <= $2";
+    sql.execute(delete, &[&channel, &hlc]).map(drop)
+}
+
+pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    sql.execute("DELETE FROM amendment WHERE channel = $1", &[&channel])
+        .map(drop)
+}

@@ -1,0 +1,187 @@
+//! The conversations of each account: the channels and patterns that it follows, with a read marker
+//! and a notification level for each.
+//!
+//! Accounts are identified by their case-folded names. Deleting an account deletes its rows.
+
+use super::{lock_hub, now_ms, unread};
+use crate::{Error, Row, Sql};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::{is_direct_channel, key_name, participants};
+use hubbub_shared::protocol::conversation::NotifyLevel;
+use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
+use std::collections::HashMap;
+
+/// An account's state of one conversation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Conversation {
+    /// A channel or a pattern.
+    pub channel: String,
+    /// The read marker. Messages with a greater id are unread.
+    pub read: MessageId,
+    pub notify: NotifyLevel,
+}
+
+macro_rules! select {
+    ($condition:literal) => {
+        concat!(
+            "SELECT channel, read_place, read_server, notify FROM conversation WHERE account = $1 ",
+            $condition
+        )
+    };
+}
+
+/// Returns an account's conversations, in no particular order.
+pub fn list(sql: &mut dyn Sql, account: &str) -> Result<Vec<Conversation>, Error> {
+    let rows = sql.query(select!("AND is_listed"), &[&account])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns those of an account's conversations that are `channel` or any pattern.
+pub fn channel_and_patterns(
+    sql: &mut dyn Sql,
+    account: &str,
+    channel: &str,
+) -> Result<Vec<Conversation>, Error> {
+    let select =
+        select!("AND is_listed AND (channel = $2 OR channel LIKE '%*%' OR channel LIKE '%>')");
+    let rows = sql.query(select, &[&account, &channel])?;
+    rows.iter().map(decode).collect()
+}
+
+/// Returns a closed direct conversation to an account's list. Returns `false` if the account has no
+/// such conversation, open or closed.
+pub fn reopen(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<bool, Error> {
+    lock_hub(sql)?;
+    let update = "UPDATE conversation SET is_listed = true WHERE account = $1 AND channel = $2";
+    Ok(sql.execute(update, &[&account, &channel])? > 0)
+}
+
+/// Adds a conversation with the marker `read`, or with all stored messages read if that is `None`.
+/// An existing conversation keeps its marker.
+///
+/// Returns `false` if the account does not exist, or has [`MAX_CONVERSATIONS`] conversations or
+/// [`MAX_CONVERSATION_PATTERNS`] patterns. Direct conversations do not count.
+pub fn add(
+    sql: &mut dyn Sql,
+    account: &str,
+    channel: &str,
+    read: Option<MessageId>,
+) -> Result<bool, Error> {
+    if reopen(sql, account, channel)? {
+        return Ok(true);
+    }
+
+    let is_pattern = channel.contains(['*', '>']);
+    if !is_direct_channel(channel) {
+        let select =
+            "SELECT count(*), count(CASE WHEN channel LIKE '%*%' OR channel LIKE '%>' THEN 1 END)
+            FROM conversation WHERE account = $1 AND channel NOT LIKE '$dm.%'";
+        let usage = sql.query_one(select, &[&account])?;
+        if usage.get::<usize>(0)? >= MAX_CONVERSATIONS
+            || is_pattern && usage.get::<usize>(1)? >= MAX_CONVERSATION_PATTERNS
+        {
+            return Ok(false);
+        }
+    }
+
+    let read = match read {
+        Some(id) => id,
+        None if is_pattern => MessageId::last_before(now_ms(sql)?),
+        None => unread::last_id(sql, channel)?.unwrap_or_default(),
+    };
+    let insert =
+        "INSERT INTO conversation (account, channel, read_place, read_server, notify, is_listed)
+        SELECT key, $2, $3, $4, $5, true FROM account WHERE key = $1";
+    let (notify, server) = (NotifyLevel::default().as_str(), read.server);
+    Ok(sql.execute(insert, &[&account, &channel, &read.hlc, &server, &notify])? > 0)
+}
+
+/// Adds a direct conversation to the lists of both participants, unless it is in them already.
+pub fn open_direct(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    let listed = followers(sql, channel)?;
+    for key in participants(channel).into_iter().flatten() {
+        if let Some(account) = key_name(key)
+            && !listed.iter().any(|name| *name == account)
+        {
+            add(sql, &account, channel, Some(MessageId::default()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a conversation. A direct conversation keeps its marker and its notification level, for
+/// when the next message arrives.
+pub fn remove(sql: &mut dyn Sql, account: &str, channel: &str) -> Result<(), Error> {
+    let statement = if is_direct_channel(channel) {
+        "UPDATE conversation SET is_listed = false WHERE account = $1 AND channel = $2"
+    } else {
+        "DELETE FROM conversation WHERE account = $1 AND channel = $2"
+    };
+    lock_hub(sql)?;
+    sql.execute(statement, &[&account, &channel]).map(drop)
+}
+
+/// Sets the notification level of an existing conversation.
+pub fn set_notify(
+    sql: &mut dyn Sql,
+    account: &str,
+    channel: &str,
+    level: NotifyLevel,
+) -> Result<(), Error> {
+    let update = "UPDATE conversation SET notify = $3 WHERE account = $1 AND channel = $2";
+    sql.execute(update, &[&account, &channel, &level.as_str()])
+        .map(drop)
+}
+
+/// Advances a read marker to `id`. Returns `false` if it is there or beyond already, or if the
+/// account has no such conversation.
+pub fn mark_read(
+    sql: &mut dyn Sql,
+    account: &str,
+    channel: &str,
+    id: MessageId,
+) -> Result<bool, Error> {
+    // A transaction combines many writes, which would otherwise lock rows in any order.
+    lock_hub(sql)?;
+    let update = "UPDATE conversation SET read_place = $3, read_server = $4
+        WHERE account = $1 AND channel = $2 AND (read_place, read_server) < ($3, $4)";
+    Ok(sql.execute(update, &[&account, &channel, &id.hlc, &id.server])? > 0)
+}
+
+/// Returns the accounts that have a channel among their conversations, sorted by name.
+pub fn followers(sql: &mut dyn Sql, channel: &str) -> Result<Vec<String>, Error> {
+    let select = r#"SELECT account FROM conversation WHERE channel = $1 AND is_listed
+        ORDER BY account COLLATE "C""#;
+    let rows = sql.query(select, &[&channel])?;
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+/// Returns the number of [`followers`] of up to `limit` channels, starting with the most followed.
+pub fn follower_counts(sql: &mut dyn Sql, limit: usize) -> Result<HashMap<String, u64>, Error> {
+    let select = "SELECT channel, count(*) FROM conversation WHERE channel NOT LIKE '$%'
+        GROUP BY channel ORDER BY 2 DESC LIMIT $1";
+    let rows = sql.query(select, &[&limit])?;
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
+    rows.iter().map(decode).collect()
+}
+
+/// Lets the messages expire of every direct conversation whose last participant is `account`. Call
+/// it before deleting the account.
+pub fn expire_abandoned(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
+    let update = "UPDATE channel SET keep_ms = 0 WHERE name IN (
+        SELECT own.channel FROM conversation AS own
+        WHERE account = $1 AND own.channel LIKE '$dm.%' AND NOT EXISTS
+            (SELECT 1 FROM conversation WHERE conversation.channel = own.channel AND account <> $1))";
+    sql.execute(update, &[&account]).map(drop)
+}
+
+fn decode(row: &Row) -> Result<Conversation, Error> {
+    Ok(Conversation {
+        channel: row.get(0)?,
+        read: MessageId {
+            hlc: row.get(1)?,
+            server: row.get(2)?,
+        },
+        notify: NotifyLevel::parse(row.get(3)?).unwrap_or_default(),
+    })
+}

@@ -1,0 +1,53 @@
+//! The watermarks, which separate the indexed messages from the newer ones.
+
+use crate::{Error, Sql};
+use hubbub_shared::message::id::MessageId;
+
+/// The HLC values up to which messages are either indexed or queued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Watermarks {
+    pub(super) durable: u64,
+    pub(super) write_behind: u64,
+}
+
+impl Watermarks {
+    pub(crate) fn read(sql: &mut dyn Sql) -> Result<Watermarks, Error> {
+        let select = "SELECT durable_place, write_behind_place FROM search_progress";
+        let row = sql.query_one(select, &[])?;
+        Ok(Watermarks {
+            durable: row.get(0)?,
+            write_behind: row.get(1)?,
+        })
+    }
+
+    /// Returns `true` if the indexer has passed `id`, so that a new message with this id must be
+    /// queued.
+    pub(crate) fn have_passed(self, id: MessageId) -> bool {
+        if id.server == MessageId::DURABLE {
+            id.hlc <= self.durable
+        } else {
+            id.hlc <= self.write_behind
+        }
+    }
+
+    pub(super) fn advance(&mut self, id: MessageId) {
+        if id.server == MessageId::DURABLE {
+            self.durable = self.durable.max(id.hlc);
+        } else {
+            self.write_behind = self.write_behind.max(id.hlc);
+        }
+    }
+}
+
+/// Returns the HLC value of the oldest message that is ahead of its watermark, if there is one.
+pub(super) fn tail_start(sql: &mut dyn Sql) -> Result<Option<u64>, Error> {
+    let select = "SELECT
+            (SELECT place FROM message WHERE server = 0 AND place > durable_place
+                ORDER BY place LIMIT 1),
+            (SELECT place FROM message WHERE server <> 0 AND place > write_behind_place
+                ORDER BY place LIMIT 1)
+        FROM search_progress";
+    let row = sql.query_one(select, &[])?;
+    let starts: [Option<u64>; 2] = [row.get(0)?, row.get(1)?];
+    Ok(starts.into_iter().flatten().min())
+}

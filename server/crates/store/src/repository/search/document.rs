@@ -1,0 +1,144 @@
+//! The searchable parts of a stored message.
+
+use super::terms::Term;
+use super::words::{Words, for_each_word, json_text};
+use crate::page::from_columns;
+use crate::{Error, Payload, Row, Sql};
+use hubbub_shared::message::headers::Headers;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::mentions;
+use hubbub_shared::message::notification::Notification;
+use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
+
+/// Expands to the start of a `SELECT` whose rows [`Document::decode`] accepts. A payload is cut to
+/// `$1` characters, and headers above 64 KiB are omitted.
+macro_rules! select_documents {
+    ($($extra_column:literal)?) => {
+        concat!(
+            "SELECT place, server, channel, at_ms, message.bytes, sender, is_json,
+                CASE WHEN octet_length(payload) > $1 THEN substr(payload, 1, $1) ELSE payload END,
+                CASE WHEN octet_length(headers) <= 65536 THEN headers END",
+            $(", ", $extra_column,)?
+            " FROM "
+        )
+    };
+}
+pub(super) use select_documents;
+
+/// The value for `$1` in [`select_documents`] that selects whole payloads. Finding the mentions in
+/// a JSON string requires all of it.
+pub(super) const WHOLE_PAYLOAD: usize = i32::MAX as usize;
+
+/// Identifies a message by its id and the id of its channel.
+pub(super) type Key = (MessageId, i64);
+
+/// Decodes the first three columns of a row: `place`, `server` and `channel`.
+pub(super) fn decode_key(row: &Row) -> Result<Key, Error> {
+    let id = MessageId {
+        hlc: row.get(0)?,
+        server: row.get(1)?,
+    };
+    Ok((id, row.get(2)?))
+}
+
+/// Returns the rows of the messages with these HLC values, excluding staged ones.
+pub(super) fn load(sql: &mut dyn Sql, hlcs: &[i64], max_chars: usize) -> Result<Vec<Row>, Error> {
+    if hlcs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let select = concat!(
+        select_documents!(),
+        "message WHERE server = 0 AND place = ANY($2) UNION ALL ",
+        select_documents!(),
+        "message WHERE server <> 0 AND place = ANY($2)"
+    );
+    sql.query(select, &[&max_chars, &hlcs])
+}
+
+/// A stored message, borrowed from a row.
+pub(super) struct Document<'a> {
+    pub id: MessageId,
+    pub channel: i64,
+    pub at_ms: i64,
+    /// The message's [`crate::Record::bytes`].
+    pub bytes: usize,
+    pub sender: &'a str,
+    /// Empty for a binary payload.
+    payload: Payload<'a>,
+    headers: Option<&'a str>,
+}
+
+impl<'a> Document<'a> {
+    pub(super) fn decode(row: &'a Row) -> Result<Document<'a>, Error> {
+        let (id, channel) = decode_key(row)?;
+        Ok(Document {
+            id,
+            channel,
+            at_ms: row.get(3)?,
+            bytes: row.get(4)?,
+            sender: row.get(5)?,
+            payload: from_columns(row.get(6)?, row.get(7)?, None),
+            headers: row.get(8)?,
+        })
+    }
+
+    /// Returns the number of bytes that were loaded to search this message.
+    pub(super) fn text_bytes(&self) -> usize {
+        self.payload.len() + self.headers.map_or(0, str::len)
+    }
+
+    /// Returns `true` if the message contains all `words`.
+    pub(super) fn contains(&self, Words(words): &Words) -> bool {
+        let mut missing: Vec<&String> = words.iter().collect();
+        self.for_each_word(&mut |word| missing.retain(|wanted| *wanted != word));
+        missing.is_empty()
+    }
+
+    /// Appends the terms of the message's words, sender and channel.
+    pub(super) fn push_terms(&self, terms: &mut Vec<Term>) {
+        let previous_len = terms.len();
+        self.for_each_word(&mut |word| terms.push(Term::word(word)));
+        // No query matches a message without words.
+        if terms.len() > previous_len {
+            terms.extend([Term::sender(self.sender), Term::channel(self.channel)]);
+        }
+    }
+
+    /// Returns the distinct, case-folded names that the message mentions.
+    pub(super) fn mentions(&self) -> Vec<Box<str>> {
+        let mut names = mentions::candidates(self.payload).into_vec();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// Visits the words of the payload, the title and the name of the attachment.
+    fn for_each_word(&self, visit: &mut dyn FnMut(&str)) {
+        match self.payload {
+            // Protocols such as MQTT publish JSON as text.
+            Payload::Text(text) if !is_json_object(text) => for_each_word(head(text), visit),
+            Payload::Text(json) | Payload::Json(json) => {
+                for_each_word(&json_text(head(json)), visit);
+            }
+            Payload::Bytes(_) => {}
+        }
+
+        let Some(headers) = self.headers else { return };
+        let headers = Headers::trusted(Some(headers));
+        let notification = Notification::from_headers(&headers);
+        let file_name = notification.attachment.as_ref().map(|file| &*file.name);
+        for text in [notification.title.as_deref(), file_name].iter().flatten() {
+            for_each_word(head(text), visit);
+        }
+    }
+}
+
+fn is_json_object(text: &str) -> bool {
+    text.strip_prefix('{')
+        .is_some_and(|rest| rest.trim_start().starts_with('"'))
+}
+
+/// Returns the part of a text that is searched.
+fn head(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_SEARCHED_BYTES)]
+}

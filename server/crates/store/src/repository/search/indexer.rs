@@ -1,0 +1,222 @@
+//! Keeps the index consistent with the table `message`.
+//!
+//! On PostgreSQL, other servers change messages while a batch is indexed. The indexer therefore
+//! locks the rows of its messages. It never waits for a lock, and gives up the batch instead.
+
+use super::backlog::Watermarks;
+use super::document::{self, Document, Key, WHOLE_PAYLOAD, decode_key};
+use super::inverted_index;
+use super::terms::Term;
+use crate::{Database, Durability, Error, Param, Row, Sql, Transaction};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
+use std::collections::{BTreeMap, HashSet};
+
+/// The size of a batch, in messages or in bytes of text. Other writes wait while one is indexed.
+const BATCH_MESSAGES: usize = 512;
+const BATCH_BYTES: usize = 128 << 10;
+/// How many times cheaper it is to load a byte than to index it.
+const LOAD_FACTOR: usize = 16;
+
+/// Indexes one batch of messages in a transaction of its own. Returns `true` if it did, in which
+/// case it should be called again.
+///
+/// Writes nothing unless a full batch is waiting, because a small commit costs almost as many disk
+/// writes as a large one. Queries scan the remainder.
+pub fn index(database: &mut dyn Database) -> Result<bool, Error> {
+    if database.is_nearly_full() {
+        return Ok(false);
+    }
+
+    let mut transaction = database.begin(Durability::Relaxed, &[])?;
+    let watermarks = Watermarks::read(&mut *transaction)?;
+    let Some(batch) = next_batch(&mut *transaction, watermarks)? else {
+        // Unlike a rollback, a commit preserves the writer's caches.
+        return transaction.commit().map(|()| false);
+    };
+    if !index_batch(&mut *transaction, watermarks, &batch)? {
+        return Ok(false);
+    }
+    transaction.commit().map(|()| true)
+}
+
+/// Removes a message's old words and mentions from the index, and queues it to be indexed again.
+/// Must be called by the transaction that has rewritten its row in `message`.
+pub(crate) fn reindex(sql: &mut dyn Transaction, id: MessageId) -> Result<(), Error> {
+    let enqueue = "INSERT INTO search_queue (place, server, channel)
+        SELECT place, server, channel FROM message WHERE server = 0 AND place = $1
+        UNION ALL SELECT place, server, channel FROM message WHERE server <> 0 AND place = $1
+        ON CONFLICT DO NOTHING";
+    sql.execute(enqueue, &[&id.hlc])?;
+    sql.execute("DELETE FROM search_mention WHERE place = $1", &[&id.hlc])?;
+    inverted_index::remove(sql, &[id.hlc as i64])
+}
+
+/// Removes what the index holds about messages that this transaction has deleted. Messages that
+/// still exist are unaffected, even if they have one of these HLC values.
+pub(crate) fn forget(sql: &mut dyn Sql, channel: i64, hlcs: &[i64]) -> Result<(), Error> {
+    macro_rules! delete_from {
+        ($table:literal) => {
+            concat!(
+                "DELETE FROM ",
+                $table,
+                " AS entry WHERE place = ANY($2) AND channel + 0 = $1 AND (
+                    SELECT 1 FROM message WHERE message.channel = entry.channel
+                        AND message.place = entry.place AND message.server = entry.server
+                ) IS NULL"
+            )
+        };
+    }
+    sql.execute(delete_from!("search_queue"), &[&channel, &hlcs])?;
+
+    // Under heavy load, most messages are trimmed before they are indexed.
+    let watermarks = Watermarks::read(sql)?;
+    let newest_indexed = watermarks.durable.max(watermarks.write_behind) as i64;
+    let mut hlcs = hlcs.to_vec();
+    hlcs.retain(|hlc| *hlc <= newest_indexed);
+    if hlcs.is_empty() {
+        return Ok(());
+    }
+    sql.execute(delete_from!("search_mention"), &[&channel, &hlcs])?;
+
+    let select_shared = "SELECT place FROM message WHERE server = 0 AND place = ANY($1)
+        UNION ALL SELECT place FROM message WHERE server <> 0 AND place = ANY($1)";
+    let rows = sql.query(select_shared, &[&hlcs])?;
+    let shared: HashSet<i64> = rows
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
+    hlcs.retain(|hlc| !shared.contains(hlc));
+    inverted_index::remove(sql, &hlcs)
+}
+
+/// Returns the oldest messages ahead of the watermarks, followed by queued ones, or `None` if they
+/// do not fill a batch.
+fn next_batch(sql: &mut dyn Sql, watermarks: Watermarks) -> Result<Option<Vec<Key>>, Error> {
+    let select_new = "SELECT * FROM (
+            SELECT place, server, channel,
+                octet_length(payload) + coalesce(octet_length(headers), 0)
+            FROM message WHERE server = 0 AND place > $1 ORDER BY place LIMIT $3) AS durable
+        UNION ALL SELECT * FROM (
+            SELECT place, server, channel,
+                octet_length(payload) + coalesce(octet_length(headers), 0)
+            FROM message WHERE server <> 0 AND place > $2 ORDER BY place LIMIT $3) AS write_behind
+        ORDER BY place";
+    let select_queued = "SELECT place, server, channel, coalesce((
+                SELECT octet_length(payload) + coalesce(octet_length(headers), 0) FROM message
+                WHERE message.channel = entry.channel
+                    AND message.place = entry.place AND message.server = entry.server), 0)
+        FROM search_queue AS entry
+        WHERE place <= CASE WHEN server = 0 THEN $1 ELSE CAST($2 AS BIGINT) END
+        ORDER BY place LIMIT $3";
+
+    let Watermarks {
+        durable,
+        write_behind,
+    } = watermarks;
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for select in [select_new, select_queued] {
+        for row in sql.query(select, &[&durable, &write_behind, &BATCH_MESSAGES])? {
+            batch.push(decode_key(&row)?);
+            let size: usize = row.get(3)?;
+            bytes += size.min(MAX_SEARCHED_BYTES) + size / LOAD_FACTOR;
+            if batch.len() == BATCH_MESSAGES || bytes >= BATCH_BYTES {
+                return Ok(Some(batch));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Rebuilds the entries of the messages in `batch`. Returns `false` if another server interfered,
+/// in which case the transaction must be rolled back.
+fn index_batch(
+    sql: &mut dyn Sql,
+    mut watermarks: Watermarks,
+    batch: &[Key],
+) -> Result<bool, Error> {
+    let lock = "SELECT 1 FROM search_progress
+        WHERE durable_place = $1 AND write_behind_place = $2
+        FOR UPDATE SKIP LOCKED";
+    let progress = sql.query_opt(lock, &[&watermarks.durable, &watermarks.write_behind])?;
+    if progress.is_none() {
+        return Ok(false);
+    }
+
+    let hlcs: Vec<i64> = batch.iter().map(|(id, _)| id.hlc as i64).collect();
+    let mut known = lock_messages(sql, &hlcs)?;
+    let rows = document::load(sql, &hlcs, WHOLE_PAYLOAD)?;
+    if !are_known(&rows, &known)? {
+        return Ok(false);
+    }
+
+    // A queued message that is neither loaded nor in the batch was stored a moment ago.
+    known.extend(batch);
+    let dequeue = "DELETE FROM search_queue WHERE place = ANY($1) RETURNING place, server, channel";
+    if !are_known(&sql.query(dequeue, &[&hlcs])?, &known)? {
+        return Ok(false);
+    }
+
+    write_entries(sql, &rows)?;
+    for (id, _) in batch {
+        watermarks.advance(*id);
+    }
+    let update = "UPDATE search_progress SET durable_place = $1, write_behind_place = $2";
+    sql.execute(update, &[&watermarks.durable, &watermarks.write_behind])?;
+    Ok(true)
+}
+
+/// Locks the messages with these HLC values, except those that are locked already.
+fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<Key>, Error> {
+    let mut locked = HashSet::new();
+    for lock in [
+        "SELECT place, server, channel FROM message WHERE server = 0 AND place = ANY($1)
+            FOR UPDATE SKIP LOCKED",
+        "SELECT place, server, channel FROM message WHERE server <> 0 AND place = ANY($1)
+            FOR UPDATE SKIP LOCKED",
+    ] {
+        for row in sql.query(lock, &[&hlcs])? {
+            locked.insert(decode_key(&row)?);
+        }
+    }
+    Ok(locked)
+}
+
+fn are_known(rows: &[Row], known: &HashSet<Key>) -> Result<bool, Error> {
+    rows.iter().try_fold(
+        true,
+        |all, row| Ok(all && known.contains(&decode_key(row)?)),
+    )
+}
+
+fn write_entries(sql: &mut dyn Sql, rows: &[Row]) -> Result<(), Error> {
+    let mut entries: BTreeMap<u64, Vec<Term>> = BTreeMap::new();
+    let mut mentions = Vec::new();
+    for row in rows {
+        let document = Document::decode(row)?;
+        let Document { id, channel, .. } = document;
+        document.push_terms(entries.entry(id.hlc).or_default());
+        mentions.extend(
+            document
+                .mentions()
+                .into_iter()
+                .map(|name| (id, channel, name)),
+        );
+    }
+
+    let insert = "INSERT INTO search_mention (place, server, channel, name)
+        VALUES ($1, $2, $3, $4)
+        ON CONFLICT DO NOTHING";
+    let mentions: Vec<_> = mentions
+        .iter()
+        .map(|(id, channel, name)| {
+            let [hlc, server, channel] =
+                [id.hlc as i64, id.server.into(), *channel].map(Param::Int);
+            vec![hlc, server, channel, Param::Text(name)]
+        })
+        .collect();
+    sql.execute_many(insert, &mentions)?;
+
+    entries.retain(|_, terms| !terms.is_empty());
+    inverted_index::insert(sql, entries)
+}

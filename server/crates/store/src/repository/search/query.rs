@@ -1,0 +1,367 @@
+//! Finds the newest messages that contain a set of words.
+//!
+//! The backlog and the index are scanned one after the other, each from new to old. A scan stops
+//! where older matches would no longer fit in the page, or when it has used up its budget. The page
+//! ends at the latest point at which any scan stopped.
+
+use super::backlog::tail_start;
+use super::document::{self, Document, Key, select_documents};
+use super::inverted_index::{Candidates, Scan};
+use super::terms::Term;
+use super::words::Words;
+use crate::page::{is_live, select_messages};
+use crate::{Error, Expiry, HlcRange, Page, Reader, Row, Sql};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
+use std::collections::{BTreeMap, HashMap};
+
+/// The number of messages that are loaded at a time.
+const STEP_MESSAGES: usize = 256;
+/// The budget of one scan, in steps and in bytes of text.
+const MAX_STEPS: usize = 32;
+const MAX_SCAN_BYTES: usize = 4 << 20;
+/// If a query accepts at most this many channels, the index filters by channel.
+const MAX_CHANNEL_TERMS: usize = 128;
+/// The maximum number of channels that are listed to find the accepted ones.
+const MAX_LISTED_CHANNELS: usize = 20_000;
+
+/// The parameters of [`find`].
+pub struct Query<'a> {
+    pub words: &'a Words,
+    /// The sender's name, in any case.
+    pub from: Option<&'a str>,
+    /// The exact channel name, if known.
+    pub channel: Option<&'a str>,
+    /// Filters channels by name.
+    pub accept: &'a dyn Fn(&str) -> bool,
+    /// The exclusive lower bound on message ids.
+    pub after: MessageId,
+    /// The exclusive upper bound on message ids.
+    pub before: MessageId,
+    /// The maximum number of messages. At least 1.
+    pub max_messages: usize,
+    /// The maximum total size in bytes. The newest match is returned even if it is larger.
+    pub max_bytes: usize,
+}
+
+/// The result of [`find`].
+#[derive(Debug, Default)]
+pub struct Matches {
+    pub page: Page,
+    /// The [`Query::before`] that continues the search, or `None` if it is complete. The work per
+    /// call is bounded, so even an empty page can have a next one.
+    pub next: Option<MessageId>,
+}
+
+/// Returns the newest unexpired messages that match `query`, whether or not they are indexed yet.
+pub fn find(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Matches, Error> {
+    let expiry = reader.expiry();
+    let mut matches = Matches::default();
+    reader.snapshot(&mut |sql| {
+        let mut search = Search {
+            sql,
+            query,
+            expiry,
+            range: HlcRange {
+                after: query.after.hlc.saturating_sub(1),
+                before: query
+                    .before
+                    .hlc
+                    .saturating_add(u64::from(query.before.server > 0)),
+            },
+            is_cut_short: false,
+            found: BTreeMap::new(),
+            channels: HashMap::new(),
+        };
+        search.run()?;
+        matches = search.fetch()?;
+        Ok(())
+    })?;
+    Ok(matches)
+}
+
+struct Search<'a> {
+    sql: &'a mut dyn Sql,
+    query: &'a Query<'a>,
+    expiry: Expiry,
+    /// The HLC values that the page can still include.
+    range: HlcRange,
+    /// Whether a scan has used up its budget.
+    is_cut_short: bool,
+    /// The newest matches and their sizes: at most one more than fits in the page.
+    found: BTreeMap<Key, usize>,
+    /// By channel id, the time in Unix milliseconds before which messages have expired, or `None`
+    /// if the query does not accept the channel.
+    channels: HashMap<i64, Option<i64>>,
+}
+
+impl Search<'_> {
+    fn run(&mut self) -> Result<(), Error> {
+        let mut channel = None;
+        if let Some(name) = self.query.channel {
+            let select = "SELECT id FROM channel WHERE name = $1";
+            let Some(row) = self.sql.query_opt(select, &[&name])? else {
+                return Ok(());
+            };
+            channel = Some(row.get(0)?);
+        }
+
+        self.scan_staged(channel)?;
+        self.scan_backlog(channel)?;
+        self.scan_index(channel)
+    }
+
+    /// Scans SQLite's staging table, whose size is bounded. Its `id` is never less than `place`.
+    fn scan_staged(&mut self, channel: Option<i64>) -> Result<(), Error> {
+        let select = concat!(
+            select_documents!("id"),
+            "staged_message AS message
+            WHERE id > $2 AND id < $3 AND place < $4 AND channel = coalesce($5, channel)
+            ORDER BY id DESC LIMIT $6"
+        );
+        let mut before_id = i64::MAX;
+        loop {
+            let HlcRange { after, before } = self.range;
+            let (max_chars, limit) = (MAX_SEARCHED_BYTES, STEP_MESSAGES);
+            let rows = self.sql.query(
+                select,
+                &[&max_chars, &after, &before_id, &before, &channel, &limit],
+            )?;
+            self.check(&rows)?;
+            match rows.get(limit - 1) {
+                Some(last) => before_id = last.get(9)?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Scans the messages that are ahead of the watermarks or queued.
+    fn scan_backlog(&mut self, channel: Option<i64>) -> Result<(), Error> {
+        let start = tail_start(self.sql)?;
+        if let Some(start) = start {
+            let select_all = "SELECT * FROM (
+                    SELECT place FROM message WHERE server = 0 AND place > $1 AND place < $2
+                    ORDER BY place DESC LIMIT $3) AS durable
+                UNION ALL SELECT * FROM (
+                    SELECT place FROM message WHERE server <> 0 AND place > $1 AND place < $2
+                    ORDER BY place DESC LIMIT $3) AS write_behind
+                ORDER BY place DESC LIMIT $3";
+            let select_channel = "SELECT place FROM message
+                WHERE place > $1 AND place < $2 AND channel = $4
+                ORDER BY place DESC LIMIT $3";
+            self.scan(|this, HlcRange { after, before }| {
+                let (after, limit) = (after.max(start - 1), STEP_MESSAGES);
+                let rows = match channel {
+                    Some(id) => this
+                        .sql
+                        .query(select_channel, &[&after, &before, &limit, &id]),
+                    None => this.sql.query(select_all, &[&after, &before, &limit]),
+                };
+                Candidates::from_rows(&rows?, limit)
+            })?;
+        }
+
+        let select_queued = "SELECT place FROM search_queue
+            WHERE place > $1 AND place < $2
+            ORDER BY place DESC LIMIT $3";
+        self.scan(|this, HlcRange { after, before }| {
+            let (before, limit) = (before.min(start.unwrap_or(u64::MAX)), STEP_MESSAGES);
+            let rows = this.sql.query(select_queued, &[&after, &before, &limit])?;
+            Candidates::from_rows(&rows, limit)
+        })
+    }
+
+    fn scan_index(&mut self, channel: Option<i64>) -> Result<(), Error> {
+        let words = self.query.words.0.iter().map(|word| Term::word(word));
+        let filters = [
+            self.query.from.map(Term::sender),
+            channel.map(Term::channel),
+        ];
+        let mut scan = Scan::new(words.chain(filters.into_iter().flatten()).collect());
+
+        // Listing the channels takes time, so do it only once a match has been rejected.
+        let mut may_list = channel.is_none();
+        self.scan(|this, range| {
+            if may_list && this.channels.values().any(Option::is_none) {
+                may_list = false;
+                match this.accepted_channels()? {
+                    Some(ids) if ids.is_empty() => {
+                        return Candidates::from_rows(&[], STEP_MESSAGES);
+                    }
+                    Some(ids) => scan.any_of = ids.into_iter().map(Term::channel).collect(),
+                    None => {}
+                }
+            }
+            scan.next(this.sql, range, STEP_MESSAGES)
+        })
+    }
+
+    /// Checks the candidates that `step` returns for ever older ranges.
+    fn scan(
+        &mut self,
+        mut step: impl FnMut(&mut Self, HlcRange) -> Result<Candidates, Error>,
+    ) -> Result<(), Error> {
+        let (mut before, mut bytes) = (self.range.before, 0);
+        for _ in 0..MAX_STEPS {
+            let after = self.range.after;
+            let candidates = step(self, HlcRange { after, before })?;
+            let rows = document::load(self.sql, &candidates.hlcs, MAX_SEARCHED_BYTES)?;
+            bytes += self.check(&rows)?;
+
+            match candidates.resume_before {
+                Some(hlc) if hlc > self.range.after + 1 => before = hlc,
+                _ => return Ok(()),
+            }
+            if bytes > MAX_SCAN_BYTES || candidates.is_over_budget {
+                break;
+            }
+        }
+        self.range.after = before - 1;
+        self.is_cut_short = true;
+        Ok(())
+    }
+
+    /// Adds the matching messages among `rows` to the result. Returns the size of their text.
+    fn check(&mut self, rows: &[Row]) -> Result<usize, Error> {
+        let query = self.query;
+        let (mut documents, mut bytes) = (Vec::new(), 0);
+        for row in rows {
+            let document = Document::decode(row)?;
+            bytes += document.text_bytes();
+            if (query.after < document.id && document.id < query.before)
+                && query
+                    .from
+                    .is_none_or(|name| name.eq_ignore_ascii_case(document.sender))
+                && document.contains(query.words)
+            {
+                documents.push(document);
+            }
+        }
+
+        self.load_channels(&documents)?;
+        for document in documents {
+            if self.channels[&document.channel].is_some_and(|cutoff| document.at_ms >= cutoff) {
+                self.found
+                    .insert((document.id, document.channel), document.bytes);
+            }
+        }
+
+        while self.found.len() > query.max_messages + 1 {
+            self.found.pop_first();
+        }
+        if let Some(((oldest, _), _)) = self.found.first_key_value()
+            && self.found.len() > query.max_messages
+        {
+            self.range.after = self.range.after.max(oldest.hlc.saturating_sub(1));
+        }
+        Ok(bytes)
+    }
+
+    /// Adds the channels of `documents` to [`Search::channels`].
+    fn load_channels(&mut self, documents: &[Document<'_>]) -> Result<(), Error> {
+        let mut ids: Vec<i64> = documents.iter().map(|document| document.channel).collect();
+        ids.retain(|id| !self.channels.contains_key(id));
+        if ids.is_empty() {
+            return Ok(());
+        }
+
+        self.channels.extend(ids.iter().map(|id| (*id, None)));
+        let select = "SELECT id, name, CASE WHEN kept THEN keep_ms ELSE $2 END
+            FROM channel WHERE id = ANY($1)";
+        for row in self.sql.query(select, &[&ids, &self.expiry.max_age_ms])? {
+            if row
+                .get::<Option<&str>>(1)?
+                .is_some_and(|name| self.accepts(name))
+            {
+                let max_age_ms = row.get::<Option<i64>>(2)?.unwrap_or(i64::MAX);
+                let cutoff_ms = self.expiry.now_ms.saturating_sub(max_age_ms);
+                self.channels.insert(row.get(0)?, Some(cutoff_ms));
+            }
+        }
+        Ok(())
+    }
+
+    fn accepts(&self, channel: &str) -> bool {
+        self.query.channel.is_none_or(|name| name == channel) && (self.query.accept)(channel)
+    }
+
+    /// Returns the ids of the accepted channels that have messages, or `None` if filtering by them
+    /// would not pay: they are too many, or hold most of the messages.
+    fn accepted_channels(&mut self) -> Result<Option<Vec<i64>>, Error> {
+        let select =
+            "SELECT id, name, messages FROM channel WHERE messages > 0 ORDER BY id LIMIT $1";
+        let rows = self.sql.query(select, &[&MAX_LISTED_CHANNELS])?;
+        if rows.len() == MAX_LISTED_CHANNELS {
+            return Ok(None);
+        }
+
+        let (mut ids, mut accepted, mut total) = (Vec::new(), 0, 0);
+        for row in rows {
+            let messages: u64 = row.get(2)?;
+            total += messages;
+            if row
+                .get::<Option<&str>>(1)?
+                .is_some_and(|name| self.accepts(name))
+            {
+                ids.push(row.get(0)?);
+                accepted += messages;
+            }
+            if ids.len() > MAX_CHANNEL_TERMS {
+                return Ok(None);
+            }
+        }
+        Ok((accepted <= total - total / 4).then_some(ids))
+    }
+
+    /// Fetches the newest matches, as many as fit in a page.
+    fn fetch(mut self) -> Result<Matches, Error> {
+        let mut next = self.is_cut_short.then_some(MessageId {
+            hlc: self.range.after + 1,
+            server: 0,
+        });
+        self.found.retain(|(id, _), _| id.hlc > self.range.after);
+
+        let (mut keys, mut bytes) = (Vec::<Key>::new(), 0);
+        for (key, size) in self.found.iter().rev() {
+            bytes += size;
+            if let Some((last, _)) = keys.last()
+                && (keys.len() == self.query.max_messages || bytes > self.query.max_bytes)
+            {
+                next = Some(*last);
+                break;
+            }
+            keys.push(*key);
+        }
+
+        let mut page = Page::default();
+        if keys.is_empty() {
+            return Ok(Matches { page, next });
+        }
+        let select = concat!(
+            select_messages!("channel"),
+            "message WHERE server = 0 AND place = ANY($1) UNION ALL ",
+            select_messages!("channel"),
+            "message WHERE server <> 0 AND place = ANY($1) UNION ALL ",
+            select_messages!("channel"),
+            "staged_message AS message WHERE id >= $4 AND place = ANY($1)"
+        );
+        let hlcs: Vec<i64> = keys.iter().map(|(id, _)| id.hlc as i64).collect();
+        let Expiry { now_ms, max_age_ms } = self.expiry;
+        let oldest = hlcs.last().copied();
+        for row in self
+            .sql
+            .query(select, &[&hlcs, &now_ms, &max_age_ms, &oldest])?
+        {
+            let id = MessageId {
+                hlc: row.get(2)?,
+                server: row.get(3)?,
+            };
+            // Messages of other channels, which the caller may not read, can have the same id.
+            if keys.contains(&(id, row.get(13)?)) {
+                page.push(row)?;
+            }
+        }
+        page.sort_and_keep_last(usize::MAX);
+        Ok(Matches { page, next })
+    }
+}

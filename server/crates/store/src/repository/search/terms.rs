@@ -1,0 +1,57 @@
+//! The terms of the inverted index, which are short hashes.
+//!
+//! Storing hashes instead of words has three benefits. The words of a deleted message do not linger
+//! in the index until it is compacted. User input never reaches the query syntax of a backend. And
+//! the number of distinct terms is bounded, which matters because PostgreSQL never removes a term
+//! from a GIN index. A collision only adds a candidate, which is then rejected.
+
+use hubbub_shared::names::fold_case;
+
+/// The width of a hash. If 2,000 words are common, one in 2,000 other words collides with them.
+const HASH_BITS: u32 = 22;
+const DIGITS: &[u8; 32] = b"0123456789abcdefghijklmnopqrstuv";
+
+/// A hash, prefixed with the kind of value that was hashed. Stored indexes depend on this format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Term(u32);
+
+impl Term {
+    pub(super) fn word(word: &str) -> Term {
+        Term::new(0, word.as_bytes())
+    }
+
+    pub(super) fn sender(name: &str) -> Term {
+        Term::new(1, fold_case(name).as_bytes())
+    }
+
+    pub(super) fn channel(id: i64) -> Term {
+        Term::new(2, &id.to_le_bytes())
+    }
+
+    /// Returns the term of the period in which `hlc >> shift` equals `number`.
+    pub(super) fn period(shift: u32, number: u64) -> Term {
+        Term::new(3, &(number << 6 | u64::from(shift)).to_le_bytes())
+    }
+
+    fn new(kind: u32, bytes: &[u8]) -> Term {
+        // FNV-1a, followed by Fibonacci hashing to mix the last byte into the high bits.
+        let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+        });
+        let hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - HASH_BITS);
+        Term(kind << HASH_BITS | hash as u32)
+    }
+}
+
+/// Writes each term as five letters and digits, with `separator` between the terms.
+pub(super) fn join(terms: impl IntoIterator<Item = Term>, separator: &str) -> String {
+    let mut text = String::new();
+    for Term(number) in terms {
+        if !text.is_empty() {
+            text.push_str(separator);
+        }
+        let digit = |shift: u32| char::from(DIGITS[(number >> shift) as usize % DIGITS.len()]);
+        text.extend([20, 15, 10, 5, 0].map(digit));
+    }
+    text
+}

@@ -1,0 +1,215 @@
+//! Counts the stored messages that follow a read marker.
+//!
+//! Counting rows takes time in proportion to their number. Where the messages have consecutive
+//! sequence numbers, as those of a durable channel do, the count is a subtraction instead. That
+//! leaves non-durable channels with several origins, whose size retention keeps small.
+
+use crate::{Error, Row, Sql};
+use hubbub_shared::message::id::MessageId;
+use std::collections::HashMap;
+
+/// The state of a conversation relative to a read marker.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Unread {
+    /// The number of messages after the marker, not counting tombstones.
+    pub count: u64,
+    /// The id of the newest message.
+    pub last: Option<MessageId>,
+    /// The version of the latest edit or deletion, or 0.
+    pub revision: u64,
+}
+
+/// Selects a column of the channel's first message in an order, among those that meet a condition.
+macro_rules! first {
+    ($column:literal, $order:literal $(, $condition:literal)?) => {
+        concat!(
+            "(SELECT message.", $column, " FROM message WHERE message.channel = channel.id ",
+            $($condition,)? " ORDER BY place ", $order, ", server ", $order, " LIMIT 1), "
+        )
+    };
+}
+
+/// Selects the newest and the oldest message of some channels, and the first one after the marker
+/// `($2, $3)`.
+macro_rules! select_ends {
+    ($condition:literal) => {
+        concat!(
+            "SELECT ",
+            first!("place", "DESC"),
+            first!("server", "DESC"),
+            first!("seq", "DESC"),
+            first!("origin", "DESC"),
+            first!("seq", "ASC"),
+            first!("origin", "ASC"),
+            first!(
+                "seq",
+                "ASC",
+                "AND place >= $2 AND (place > $2 OR server > $3)"
+            ),
+            first!(
+                "origin",
+                "ASC",
+                "AND place >= $2 AND (place > $2 OR server > $3)"
+            ),
+            "id, messages, write_behind_place,
+            (SELECT max(version) FROM amendment WHERE amendment.channel = channel.name)
+            FROM channel WHERE ",
+            $condition
+        )
+    };
+}
+
+/// The sequence number and the id of the origin of a message.
+type Numbered = (u64, i64);
+
+/// Returns the total of `channels` for one marker. SQLite's staging table is not included; see
+/// [`Staged`].
+pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Result<Unread, Error> {
+    // PostgreSQL plans a statement with a list parameter anew each time, which here takes longer
+    // than running it.
+    let rows = match channels {
+        [name] => sql.query(
+            select_ends!("name = $1"),
+            &[name, &marker.hlc, &marker.server],
+        )?,
+        _ => sql.query(
+            select_ends!("name = ANY($1)"),
+            &[&channels, &marker.hlc, &marker.server],
+        )?,
+    };
+    let (mut unread, mut uncounted) = (Unread::default(), Vec::<i64>::new());
+    for row in rows {
+        unread.revision = unread
+            .revision
+            .max(row.get::<Option<u64>>(11)?.unwrap_or(0));
+        unread.last = unread.last.max(decode_id(&row, 0)?);
+        let numbered = |index| -> Result<Option<Numbered>, Error> {
+            Ok(row.get::<Option<u64>>(index)?.zip(row.get(index + 1)?))
+        };
+        let (Some(newest), Some(oldest), Some(next)) = (numbered(2)?, numbered(4)?, numbered(6)?)
+        else {
+            continue;
+        };
+
+        let (stored, last_write_behind): (u64, u64) = (row.get(9)?, row.get(10)?);
+        let is_consecutive =
+            last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
+        match distance(next, newest).filter(|_| is_consecutive) {
+            _ if next == oldest => unread.count += stored,
+            Some(count) => unread.count += count,
+            None => uncounted.push(row.get(8)?),
+        }
+    }
+
+    if !uncounted.is_empty() {
+        let select = "SELECT count(*) FROM message
+            WHERE channel = ANY($1) AND place >= $2 AND (place > $2 OR server > $3)";
+        let row = sql.query_one(select, &[&uncounted, &marker.hlc, &marker.server])?;
+        unread.count += row.get::<u64>(0)?;
+    }
+    if unread.count > 0 && unread.revision > 0 {
+        let select = "SELECT count(*) FROM amendment
+            WHERE channel = ANY($1) AND place >= $2 AND (place > $2 OR server > $3) AND is_deleted
+                AND (SELECT true FROM message
+                    WHERE message.channel = (SELECT id FROM channel WHERE name = amendment.channel)
+                        AND place = amendment.place AND server + 0 = amendment.server)";
+        let row = sql.query_one(select, &[&channels, &marker.hlc, &marker.server])?;
+        unread.count = unread.count.saturating_sub(row.get(0)?);
+    }
+    Ok(unread)
+}
+
+/// Returns how many of the messages that [`count`] finds in a channel are from `sender`.
+pub fn count_from(
+    sql: &mut dyn Sql,
+    channel: &str,
+    marker: MessageId,
+    sender: &str,
+) -> Result<u64, Error> {
+    let select = "SELECT count(*) FROM message
+        WHERE message.channel = (SELECT id FROM channel WHERE name = $1)
+            AND place >= $2 AND (place > $2 OR server > $3) AND sender = $4
+            AND (SELECT true FROM amendment
+                WHERE amendment.channel = $1 AND amendment.place = message.place
+                    AND amendment.server = message.server AND is_deleted) IS NULL";
+    sql.query_one(select, &[&channel, &marker.hlc, &marker.server, &sender])?
+        .get(0)
+}
+
+/// Returns the id of a channel's newest message, staged or not.
+pub(super) fn last_id(sql: &mut dyn Sql, channel: &str) -> Result<Option<MessageId>, Error> {
+    let (channels, end) = ([channel.to_owned()], MessageId::durable(u64::MAX));
+    let mut unread = count(sql, &channels, end)?;
+    Staged::load(sql, &channels)?.add_to(&mut unread, &channels, end);
+    Ok(unread.last)
+}
+
+/// Returns the names of up to `limit` channels that start with `prefix`, pass `accept`, and may
+/// have messages after `marker`.
+pub fn changed_channels(
+    sql: &mut dyn Sql,
+    prefix: &str,
+    marker: MessageId,
+    limit: usize,
+    accept: impl Fn(&str) -> bool,
+) -> Result<Vec<String>, Error> {
+    /// Bounds the memory that a pattern with a short prefix needs.
+    const MAX_CANDIDATES: usize = 100_000;
+
+    let select = r#"SELECT name FROM channel
+        WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND messages > 0
+            AND (last_place >= $3 OR id IN (SELECT channel FROM staged_message))
+        LIMIT $4"#;
+    // `char::MAX` is a noncharacter, which no name contains.
+    let end = format!("{prefix}{}", char::MAX);
+    let rows = sql.query(select, &[&prefix, &end, &marker.hlc, &MAX_CANDIDATES])?;
+    let mut names: Vec<String> = rows
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
+    names.retain(|name| accept(name));
+    names.truncate(limit);
+    Ok(names)
+}
+
+/// The ids of the messages in SQLite's staging table, by channel. The table has no index, so it is
+/// read once for all conversations, in the same snapshot as [`count`].
+pub struct Staged(HashMap<String, Vec<MessageId>>);
+
+impl Staged {
+    /// Reads the staged messages of `channels`.
+    pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Staged, Error> {
+        let select =
+            "SELECT place, server, (SELECT name FROM channel WHERE id = staged_message.channel)
+            FROM staged_message WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1))";
+        let mut ids = HashMap::<_, Vec<_>>::new();
+        for row in sql.query(select, &[&channels])? {
+            ids.entry(row.get(2)?)
+                .or_default()
+                .extend(decode_id(&row, 0)?);
+        }
+        Ok(Staged(ids))
+    }
+
+    /// Adds the staged messages of `channels` to the result of [`count`].
+    pub fn add_to(&self, unread: &mut Unread, channels: &[String], marker: MessageId) {
+        for &id in channels
+            .iter()
+            .filter_map(|name| self.0.get(name))
+            .flatten()
+        {
+            unread.count += u64::from(id > marker);
+            unread.last = unread.last.max(Some(id));
+        }
+    }
+}
+
+/// Returns how many sequence numbers the range from `first` to `last` has, if they share an origin.
+fn distance(first: Numbered, last: Numbered) -> Option<u64> {
+    (first.1 == last.1).then(|| (last.0 + 1).checked_sub(first.0))?
+}
+
+fn decode_id(row: &Row, index: usize) -> Result<Option<MessageId>, Error> {
+    let columns = row.get::<Option<u64>>(index)?.zip(row.get(index + 1)?);
+    Ok(columns.map(|(hlc, server)| MessageId { hlc, server }))
+}

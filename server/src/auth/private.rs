@@ -1,0 +1,41 @@
+//! The permission checks for private channels.
+//!
+//! Privacy only restricts: a caller needs the permission of the rules, and must also be a member or
+//! an admin. It does not affect the authorization of a pattern, because wildcards never match a
+//! private channel (see [`hubbub_hub::PrivateChannels`]).
+
+use super::records::{Account, Role};
+use super::{AccessControl, AclCache, rules};
+use hubbub_hub::Login;
+use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
+
+impl AclCache {
+    /// Returns `true` if `subject` is a private channel, and the caller is neither one of its
+    /// members nor an admin.
+    pub(super) fn is_outsider(&self, login: Option<&Login>, subject: &Subject) -> bool {
+        let channel = self
+            .private_channel(&subject.pattern)
+            .filter(|_| subject.kind == SubjectKind::Channel);
+        channel.is_some_and(|channel| {
+            let account = login.and_then(Login::account);
+            !account.is_some_and(|name| channel.has_member(name)) && !self.has_admin_role(login)
+        })
+    }
+}
+
+impl AccessControl {
+    /// Returns `true` if only its members and admins may use a channel.
+    pub fn is_private(&self, channel: &str) -> bool {
+        self.private.contains(channel)
+    }
+
+    /// Returns `true` if the rules let an account read a channel, whether or not it is private.
+    pub fn rules_allow_reading(&self, account: &Account, channel: &str) -> bool {
+        let (cache, login) = (self.cache(), self.login(account.password_principal()));
+        account.role == Role::Admin
+            || Subject::new(SubjectKind::Channel, channel).is_ok_and(|subject| {
+                let rules = self.effective_rules(&cache, Some(&login));
+                rules::evaluate(rules, Permission::Read, &subject).is_ok()
+            })
+    }
+}

@@ -1,0 +1,282 @@
+//! The `edit` and `redact` commands.
+//!
+//! Both rewrite the stored message in one transaction, and reply once every server has updated its
+//! history cache and told its subscribers.
+
+use super::copies::Original;
+use super::parse_id;
+use crate::auth::AccessControl;
+use crate::engine::{Hint, attachments};
+use crate::logging::audit;
+use crate::operations::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
+use hubbub_hub::{Login, Principal, Timestamp, check_size};
+use hubbub_shared::encoding::{Payload, PayloadBuf};
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::other_participant;
+use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_store::repository::{amendments, channels};
+use hubbub_store::{Error, Record, Transaction};
+use std::sync::Arc;
+
+/// A request to change one message, with the state that its transaction needs.
+struct Amendment {
+    channel: String,
+    id: MessageId,
+    /// The new payload, or `None` to delete the message.
+    payload: Option<PayloadBuf<'static>>,
+    access: Arc<AccessControl>,
+    login: Option<Arc<Login>>,
+    name: ClientName,
+    /// The owner of the caller's attachments.
+    tenant: String,
+    at: Timestamp,
+    limits: Limits,
+}
+
+pub(crate) fn edit(call: Call<'_>) -> Result<Outcome> {
+    let payload =
+        payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
+    check_size(payload, None, &call.server.hub.limits)?;
+    amend(call, Some(payload.to_buf()))
+}
+
+pub(crate) fn redact(call: Call<'_>) -> Result<Outcome> {
+    amend(call, None)
+}
+
+fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome> {
+    let (server, caller, command) = (call.server, &*call.caller, call.command);
+    let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
+    let id = parse_id(command, "message_id")?;
+    let id = id.ok_or_else(|| command.missing_argument("message_id"))?;
+
+    let is_deletion = payload.is_none();
+    let is_moderator = is_deletion && server.access.is_admin(caller.login.as_deref());
+    if !is_moderator {
+        let access = &server.access;
+        caller.authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
+        let own = caller.principal().account().map_or("", |id| &id.name);
+        match other_participant(&channel, own) {
+            // One can always take a direct message back.
+            Some(_) if is_deletion => {}
+            Some(to) => caller.authorize(Permission::Write, SubjectKind::Person, &to, access)?,
+            None => caller.authorize(Permission::Write, SubjectKind::Channel, &channel, access)?,
+        }
+    }
+    if is_inbox(&channel) {
+        return Err(no_such_message(id));
+    }
+
+    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
+    let amendment = Amendment {
+        channel: channel.clone(),
+        id,
+        payload,
+        access: server.access.clone(),
+        login: caller.login.clone(),
+        name: caller.name.clone(),
+        tenant: attachments::owner(server.tenant_of(caller)),
+        at: call.turn.timestamp,
+        limits: server.hub.limits.clone(),
+    };
+    let (tenant, subject) = (
+        server.tenant_of(caller).id,
+        format!("message/{channel}/{id}"),
+    );
+    let committed = async move {
+        sync.flush_channels(&engine, vec![channel.clone()]).await;
+        // On PostgreSQL, locking a channel creates its row.
+        let name = channel.clone();
+        let stored = engine
+            .store
+            .query(tenant, move |sql| channels::get(sql, &name));
+        if !stored.await?.has_messages {
+            return Err(no_such_message(id));
+        }
+
+        let write = move |sql: &mut dyn Transaction| amendment.write(sql);
+        engine
+            .store
+            .transact_channels(vec![channel], write)
+            .await??;
+        engine.hints.broadcast(Hint::Retained);
+        sync.propagate(&engine).await;
+        Ok(())
+    };
+    spawn_then(call.into_context(), committed, move |ctx, committed| {
+        committed?;
+        if is_moderator {
+            audit::access_changed(ctx.caller.client()?, &subject, "deleted");
+        }
+        let verb = if is_deletion { "deleted" } else { "edited" };
+        reply_done(format!("{verb} message {id}"))
+    })
+}
+
+impl Amendment {
+    fn write(&self, sql: &mut dyn Transaction) -> std::result::Result<Result<()>, Error> {
+        sql.flush_channel(&self.channel)?;
+        let page = amendments::get(sql, &self.channel, self.id)?;
+        let Some((_, old)) = page.iter().next() else {
+            return Ok(Err(no_such_message(self.id)));
+        };
+        let headers = match self.authorize(&old).and_then(|()| self.new_headers(&old)) {
+            Ok(headers) => headers,
+            Err(error) => return Ok(Err(error)),
+        };
+
+        let is_deletion = self.payload.is_none();
+        let new = match &self.payload {
+            Some(payload) => Record {
+                payload: payload.get(),
+                headers: headers.as_json(),
+                ..old
+            },
+            None => tombstone(&old, &headers),
+        };
+        amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;
+        let original = Original {
+            channel: &self.channel,
+            id: self.id,
+            item: old.item(),
+        };
+        if is_deletion {
+            let owner = Some(self.tenant.as_str()).filter(|_| !self.is_admin());
+            original.delete_copies(sql, owner)?;
+            self.delete_quotations(sql, &old)?;
+        } else {
+            original.edit_copies(sql, new.payload)?;
+        }
+        Ok(Ok(()))
+    }
+
+    /// If `old` has opened an alert, deletes the acknowledgments and the resolution, in which the
+    /// hub has repeated its text.
+    fn delete_quotations(
+        &self,
+        sql: &mut dyn Transaction,
+        old: &Record<'_>,
+    ) -> std::result::Result<(), Error> {
+        let headers = Headers::trusted(old.headers);
+        let is_opening = AlertState::from_headers(old.headers) == Some(AlertState::Open);
+        let Some(alert_id) = headers.get(alert::ID).filter(|_| is_opening) else {
+            return Ok(());
+        };
+
+        let header = format!(r#""{}":"{alert_id}""#, alert::ID);
+        for id in amendments::later_with_header(sql, &self.channel, self.id, &header)? {
+            let page = amendments::get(sql, &self.channel, id)?;
+            for (_, later) in page.iter() {
+                let text = later.payload.to_text();
+                let quotation = text.split_once(": ").map_or("", |(_, quotation)| quotation);
+                if AlertState::from_headers(later.headers) != Some(AlertState::Open)
+                    && !quotation.is_empty()
+                    && old.payload.to_text().starts_with(quotation)
+                {
+                    let headers = self.tombstone_headers(id, &later);
+                    let new = tombstone(&later, &headers);
+                    amendments::rewrite(sql, &self.channel, id, [&later, &new], true)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_admin(&self) -> bool {
+        self.access.is_admin(self.login.as_deref())
+    }
+
+    fn authorize(&self, message: &Record<'_>) -> Result<()> {
+        if self.payload.is_none() && self.is_admin() || self.is_sender(message) {
+            return Ok(());
+        }
+        Err(ProtocolError::denied(
+            DenialReason::AccessDenied,
+            "only its sender can edit a message, and only its sender or an admin can delete it",
+        ))
+    }
+
+    /// Returns `true` if the caller has sent `message`. Once a hub has accounts, a name proves that
+    /// only if it is reserved for the caller's account.
+    fn is_sender(&self, message: &Record<'_>) -> bool {
+        let login = self.login.as_deref();
+        let has_same_name = self.name.as_str().eq_ignore_ascii_case(message.from);
+        match login.map_or(&Principal::Anonymous, |login| &login.principal) {
+            Principal::Account(id, _) => {
+                let is_reserved = ClientName::parse(message.from)
+                    .is_ok_and(|from| matches!(self.access.check_name(&from, login), Ok(true)));
+                // An older message is from an earlier user of the name.
+                let created_ms = self
+                    .access
+                    .cache()
+                    .account(&id.name)
+                    .map(|own| own.created_ms);
+                is_reserved && created_ms.is_some_and(|created_ms| created_ms <= message.at_ms)
+            }
+            Principal::Operator => has_same_name,
+            _ => has_same_name && !self.access.has_accounts(),
+        }
+    }
+
+    fn tombstone_headers(&self, id: MessageId, old: &Record<'_>) -> Headers<'static> {
+        // ntfy's apps remove the notification that `sequence` names. An alert must stay.
+        let old_headers = Headers::trusted(old.headers);
+        let is_alert = AlertState::from_headers(old.headers).is_some();
+        let sequence = old_headers.get("sequence").filter(|_| !is_alert);
+
+        let mut headers = Headers::default();
+        headers.append("event", "message_delete");
+        headers.append(
+            "sequence",
+            &sequence.unwrap_or_else(|| id.to_string().into()),
+        );
+        headers.append(DELETED_BY, self.name.as_str());
+        headers
+    }
+
+    fn new_headers(&self, old: &Record<'_>) -> Result<Headers<'static>> {
+        let Some(payload) = &self.payload else {
+            return Ok(self.tombstone_headers(self.id, old));
+        };
+
+        let mut headers = Headers::trusted(old.headers).into_owned();
+        let is_alert = AlertState::from_headers(old.headers).is_some();
+        if headers.get(DELETED_BY).is_some() {
+            return Err(ProtocolError::bad_argument(
+                "a deleted message cannot be edited",
+            ));
+        }
+        if is_alert || headers.is_base64() {
+            return Err(ProtocolError::bad_argument(
+                "alerts and binary messages cannot be edited; send a new message instead",
+            ));
+        }
+        headers.set(EDITED, self.at.as_str());
+        // The new header must not take the message beyond the limits that its readers enforce.
+        Headers::parse(headers.as_json().unwrap_or("{}"))?;
+        check_size(payload.get(), headers.as_json(), &self.limits)?;
+        Ok(headers)
+    }
+}
+
+fn tombstone<'a>(old: &Record<'a>, headers: &'a Headers<'_>) -> Record<'a> {
+    Record {
+        payload: Payload::Text(""),
+        headers: headers.as_json(),
+        reply: None,
+        ..*old
+    }
+}
+
+fn no_such_message(id: MessageId) -> ProtocolError {
+    ProtocolError::new(
+        Code::BadArgument,
+        format!("the channel has no stored message {id}; search shows the ids of messages"),
+    )
+}

@@ -1,0 +1,40 @@
+//! Commands for people: the directory of accounts, display names, invitations and private channels.
+
+pub(super) mod directory;
+mod display_name;
+pub(super) mod invitations;
+pub(super) mod private;
+
+use super::context::{Call, Result};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_PEOPLE_CHANGES_PER_DAY;
+
+/// Checks that the caller may change a display name or a private channel, and charges its daily
+/// quota of such changes. Returns the name of its account, or `None` for the operator.
+fn admit_change(call: &Call<'_>) -> Result<Option<String>> {
+    let (access, login) = (&call.server.access, call.caller.login.as_deref());
+    let principal = call.caller.principal();
+    let account = principal.account().map(|id| id.name.to_string());
+    if access.is_admin(login) {
+        return Ok(account);
+    }
+
+    let command = call.command.spec.name;
+    if account.is_none() {
+        let message = format!("{command} requires an account; log in first");
+        return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+    }
+    if access.is_restricted(login) {
+        let message = format!("a restricted token cannot use {command}; log in with a password");
+        return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
+    }
+    let quota = &call.server.people_quota;
+    if !quota.consume(&principal.namespace(), 1, call.turn.now.instant) {
+        let message = format!(
+            "an account may change its profile and private channels at most \
+             {MAX_PEOPLE_CHANGES_PER_DAY} times per day"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+    Ok(account)
+}

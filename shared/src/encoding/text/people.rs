@@ -1,0 +1,68 @@
+//! The text form of the replies about people, invitations and private channels.
+
+use super::rows::{RowWriter, pluralize, with_omission_notes};
+use crate::protocol::people::{
+    InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply, RuleReply,
+};
+
+pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
+    for person in &list.people {
+        let mut row = person.name.clone();
+        if let Some(display_name) = &person.display_name {
+            row += &format!(" ({display_name})");
+        }
+        row += if person.online { " online" } else { " offline" };
+        if person.admin {
+            row += ", admin";
+        }
+        rows.row(&row);
+    }
+    with_omission_notes(pluralize(list.people.len(), "account"), list.truncated, &[])
+}
+
+pub(super) fn invite(reply: &InviteReply, rows: &mut RowWriter<'_>) -> String {
+    match &reply.url {
+        Some(url) => rows.row(url),
+        None => rows.row(&format!("signup {} NAME PASSWORD", reply.token)),
+    }
+    let invite = &reply.invite;
+    format!("invitation {} expires {}", invite.id, invite.expires_at)
+}
+
+pub(super) fn invites(list: &InvitesReply, rows: &mut RowWriter<'_>) -> String {
+    for invite in &list.invites {
+        let row = format!(
+            "{} expires {} {}",
+            invite.id, invite.expires_at, invite.label
+        );
+        rows.row(row.trim_end());
+    }
+    pluralize(list.invites.len(), "invitation")
+}
+
+pub(super) fn qr(code: &QrReply, rows: &mut RowWriter<'_>) -> String {
+    for row in &code.rows {
+        rows.row(row);
+    }
+    pluralize(code.rows.len(), "row")
+}
+
+pub(super) fn members(list: &MembersReply, rows: &mut RowWriter<'_>) -> String {
+    for name in &list.members {
+        if list.owner.as_ref() == Some(name) {
+            rows.row(&format!("{name} (owner)"));
+        } else {
+            rows.row(name);
+        }
+    }
+    let kind = if list.private { "private" } else { "public" };
+    let count = pluralize(list.members.len(), "member");
+    format!("{} is {kind} and has {count}", list.channel)
+}
+
+pub(super) fn rule(reply: &RuleReply, rows: &mut RowWriter<'_>) -> String {
+    if let Some(warning) = &reply.warning {
+        rows.row(&format!("warning: {warning}"));
+    }
+    reply.summary.clone()
+}

@@ -1,0 +1,105 @@
+//! The replies to the commands for conversations, and the changes that the hub announces to an
+//! account's devices.
+
+use crate::message::id::MessageId;
+use serde::{Deserialize, Serialize};
+
+/// The messages of a conversation that notify its reader.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum NotifyLevel {
+    /// Every message.
+    All,
+    /// Mentions, direct messages, alerts and high-priority messages.
+    #[default]
+    Mentions,
+    /// None. The hub still sends alerts on the account's routes.
+    Muted,
+}
+
+impl NotifyLevel {
+    /// The names of the levels, as used in commands and replies.
+    pub const NAMES: [&'static str; 3] = ["all", "mentions", "muted"];
+
+    /// Returns the level's name.
+    pub fn as_str(self) -> &'static str {
+        NotifyLevel::NAMES[self as usize]
+    }
+
+    /// Returns the level with this name.
+    pub fn parse(name: &str) -> Option<NotifyLevel> {
+        [NotifyLevel::All, NotifyLevel::Mentions, NotifyLevel::Muted]
+            .into_iter()
+            .find(|level| level.as_str() == name)
+    }
+}
+
+/// A channel, pattern or direct conversation that a person follows.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ConversationInfo {
+    /// The channel or pattern. Direct conversations are channels that start with `$dm`.
+    pub channel: String,
+    /// For a direct conversation, the account of the other participant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub with: Option<String>,
+    /// Whether only the channel's members and admins can read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
+    /// The notification level.
+    pub notify: NotifyLevel,
+    /// The read marker. Messages with a greater id are unread.
+    pub read: MessageId,
+    /// The id of the newest stored message, if any. The counts include the messages up to this id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<MessageId>,
+    /// The number of unread messages. Deleted messages, and the direct messages that the caller has
+    /// sent, are not counted.
+    pub unread: u64,
+    /// The number of unread messages that mention the caller. In a direct conversation, all do.
+    pub mentions: u64,
+    /// A number that changes whenever one of the conversation's messages is edited or deleted. After
+    /// a reconnect, a client must reload its messages if the number has changed.
+    pub revision: u64,
+}
+
+/// The reply to `conversations` and `conversation add`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ConversationsReply {
+    /// The conversations that the caller may read, sorted by channel.
+    pub conversations: Vec<ConversationInfo>,
+    /// The channel on which the hub announces each [`ConversationChange`] of the caller's account.
+    /// Absent if the hub stores no conversations for the caller, who is anonymous, the operator, or
+    /// uses a restricted token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<String>,
+    /// The patterns that match all direct conversations of the caller's account.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub direct: Vec<String>,
+}
+
+/// A change to one of an account's conversations: the payload of the messages on
+/// [`ConversationsReply::changes`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "change", rename_all = "lowercase")]
+pub enum ConversationChange {
+    /// The conversation was added, or its notification level was changed.
+    Updated {
+        /// The channel or pattern.
+        channel: String,
+    },
+    /// The read marker has advanced.
+    Read {
+        /// The channel or pattern.
+        channel: String,
+        /// The new read marker.
+        read: MessageId,
+    },
+    /// The conversation was removed from the list.
+    Removed {
+        /// The channel or pattern.
+        channel: String,
+    },
+}

@@ -1,0 +1,157 @@
+//! Editing and deleting messages.
+
+use crate::fixture::{Team, publish, text, texts};
+use hubbub_tests::environment::receiver::{Receiver, Response};
+use hubbub_tests::{Encoding, Storage, on_every_store, wait};
+use serde_json::json;
+
+on_every_store!(
+    deleted_secret_is_gone_everywhere,
+    only_the_sender_edits_and_admins_also_delete,
+);
+
+fn deleted_secret_is_gone_everywhere(storage: &Storage) {
+    let mut team = Team::start(storage, 2);
+    let mut ann = team.add("ann");
+    let (mut phone, mut watcher) = (team.login("ann", 1), team.login("ann", 1));
+    team.run("create kept keep=1d");
+    watcher.call("subscribe ops kept *").ok();
+    let authorization = format!("Authorization: Bearer {}", team.token("ann"));
+
+    for channel in ["ops", "kept"] {
+        let before = publish(&mut ann, channel, "before");
+        let headers = [&*authorization, "Filename: key.txt", "Message: swordfish"];
+        let upload = team.servers[0].http(&format!("PUT /{channel}"), &headers, "contents");
+        let (upload, _) = (upload.ok(), publish(&mut ann, channel, "after"));
+        let url = text(&upload["attachment"]["url"]);
+        let download = format!("GET {}", &url[url.find("/file/").unwrap()..]);
+        assert_eq!(team.servers[1].http(&download, &[], "").status, 200);
+
+        // The first server has cached the message, and the second one deletes it.
+        let id = text(&upload["id"]);
+        phone.call(&format!("redact {channel} {id}")).ok();
+        let mut events = watcher.drain_events();
+        events.retain(|event| event.get("event") == "amended");
+        assert_eq!(events.len(), 1);
+        assert_eq!(
+            (events[0].get("id"), events[0].get("data")),
+            (&json!(id), &json!(""))
+        );
+        assert_eq!(events[0].get("headers")["deleted-by"], "ann");
+
+        for (index, hub) in team.servers.iter().enumerate() {
+            let mut reader = hub.operator();
+            for options in ["", "10 before=now", "10 after=1h"] {
+                let history = reader.call(&format!("history {channel} {options}"));
+                assert_eq!(
+                    texts(history.json()),
+                    ["before", "", "after"],
+                    "{index} {options}"
+                );
+            }
+            reader
+                .call(&format!("subscribe {channel} since={before}"))
+                .ok();
+            assert_eq!(
+                [(); 2].map(|()| text(reader.message().get("data"))),
+                ["", "after"]
+            );
+            let mut poll = hub.stream(&format!("/{channel}/json?poll=1"), &[&authorization]);
+            let events = [(); 2].map(|()| poll.line().unwrap());
+            assert!(events[1].contains("message_delete"), "{events:?}");
+            assert_eq!(hub.http(&download, &[], "").status, 404);
+        }
+        assert_eq!(ann.call("search swordfish").json()["messages"], json!([]));
+    }
+
+    // The copy for a recipient who is offline goes too.
+    team.run("account add bob can=read-write=>");
+    let sent = ann.call("msg bob swordfish").json().clone();
+    let apology = ann.call("msg bob swordfish again").json()["id"].clone();
+    let (channel, id) = (text(&sent["channel"]), text(&sent["id"]));
+    phone.call(&format!("redact {channel} {id}")).ok();
+    phone
+        .call(&format!("edit {channel} {} sorry", text(&apology)))
+        .ok();
+    assert_eq!(team.login("bob", 0).event().get("data"), "sorry");
+
+    // So does the text of an alert, and that of its pages that are being retried.
+    let receiver = Receiver::start();
+    receiver.respond("pager", Response::RetryAfter(3_600));
+    let route =
+        team.run(&format!("route add fire {}", receiver.url("pager")))["route"]["id"].clone();
+    ann.call("alert open fire key=a swordfish").ok();
+    receiver.next("pager");
+    wait::until("the failure to be recorded", || {
+        (team.run("routes")["routes"][0]["state"] == "failing").then_some(())
+    });
+    let id = text(&ann.call("history fire").json()["messages"][0]["id"]);
+    phone.call(&format!("redact fire {id}")).ok();
+    assert!(!team.run("alerts").to_string().contains("swordfish"));
+    team.run(&format!("route retry {route}"));
+    assert_eq!(receiver.next("pager").json()["data"], "(deleted)");
+    ann.call("alert open smoke swordfish").ok();
+    team.run("alert ack smoke");
+    let id = text(&ann.call("history smoke").json()["messages"][0]["id"]);
+    let mut stream = team.servers[0].stream("/smoke/json", &[&authorization]);
+    stream.line();
+    phone.call(&format!("redact smoke {id}")).ok();
+    assert_eq!(texts(ann.call("history smoke").json()), ["", ""]);
+    assert!(stream.line().unwrap().contains("message_delete"));
+}
+
+fn only_the_sender_edits_and_admins_also_delete(storage: &Storage) {
+    let mut team = Team::start(storage, 1);
+    let (mut ann, mut eve, mut root) = (team.add("ann"), team.add("eve"), team.login("root", 0));
+    let id = publish(&mut ann, "ops", "teh fix");
+    eve.call("conversation add ops").ok();
+    let revision = |eve: &mut hubbub_tests::Client| {
+        eve.call("conversations").json()["conversations"][0]["revision"].clone()
+    };
+    let original = revision(&mut eve);
+
+    let (edit, redact) = (format!("edit ops {id} the fix"), format!("redact ops {id}"));
+    for command in [&edit, &redact] {
+        assert_eq!(eve.call(command).code(), "not-allowed");
+    }
+    assert_eq!(root.call(&edit).code(), "not-allowed");
+    assert_eq!(
+        ann.call(&format!("edit dev {id} no")).code(),
+        "bad-argument"
+    );
+    ann.call(&edit).ok();
+    let message = eve.call("history ops").json()["messages"][0].clone();
+    assert_eq!(
+        (&message["id"], &message["data"]),
+        (&json!(id), &json!("the fix"))
+    );
+    assert!(message["headers"]["edited"].is_string());
+    assert_ne!(revision(&mut eve), original);
+    assert_eq!(texts(eve.call("search the").json()), ["the fix"]);
+    assert_eq!(eve.call("search teh").json()["messages"], json!([]));
+
+    // Naming somebody else's file does not make it one's own.
+    let authorization = format!("Authorization: Bearer {}", team.token("ann"));
+    let upload = team.servers[0].http("PUT /ops", &[&authorization, "Filename: a.txt"], "a");
+    let file = upload.ok()["attachment"].clone();
+    let headers = json!({"attachment": file.to_string()});
+    let copy = json!({"op": "publish", "channel": "ops", "data": "mine", "headers": headers});
+    let copy = text(&eve.call_json(copy).json()["id"]);
+    eve.call(&format!("redact ops {copy}")).ok();
+    let url = text(&file["url"]);
+    let download = format!("GET {}", &url[url.find("/file/").unwrap()..]);
+    assert_eq!(team.servers[0].http(&download, &[], "").status, 200);
+
+    // A name proves nothing without an account, and does not outlast one.
+    team.run("allow everyone ops read-write");
+    let mut guest = team.servers[0].named(Encoding::Json, "guest");
+    let anonymous = publish(&mut guest, "ops", "hello");
+    assert_eq!(
+        guest.call(&format!("redact ops {anonymous}")).code(),
+        "not-allowed"
+    );
+    team.run("account delete ann");
+    assert_eq!(team.add("ann").call(&redact).code(), "not-allowed");
+    root.call(&redact).ok();
+    assert_eq!(texts(root.call("history ops").json())[0], "");
+}

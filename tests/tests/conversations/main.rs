@@ -1,0 +1,13 @@
+//! What a person's devices share: conversations, direct messages, search, edits and deletions, and
+//! the invitations and private channels with which a team starts.
+
+#![allow(clippy::unwrap_used)]
+
+mod amendments;
+mod devices;
+mod direct;
+mod fixture;
+mod invites;
+mod private;
+mod search;
+mod unread;

@@ -1,0 +1,191 @@
+//! Conversations that the hub stores: unread counts, scrollback, search, amendments and people.
+
+use crate::support::{
+    BuilderExt, home_with_config, ops_terminal, wait_for_conversation, wait_for_header,
+    wait_for_sidebar_entry, wait_for_status,
+};
+use hubbub_tests::client::brokers::Connect;
+use hubbub_tests::terminal::Builder;
+use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
+use serde_json::{Value, json};
+
+/// Creates an account, of which the first must be an admin. Returns a connection of that account,
+/// and a token for it.
+fn add_account(hub: &Hub, name: &str, role: &str) -> (Client, String) {
+    let mut operator = hub.operator();
+    operator
+        .call(&format!("account add {name} role={role} can=read-write=>"))
+        .ok();
+    let reply = operator.call(&format!("token create {name}"));
+    let token = reply.json()["token"].as_str().unwrap().to_owned();
+    let mut client = hub.client(Encoding::Json);
+    client
+        .call_json(json!({"op": "hello", "token": token}))
+        .ok();
+    (client, token)
+}
+
+fn terminal_of(hub: &Hub, token: &str) -> Builder {
+    Terminal::builder().hub(hub).env("HUBBUB_TOKEN", token)
+}
+
+/// Publishes `line 1.` to `line COUNT.` to `ops`. The one in the middle mentions `bob`.
+fn publish_lines(client: &mut Client, count: usize) {
+    for n in 1..=count {
+        let mention = if n == count / 2 { " @bob" } else { "" };
+        client.send(&format!("publish ops line {n}.{mention}"));
+    }
+    for _ in 0..count {
+        client.reply("publish").ok();
+    }
+}
+
+/// Waits until the hub lists the account's conversation `ops` with `value` under `key`.
+#[track_caller]
+fn wait_for_ops(client: &mut Client, key: &str, value: Value) {
+    wait::until(&format!("{key} to be {value}"), || {
+        (client.call("conversations ops").json()["conversations"][0][key] == value).then_some(())
+    });
+}
+
+/// Presses `key` until `text` is on the screen.
+#[track_caller]
+fn press_until(terminal: &Terminal, key: &str, text: &str) {
+    wait::until(text, || {
+        terminal.press(key);
+        terminal.screen().contains(text).then_some(())
+    });
+}
+
+fn quit(terminal: &Terminal) {
+    terminal.type_line("/quit");
+    assert_eq!(terminal.exit_code(), 0);
+}
+
+#[test]
+fn device_keeps_exact_counts_and_pages_through_history() {
+    let (hub, home) = (Hub::start(), home_with_config("scrollback = 100"));
+    let start = || ops_terminal(&hub, "bob").home(home.path());
+    let mut eve = hub.named(Encoding::Json, "eve");
+    let bob = start().start_in_ops();
+    eve.call("publish ops before the weekend").ok();
+    bob.wait_for_text("before the weekend");
+    quit(&bob);
+
+    publish_lines(&mut eve, 150);
+    Connect::default()
+        .connect(&hub)
+        .publish("temp", "21.5", true);
+    let bob = start().args(["--join", "temp"]).start();
+    wait_for_header(&bob, " temp retained: 21.5");
+    wait_for_sidebar_entry(&bob, 2, "ops 150 1!");
+
+    bob.press("alt-2");
+    bob.wait_for_text("unread messages, press End");
+    let rows = ["before the weekend", "─ new ─", "line 1."].map(|text| bob.row_of(text));
+    assert!(rows.is_sorted(), "{}", bob.screen());
+    press_until(&bob, "page-down", "line 150.");
+    wait_for_sidebar_entry(&bob, 2, "ops");
+    // The scrollback is too small for all messages, so the first ones are loaded again.
+    press_until(&bob, "page-up", "before the weekend");
+
+    bob.type_line("/search from=eve line 75");
+    bob.wait_for_text("1 result");
+    bob.press("enter");
+    bob.wait_for_text("│ line 76.");
+}
+
+#[test]
+fn account_shares_list_markers_and_levels_with_other_devices() {
+    let (hub, home) = (Hub::start(), home_with_config(""));
+    let anonymous = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
+    anonymous.type_line("/notify all");
+    wait_for_status(&anonymous, "ops notifies you of all messages");
+    quit(&anonymous);
+
+    // The first session with an account imports the device's list.
+    let (mut eve, _) = add_account(&hub, "eve", "admin");
+    let (mut phone, token) = add_account(&hub, "bob", "user");
+    let start = || terminal_of(&hub, &token).home(home.path()).start();
+    let bob = start();
+    wait_for_ops(&mut phone, "notify", json!("all"));
+    eve.call("private create leads bob").ok();
+    bob.wait_for_text("3 🔒leads");
+    bob.press("alt-3");
+    wait_for_header(&bob, "private channel");
+    bob.wait_for_text("○eve");
+
+    publish_lines(&mut eve, 4);
+    wait_for_sidebar_entry(&bob, 2, "ops 4 1!");
+    phone.call("read ops").ok();
+    wait_for_sidebar_entry(&bob, 2, "ops");
+    eve.call("publish ops one more").ok();
+    wait_for_ops(&mut phone, "unread", json!(1));
+    bob.type_line("/go ops");
+    wait_for_ops(&mut phone, "unread", json!(0));
+    bob.press("alt-m");
+    wait_for_ops(&mut phone, "notify", json!("muted"));
+    quit(&bob);
+
+    // The saved list is not imported again.
+    phone.call("conversation remove ops").ok();
+    let bob = start();
+    bob.wait_for_text("2 🔒leads");
+    bob.type_line("/part leads");
+    wait::until("the list to be empty", || {
+        (phone.call("conversations").json()["conversations"] == json!([])).then_some(())
+    });
+}
+
+#[test]
+fn direct_messages_have_history_files_and_amendments() {
+    let hub = Hub::start();
+    let (mut eve, eve_token) = add_account(&hub, "eve", "admin");
+    let (_, token) = add_account(&hub, "bob", "user");
+    eve.call("profile Ève Ñ").ok();
+    eve.call("msg bob are you there?").ok();
+    let bob = terminal_of(&hub, &token).start();
+    wait_for_sidebar_entry(&bob, 2, "@eve 1!");
+    bob.press("alt-2");
+    wait_for_conversation(&bob, "@eve Ève Ñ");
+    bob.type_line("yes");
+    bob.wait_for_text("bob │ yes");
+
+    let plain = terminal_of(&hub, &eve_token).args(["--plain"]).start();
+    plain.wait_for_text("* unread: @bob 1;");
+    bob.type_line("it is hunter2");
+    plain.wait_for_text("bob: it is hunter2");
+    bob.wait_for_text("bob │ it is hunter2");
+    bob.type_line("/edit");
+    bob.wait_for_input("› /edit it is hunter2");
+    bob.type_line("2");
+    bob.wait_for_text("bob │ it is hunter22 (edited)");
+    plain.wait_for_text("bob: it is hunter22 (edited)");
+    bob.type_line("/history");
+    bob.wait_for_text("3 messages");
+    bob.type_line("/redact");
+    bob.wait_for_text("Delete this message for everybody?");
+    bob.press("enter");
+    bob.wait_for_text("bob │ (deleted)");
+    plain.wait_for_text("(deleted by bob)");
+
+    let file = bob.home().join("df.txt");
+    std::fs::write(&file, "disk full\n").unwrap();
+    bob.type_line(&format!("/upload {} look", file.display()));
+    bob.wait_for_text("   disk full");
+    bob.press("enter");
+    bob.wait_for_text("bob │ look df.txt");
+    plain.wait_for_text("bob: look df.txt");
+    plain.type_line("/msg bob thanks");
+    bob.wait_for_text("eve │ thanks");
+    plain.type_line("/history @bob");
+    plain.wait_for_text("ok 5 messages");
+
+    let history = std::fs::read_to_string(bob.home().join("state/hubbub/history")).unwrap();
+    assert!(!(history + &bob.screen()).contains("hunter2"));
+    // Each message is printed once, and once more by `/history`.
+    for (text, count) in [("$dm", 0), ("look", 2), ("thanks", 2)] {
+        let screen = plain.screen();
+        assert_eq!(screen.matches(text).count(), count, "{text}:\n{screen}");
+    }
+}
