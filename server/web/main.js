@@ -3,6 +3,6 @@
 import { createApp } from "./core/app.js";
 import { Shell } from "./views/shell.js";
 
-const app = createApp(/** @returns {boolean} */ () => shell.messageList.isAtEnd);
+const app = createApp(/** @returns {boolean} */ () => shell.messageList.showsLatest);
 const shell = new Shell(app.context);
 app.start();

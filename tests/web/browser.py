@@ -107,10 +107,10 @@ def messages_are_delivered_and_formatted(ann, bob):
     bob.expect_message("4.2 is tagged")
     expect(bob.messages.locator("b", has_text="tagged")).to_be_visible()
     expect(bob.page.get_by_role("link", name="https://example.org/4.2")).to_be_visible()
-    bob.send("good, ann")
-    ann.expect_message("good, ann")
+    bob.send("good, @ann")
+    ann.expect_message("good, @ann")
     expect(ann.page.locator(".content mark")).to_have_text("ann")
-    expect(bob.messages.filter(has_text="good, ann")).to_have_count(1)
+    expect(bob.messages.filter(has_text="good, @ann")).to_have_count(1)
 
 
 @step
@@ -137,7 +137,7 @@ def title_priority_and_tags_are_displayed(ann, bob):
 def commands_are_completed_and_run(ann, bob):
     ann.composer.fill("")
     ann.composer.press_sequentially("/who")
-    expect(ann.page.get_by_role("option").first).to_contain_text("who")
+    expect(ann.page.get_by_role("listbox").get_by_role("option").first).to_contain_text("who")
     ann.composer.press("Escape")
     ann.composer.press("Enter")
     expect(ann.messages.last.locator("table")).to_contain_text("bob")
@@ -196,6 +196,8 @@ def files_are_delivered_to_channels_and_users(ann, bob):
         with ann.page.expect_file_chooser() as chooser:
             ann.page.locator(".attach:visible").click()
         chooser.value.set_files({"name": name, "mimeType": "text/plain", "buffer": name.encode()})
+        expect(ann.page.locator(".file-previews")).to_contain_text(name)
+        ann.composer.press("Enter")
 
     def download():
         link = bob.messages.locator("a[href*='/file/']").last

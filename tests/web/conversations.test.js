@@ -4,16 +4,20 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
   Conversations,
-  MAX_ITEMS,
   MAX_UNOPENED,
   sortConversations,
-  upperBound,
 } from "../../server/web/core/conversations.js";
 import { channelKey, kindOf } from "../../server/web/core/names.js";
+import {
+  restoreConversations,
+  serializeConversations,
+} from "../../server/web/core/saved-conversations.js";
+import { discardStored, MAX_ITEMS, upperBound } from "../../server/web/core/timeline.js";
+import { advanceMarker, mentions, recount } from "../../server/web/core/unread.js";
 import { columnsOf, layoutRows } from "../../server/web/views/messages/layout.js";
 
 const NOW = Date.parse("2026-05-01T09:30:00Z");
-const USER = { name: "bob", server: "alpha" };
+const USER = { name: "bob", account: "bob", server: "alpha" };
 
 const id = (n) => `Ve5p${String(n).padStart(8, "0")}`;
 const message = (n, overrides) => ({
@@ -27,6 +31,8 @@ const message = (n, overrides) => ({
   data: `text ${n}`,
   ...overrides,
 });
+const messages = (first, last) =>
+  Array.from({ length: last - first + 1 }, (_, index) => message(first + index));
 const contents = ({ items }) => items.map(({ data, content }) => data ?? content);
 
 /** Creates a model with these conversations. `conversation` is the first of them. */
@@ -42,7 +48,7 @@ function setUp(...keys) {
 /** Simulates a page reload. */
 function reload(model) {
   const restored = new Conversations(USER);
-  restored.restore(JSON.parse(JSON.stringify(model.serialize())));
+  restoreConversations(restored, JSON.parse(JSON.stringify(serializeConversations(model))));
   return restored;
 }
 
@@ -81,8 +87,8 @@ test("users on other servers get separate conversations", () => {
   assert.equal(model.byKey.get("@carol").mentionCount, 1);
 });
 
-test("unread counters track mentions and priority, excluding own messages", () => {
-  const { model, conversation, receive } = setUp("ops");
+test("unread counters track mentions and priority", () => {
+  const { conversation, receive } = setUp("ops");
   const counters = () => [
     conversation.unreadCount,
     conversation.mentionCount,
@@ -94,10 +100,92 @@ test("unread counters track mentions and priority, excluding own messages", () =
     message(3, { data: "bobbin", headers: { priority: "urgent" } }),
     message(4, { from: "bob" }),
   );
-  assert.deepEqual(counters(), [3, 1, 5]);
-  model.markRead(conversation);
+  assert.deepEqual(counters(), [4, 1, 5], "a script may share the user's name");
+  advanceMarker(conversation, id(2));
+  assert.deepEqual(counters(), [2, 0, 5]);
+  advanceMarker(conversation, id(4));
   assert.deepEqual(counters(), [0, 0, 0]);
-  assert.equal(conversation.lastReadId, id(4));
+  assert.equal(advanceMarker(conversation, id(3)), false);
+});
+
+test("mentions follow the hub's rule", () => {
+  const matching = ["Bob: look", "bob:", "ask @BOB.", "(@bob)", "look\n@bob, now"];
+  matching.push("[prod] [@bob]", "你好@bob你好");
+  const other = [
+    "bob, look",
+    "ann@bob",
+    "@bobbin",
+    "@bob.b",
+    "bob:8080",
+    `${"é".repeat(2048)} @bob`,
+  ];
+  assert.deepEqual(
+    [...matching, ...other, { by: "@bob" }].filter((data) => mentions(data, "Bob")),
+    matching,
+  );
+});
+
+test("hub's counts are exact despite messages and reading during the request", () => {
+  const { conversation, receive } = setUp("ops");
+  receive(message(500), message(501, { data: "@bob" }));
+  recount(conversation, { read: id(0), last: id(502), unread: 502, mentions: 3 });
+  receive(message(502), message(503), message(503));
+  assert.deepEqual([conversation.unreadCount, conversation.mentionCount], [503, 3]);
+
+  advanceMarker(conversation, id(501));
+  recount(conversation, { read: id(499), last: id(502), unread: 3, mentions: 1 });
+  assert.deepEqual([conversation.unreadCount, conversation.mentionCount], [2, 0]);
+});
+
+test("live messages wait until paging reaches them, and gaps are marked", () => {
+  const { model, conversation, receive } = setUp("ops");
+  model.addPage(conversation, messages(4, 5), { older: id(4), newer: id(5) });
+  receive(message(9));
+  assert.deepEqual(contents(conversation), ["text 4", "text 5"]);
+
+  model.addPage(conversation, [message(2)], { newer: id(5) }, "older");
+  model.addPage(conversation, [message(6), message(8)], {}, "newer");
+  const gap = { offlineSeconds: 0, recovered: 0, lost: 1 };
+  const expected = ["text 2", gap, "text 4", "text 5", "text 6", gap, "text 8", "text 9"];
+  assert.deepEqual(contents(conversation), expected);
+});
+
+test("paging backward evicts the newest messages, which can be loaded again", () => {
+  const { model, conversation } = setUp("ops");
+  model.addPage(conversation, messages(101, MAX_ITEMS + 100), { older: id(101) });
+  model.addPage(conversation, messages(1, 100), {}, "older");
+  assert.deepEqual([conversation.items.length, conversation.newer], [MAX_ITEMS, id(MAX_ITEMS)]);
+});
+
+test("deleted text is gone from memory, even from a page that was already on its way", () => {
+  const { model, conversation, receive } = setUp("ops", "*");
+  const secret = message(2, { data: "hunter2" });
+  receive(secret, { ...secret, via: "*" });
+  model.addOutput(conversation, { command: "history", result: { messages: [secret] } }, NOW);
+  const headers = { "deleted-by": "ann", event: "message_delete", sequence: id(2) };
+  model.amend({ ...secret, data: "", headers });
+  model.addPage(conversation, [message(1), secret, message(3)], {});
+  assert.deepEqual(contents(conversation), ["text 1", "", "text 3"]);
+  assert.ok(!JSON.stringify([...model.byKey.values()]).includes("hunter2"));
+});
+
+test("stored direct messages have both directions, and are not saved in the browser", () => {
+  const { model, receive } = setUp("ops");
+  const channel = "$dm.a%2Enn~1f.bob~2";
+  receive(message(1, { channel, from: "A.nn" }), message(2, { channel, from: "bob" }));
+  receive({ event: "direct", from: "a.nn", origin: "alpha-1", at: message(3).at, data: "unsaved" });
+  const conversation = model.byKey.get("@A.nn");
+  assert.deepEqual(contents(conversation), ["text 1", "text 2", "unsaved"]);
+  assert.deepEqual([conversation.channel, conversation.unreadCount], [channel, 2]);
+  assert.deepEqual(contents(reload(model).byKey.get("@A.nn")), ["unsaved"]);
+  discardStored(conversation);
+  assert.deepEqual(contents(conversation), ["unsaved"]);
+});
+
+test("draft with a password is not saved", () => {
+  const { model, conversation } = setUp("ops");
+  conversation.draft = "/login bob hunter2";
+  assert.equal(reload(model).byKey.get("ops").draft, "");
 });
 
 test("sequence gap inserts notice between messages", () => {
@@ -139,7 +227,7 @@ test("message sent before history loads sorts last once confirmed", () => {
   const { model } = setUp("dev");
   const conversation = model.getOrCreate("ops");
   const echo = model.addPending(conversation, { data: "hi" }, NOW);
-  model.addHistory(conversation, [message(1), message(2)]);
+  model.addPage(conversation, [message(1), message(2)], {});
   assert.ok(echo.id < conversation.items[1].id);
   model.confirmPending(conversation, echo, id(3));
   assert.deepEqual(contents(conversation), ["text 1", "text 2", "hi"]);
@@ -151,18 +239,16 @@ test("rejected message is removed", () => {
   assert.deepEqual(conversation.items, []);
 });
 
-test("history is unread only if newer than last visit", () => {
+test("without the hub's counts, history is unread only if newer than last visit", () => {
   const { model, conversation } = setUp("ops");
   model.setSubscribed(conversation, { id: id(2) });
-  model.addHistory(conversation, [message(1), message(2)]);
+  model.addPage(conversation, [message(1), message(2)], {});
   assert.equal(conversation.unreadCount, 0);
 
   const reloaded = reload(model);
   const restored = reloaded.byKey.get("ops");
-  reloaded.addHistory(restored, [message(1), message(2), message(3)]);
+  reloaded.addPage(restored, [message(1), message(2), message(3)], {});
   assert.equal(restored.unreadCount, 1);
-  reloaded.markReadWithDivider(restored);
-  assert.deepEqual([restored.unreadCount, restored.unreadDividerId], [0, id(2)]);
 });
 
 test("direct messages survive reload", () => {
@@ -177,10 +263,11 @@ test("notification replaces or deletes its predecessor", () => {
   const { model, conversation, receive } = setUp("ops");
   const headers = { sequence: "backup" };
   receive(message(1, { headers }), message(2), message(3, { headers }));
-  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2", "text 3"], 2]);
-  model.addHistory(conversation, [message(1, { headers })]);
+  // The counts include replaced messages, as the hub's do.
+  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2", "text 3"], 3]);
+  model.addPage(conversation, [message(1, { headers })], {});
   receive(message(4, { headers: { ...headers, event: "message_delete" } }));
-  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2"], 1]);
+  assert.deepEqual(contents(conversation), ["text 2"]);
 });
 
 test("oldest items are evicted beyond limit", () => {
@@ -260,8 +347,11 @@ test("direct message flood cannot fill sidebar or storage", () => {
   receive(direct("zoe", "lunch?"));
   for (let n = 0; n < 3000; n++) receive(direct(`eve${Math.floor(n / 10)}`, "x".repeat(9000)));
   assert.equal(model.byKey.size, MAX_UNOPENED + 1);
-  assert.ok(JSON.stringify(model.serialize()).length < 2e6);
-  assert.equal(model.serialize().find(({ key }) => key === "@zoe").items[0].data, "lunch?");
+  assert.ok(JSON.stringify(serializeConversations(model)).length < 2e6);
+  assert.equal(
+    serializeConversations(model).find(({ key }) => key === "@zoe").items[0].data,
+    "lunch?",
+  );
 });
 
 test("prototype property names are treated as ordinary names", () => {

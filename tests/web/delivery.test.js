@@ -61,7 +61,7 @@ test("any sender's message replaces the same occurrence of an alert", () => {
     channel: "ops",
     headers: { sequence: "db", ...headers },
   }));
-  model.addHistory(conversation, history);
+  model.addPage(conversation, history, {});
   assert.deepEqual(
     conversation.items.map(({ id }) => id),
     ["m1", "m2"],

@@ -76,6 +76,22 @@ test("binary payload is summarized", () => {
   ]);
 });
 
+test("only raster images become image URLs", () => {
+  const imageOf = (data) => sanitize({ data, headers: { encoding: "base64" } }).headers.image;
+  for (const [format, start] of [
+    ["png", "\x89PNG\r\n\x1a\n"],
+    ["jpeg", "\xff\xd8\xff"],
+    ["gif", "GIF89a"],
+    ["webp", "RIFF\n\0\0\0WEBP"],
+  ]) {
+    const data = btoa(start.padEnd(30));
+    assert.equal(imageOf(data), `data:image/${format};base64,${data}`);
+    assert.equal(imageOf(`${data}#`), null);
+    assert.equal(sanitize({ data }).headers.image, null);
+  }
+  assert.equal(imageOf(btoa('<svg onload="alert(1)"/>')), null);
+});
+
 test("payloads and headers are bounded", () => {
   const longText = "a,".repeat(500_000);
   const headers = {

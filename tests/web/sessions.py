@@ -54,6 +54,9 @@ def anonymous_access_works_without_accounts(page, other):
         expect_delivery(tab)
     submit(other.locator("textarea"), "/name bob")
     expect(other.locator(".composer > .sender")).to_have_text("bob")
+    submit(other.locator("textarea"), "/go dev")
+    other.get_by_role("button", name="Mute").click()
+    other.locator(".navigation a", has_text="ops").click()
 
 
 def first_account_forces_anonymous_users_to_log_in(page, other):
@@ -73,6 +76,8 @@ def operator_logs_out(page, _):
     log_out(page)
     page.goto(f"{HUB}/ops")
     log_in(page, "correct-horse")
+    # The other browser has added the conversations that it had before its first login.
+    expect(page.locator(".navigation a.muted")).to_have_text("dev")
 
 
 def password_change_revokes_only_other_sessions(page, other):

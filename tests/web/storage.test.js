@@ -3,6 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Conversations } from "../../server/web/core/conversations.js";
+import { idAt } from "../../server/web/core/ids.js";
+import {
+  restoreConversations,
+  serializeConversations,
+} from "../../server/web/core/saved-conversations.js";
 import { loadSnapshot, saveSnapshot } from "../../server/web/core/storage.js";
 
 const DIRECT_MESSAGE = {
@@ -27,7 +32,7 @@ const STORED = {
   unsent: [{ channel: "#ops", data: "queued", once: "1-2-1", at: 1777627800000 }],
 };
 
-test("stored snapshot round-trips unchanged", () => {
+test("stored snapshot round-trips, and only its direct message IDs are upgraded", () => {
   const storage = new Map([["hubbub", JSON.stringify(STORED)]]);
   globalThis.localStorage = {
     getItem: (key) => storage.get(key),
@@ -36,8 +41,11 @@ test("stored snapshot round-trips unchanged", () => {
 
   const snapshot = loadSnapshot();
   const model = new Conversations({ name: "ann" });
-  model.restore(snapshot.conversations);
+  restoreConversations(model, snapshot.conversations);
   storage.clear();
-  saveSnapshot({ ...snapshot, conversations: model.serialize() });
-  assert.deepEqual(JSON.parse(storage.get("hubbub")), STORED);
+  saveSnapshot({ ...snapshot, conversations: serializeConversations(model) });
+  const expected = structuredClone(STORED);
+  expected.talks[1].items[0].id = `${idAt(DIRECT_MESSAGE.at)}~${DIRECT_MESSAGE.id}`;
+  assert.deepEqual(JSON.parse(storage.get("hubbub")), expected);
+  assert.equal(model.byKey.get("@bob").unreadCount, 1);
 });

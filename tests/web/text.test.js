@@ -16,6 +16,7 @@ import {
   escapeControls,
   hasOnlyNameCharacters,
   matchRank,
+  singleLine,
   splitLastToken,
 } from "../../server/web/lib/text.js";
 
@@ -24,6 +25,9 @@ const link = (url, text = url) => [
   { href: url, target: "_blank", rel: "noopener noreferrer" },
   text,
 ];
+
+const marker = (text) => ["span", { class: "marker" }, text];
+const textOf = (node) => (typeof node === "string" ? node : node.slice(2).map(textOf).join(""));
 
 test("durations use largest fitting unit", () => {
   assert.deepEqual([0, 7, 59, 100, 2880, 10_800, 3_542_400].map(formatDuration), [
@@ -90,15 +94,15 @@ test("Markdown parses to known elements only", () => {
       ["p", {}, "Then, in ", ["b", {}, "this"], " order:"],
       [
         "ol",
-        { start: "1" },
-        ["li", {}, ["code", {}, "deploy"]],
-        ["li", {}, link("https://a.example", "more")],
+        {},
+        ["li", {}, marker("1. "), ["code", {}, "deploy"]],
+        ["li", {}, marker("2. "), link("https://a.example", "more")],
       ],
     ],
   );
   assert.deepEqual(parseMarkdown("```\n<b>&\n```\n> so"), [
     ["pre", {}, "<b>&"],
-    ["blockquote", {}, "so"],
+    ["blockquote", {}, marker(">"), " so"],
   ]);
   assert.deepEqual(parseMarkdown("[x](javascript:alert(1))"), [
     ["p", {}, "[x](javascript:alert(1))"],
@@ -117,6 +121,52 @@ test("Markdown is detected only when formatting applies", () => {
     ].map(containsMarkdown),
     [false, false, false, true, true, true],
   );
+});
+
+test("Markdown keeps every character of commands and code", () => {
+  for (const text of [
+    "rm -rf /var/*/tmp/*.log",
+    "a*b*c, 2 * 3 * 4 and 2**3**4",
+    "__init__.py, _private_ and _x_.py",
+    "rm *cache* *.a b*",
+    "ls **/a/** src/**/*.js **.js**",
+    "f(*args, **kwargs) + g(**a, **b)",
+    "now=`date` ~~/a ~/b~~",
+    "```rm -rf /```",
+    "```reboot",
+    "* * * * * backup",
+    "- 5 degrees",
+    "+ added",
+    "  7) seventh",
+    "# comment",
+    "> out.txt",
+    ">>> 1 + 1",
+  ]) {
+    assert.equal(parseMarkdown(text).map(textOf).join("\n"), text);
+  }
+  const formatted = parseMarkdown(
+    "**Note:** run `a *b* c` (~~now~~), not /a/*/b/*. 这是**重要**的",
+  );
+  assert.equal(textOf(formatted[0]), "Note: run a *b* c (now), not /a/*/b/*. 这是重要的");
+  assert.equal(containsMarkdown("rm *cache*"), false);
+});
+
+test("ANSI colors become classes and other sequences are removed", () => {
+  const runs = (text) => linkify(text).map(([, props, content]) => [props.class, content]);
+  assert.deepEqual(runs("\x1b[2K\x1b[1;31mFAIL\x1b[22m a\x1b[m b\x1b[30;42mOK\x1b[0;8m!"), [
+    ["ansi-red ansi-bold", "FAIL"],
+    ["ansi-red", " a"],
+    ["", " b"],
+    ["ansi-green ansi-filled", "OK"],
+    ["", "!"],
+  ]);
+  assert.deepEqual(runs("\x1b[38;5;21ma\x1b[38;2;250;200;0;4mb\x1b[0;38:2::9:9:9mc\x1b[3"), [
+    ["ansi-blue", "a"],
+    ["ansi-yellow ansi-underline", "b"],
+    ["ansi-gray", "c"],
+  ]);
+  assert.equal(singleLine("\x1b]8;;http://a\x1b\\link\x1b]8;;\x07\x1b(B\x1b[?25l."), "link.");
+  assert.deepEqual(linkify("\x1b[31ma\x1b[32mb".repeat(1000)), ["ab".repeat(1000)]);
 });
 
 test("pathological Markdown terminates", { timeout: 60_000 }, () => {

@@ -5,14 +5,20 @@
 /** @import { On, State } from "./store.js" */
 
 import { Connection } from "./connection.js";
+import { ChannelController } from "./controllers/channels.js";
 import { DashboardController } from "./controllers/dashboard.js";
 import { DeliveryController } from "./controllers/delivery.js";
 import { DeviceController } from "./controllers/device.js";
+import { HistoryController } from "./controllers/history.js";
 import { MessageController } from "./controllers/messages.js";
 import { NavigationController } from "./controllers/navigation.js";
+import { PeopleController } from "./controllers/people.js";
+import { SearchController } from "./controllers/search.js";
 import { SessionController } from "./controllers/session.js";
+import { SignupController } from "./controllers/signup.js";
 import { SlashCommandController } from "./controllers/slash-commands.js";
 import { SubscriptionController } from "./controllers/subscriptions.js";
+import { SyncController } from "./controllers/sync.js";
 import { loadSnapshot } from "./storage.js";
 import { Store } from "./store.js";
 
@@ -22,13 +28,20 @@ import { Store } from "./store.js";
  * @property {Pick<SessionController,
  *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences">} session
  * @property {Pick<NavigationController,
- *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "leave" | "toggleMute"
- *   | "toggleExpanded" | "search" | "markReadIfViewing">} navigation
- * @property {Pick<SubscriptionController, "loadOlder" | "refreshDetails" | "refreshNames">
+ *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
+ *   | "toggleExpanded" | "markSeen">} navigation
+ * @property {Pick<HistoryController, "open" | "showLatest" | "loadPage">} history
+ * @property {Pick<SearchController, "find" | "loadOlder">} search
+ * @property {Pick<SyncController, "setNotify" | "toggleMute">} sync
+ * @property {Pick<SubscriptionController, "refreshDetails" | "refreshNames">
  *   } subscriptions
  * @property {Pick<MessageController,
- *   "setDraft" | "send" | "schedule" | "cancelScheduled" | "sendFiles" | "requireOnline">} messages
+ *   "setDraft" | "send" | "schedule" | "cancelScheduled" | "sendFiles" | "requireOnline"
+ *   | "edit" | "delete">} messages
  * @property {Pick<SlashCommandController, "run">} commands
+ * @property {Omit<ChannelController, "start" | "handleReady">} channels
+ * @property {Pick<PeopleController, "refresh" | "setDisplayName">} people
+ * @property {Pick<SignupController, "check" | "accept">} signup
  * @property {Omit<DashboardController, "refresh">} dashboard
  * @property {Omit<DeliveryController, "refresh" | `handle${string}`>} delivery
  * @property {Pick<DeviceController, "enable" | "disable" | "sendTest">} device
@@ -51,14 +64,20 @@ export function createApp(isScrolledToEnd) {
   const connection = new Connection(`${location.origin.replace(/^http/, "ws")}/v1/connect`, {
     handshake: (request) => session.handshake(request),
     onReady() {
+      sync.handleReady();
+      history.handleReady(isScrolledToEnd());
+      search.handleReady();
       if (store.state.page === "dashboard") dashboard.refresh();
       subscriptions.refreshDetails();
       subscriptions.refreshNames();
+      people.refresh();
+      channels.handleReady();
+      signup.handleReady();
       delivery.handleReady();
       device.renew();
     },
     onEvent(event, size) {
-      messages.handleEvent(event, size);
+      if (!sync.handleEvent(event)) messages.handleEvent(event, size);
       session.handleEvent(event);
       delivery.handleEvent(event);
       store.notify();
@@ -70,32 +89,46 @@ export function createApp(isScrolledToEnd) {
   const store = new Store(snapshot, connection);
   const dashboard = new DashboardController(store, connection);
   const subscriptions = new SubscriptionController(store, connection);
-  const navigation = new NavigationController(store, connection, subscriptions, isScrolledToEnd);
+  const sync = new SyncController(store, connection, subscriptions);
+  const history = new HistoryController(store, connection);
+  const search = new SearchController(store, connection);
+  const loaders = { subscriptions, sync, history };
+  const navigation = new NavigationController(store, connection, loaders, isScrolledToEnd);
   /** @type {SessionController} */
-  const session = new SessionController(store, connection, subscriptions, navigation, {
+  const session = new SessionController(store, connection, sync, navigation, {
     beforeLogOut: () => device.disable(),
     afterPasswordChange: () => device.renew({ mayRecreate: true }),
   });
+  const people = new PeopleController(store, connection);
+  const channels = new ChannelController(store, connection, navigation);
+  const signup = new SignupController(store, session, navigation);
   const delivery = new DeliveryController(store, connection);
   const device = new DeviceController(store, connection, { session, navigation, delivery });
-  const messages = new MessageController(store, connection, subscriptions, navigation);
+  const messages = new MessageController(store, connection, { ...loaders, navigation });
   const commands = new SlashCommandController(store, connection, {
+    ...loaders,
     session,
     navigation,
-    subscriptions,
     messages,
   });
 
   function start() {
+    people.start();
+    channels.start();
+    signup.start();
     store.on("route", () => {
       if (store.state.page === "dashboard") dashboard.refresh();
       delivery.handleRoute();
     });
     addEventListener("popstate", () => navigation.route());
-    addEventListener("focus", () => navigation.markReadIfViewing());
-    addEventListener("pagehide", () => store.save());
+    addEventListener("focus", () => navigation.resume());
+    addEventListener("pagehide", () => {
+      sync.sendMarkers();
+      store.save();
+    });
     document.addEventListener("visibilitychange", () => {
-      navigation.markReadIfViewing();
+      sync.sendMarkers();
+      navigation.resume();
       delivery.refresh();
     });
     setInterval(() => {
@@ -111,9 +144,15 @@ export function createApp(isScrolledToEnd) {
   const actions = {
     session,
     navigation,
+    history,
+    search,
+    sync,
     subscriptions,
     messages,
     commands,
+    channels,
+    people,
+    signup,
     dashboard,
     delivery,
     device,

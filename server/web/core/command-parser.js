@@ -18,7 +18,7 @@ export const LOCAL_COMMANDS = [
   { name: "go", usage: "CHANNEL", about: "open a channel" },
   { name: "mute", usage: "", about: "mute or unmute this conversation" },
   { name: "away", usage: "[TEXT…]", about: "set or clear your away message" },
-  { name: "search", usage: "TEXT…", about: "search this conversation" },
+  { name: "search", usage: "TEXT…", about: "search all channels and your direct messages" },
   { name: "password", usage: "", about: "change your password" },
   { name: "keys", usage: "", about: "show keyboard shortcuts" },
 ].map((command) => ({ aliases: [], arguments: [], ...command }));
@@ -29,6 +29,8 @@ const OPTIONS = [
   "scope",
   "since",
   "after",
+  "before",
+  "notify",
   "group",
   "ack",
   "in_flight",
@@ -46,12 +48,14 @@ const OPTIONS_BY_COMMAND = new Map([
   ["alert", ["key", "for", "title", "priority"]],
   ["alerts", ["state", "alert_id"]],
   ["heartbeat", ["every", "cron", "tz", "grace", "priority"]],
+  ["invite", ["expires", "channels"]],
+  ["profile", ["account"]],
   ["route", ["priority", "hours", "tz", "after", "repeat", "until"]],
   ["silence", []],
 ]);
 const NUMERIC_ARGUMENTS = ["alert_id", "limit", "in_flight", "attempts", "deadline_ms"];
 /** Commands that apply to the current channel unless the user names another one with `#`. */
-const CHANNEL_COMMANDS = ["who", "topic", "history"];
+const CHANNEL_COMMANDS = ["who", "members", "topic", "history"];
 
 /** A word. Double quotes allow spaces: `"living room"` or `can="read=living room"`. */
 const WORD = /(?:[a-z_]+=)?"[^"]+"(?!\S)|\S+/g;
@@ -79,6 +83,14 @@ export const quote = (name) => (name.includes(" ") ? `"${name}"` : name);
  * @param {string} text
  */
 export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
+
+/**
+ * Whether input has a command that may contain a password, a token or a secret URL. Such input must
+ * be neither saved as a draft nor added to the input history.
+ * @param {string} text
+ */
+export const containsSecret = (text) =>
+  /^[ \t]*\/(account|auth|login|operator|password|qr|route|signup|token)\b/im.test(text);
 
 /**
  * Returns the positional placeholders in a usage string, such as `open|closed|all` and `TEXT…`.
@@ -174,7 +186,8 @@ function parseArguments(text, spec) {
   consumeOptions();
   if (rest.trim()) throw new Error(`Unexpected argument "${rest}". ${usageOf(spec)}`);
 
-  if (typeof args.channels === "string") {
+  if (typeof args.members === "string") args.members = splitWords(args.members);
+  if (typeof args.channels === "string" && !optionsOf(spec).includes("channels")) {
     args.channels = splitWords(args.channels)
       .filter((word) => !tryOption(word))
       .map(unquote);
@@ -194,7 +207,7 @@ export function parseCommand(line, specs, currentChannel) {
   if (!spec) throw new Error(`Unknown command /${verb}. Type / to list all commands.`);
 
   const op = spec.name;
-  const hasChannel = /^"?#/.test(text) || (op === "who" && text !== "");
+  const hasChannel = /^"?#/.test(text) || (["who", "members"].includes(op) && text !== "");
   const usesCurrent = currentChannel && CHANNEL_COMMANDS.includes(op) && !hasChannel;
   const args = parseArguments(usesCurrent ? `${quote(currentChannel)} ${text}` : text, spec);
 

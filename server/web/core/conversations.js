@@ -1,17 +1,19 @@
 // The data model of conversations and their messages. Performs no I/O and reads no clock.
 //
-// A conversation's items are sorted by ID. The hub's message IDs sort chronologically. Items that
-// the client creates, such as notices and local echoes of outgoing messages, get IDs that sort
-// directly after the newest message received so far.
+// Items that the client creates, such as notices and local echoes of outgoing messages, get IDs
+// that sort directly after the newest message received so far.
 
 /** @import { MessageHeaders } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
-/** @import { ChannelMessageEvent, DirectMessageEvent } from "./protocol.js" */
-/** @import { GroupOptions, WireMessage } from "./protocol.js" */
+/** @import { ChannelMessageEvent, DirectMessageEvent, GroupOptions } from "./protocol.js" */
+/** @import { NotifyLevel, StoredMessage, WireMessage } from "./protocol.js" */
+/** @import { Timeline } from "./timeline.js" */
 
 import { isObject, sanitize } from "../lib/sanitize.js";
-import { channelKey, isAnonymous, kindOf, nameOf } from "./names.js";
-import { isSilent } from "./notifications.js";
+import { FIRST_ID, idAt, isDurableId, maxId, toHubId } from "./ids.js";
+import { channelKey, directPeer, isAnonymous, isDirectChannel, kindOf, nameOf } from "./names.js";
+import { find, insert, remove, setRange, trim } from "./timeline.js";
+import { countMessage, mentions, notePriority, recount } from "./unread.js";
 
 /**
  * @typedef {object} Message
@@ -22,7 +24,13 @@ import { isSilent } from "./notifications.js";
  * @property {unknown} data The sanitized payload: a string or any other JSON value.
  * @property {MessageHeaders} headers
  * @property {number} size In characters.
+ * @property {boolean} isStored Whether the message is in the hub's history.
+ * @property {boolean} isOwn Whether it was sent under the user's name.
+ * @property {boolean} isMention Whether it is a direct message or mentions the user.
+ * @property {boolean} isText Whether `data` is the complete original text.
  * @property {string} [channel]
+ * @property {string} [origin]
+ * @property {number} [seq]
  * @property {string} [delivery] The ID that acknowledges a work queue job.
  * @property {boolean} [isPending] Whether this is a local echo that the hub has not acknowledged.
  */
@@ -38,57 +46,55 @@ import { isSilent } from "./notifications.js";
  * @property {number} [size] In characters.
  */
 /** @typedef {{ offlineSeconds: number, recovered: number, lost: number }} Gap Missed messages. */
-/** @typedef {{ type: "notice", id: string, content: string | Gap }} Notice */
+/**
+ * `isStored` marks a gap in the hub's history, which is found again when its page is reloaded.
+ * @typedef {{ type: "notice", id: string, content: string | Gap, isStored?: boolean }} Notice
+ */
 /** @typedef {Message | CommandOutput | Notice} Item */
 /**
- * @typedef {object} Conversation
+ * @typedef {object} ConversationState
  * @property {string} key A channel name, a pattern, or `@` followed by a user name.
- * @property {Item[]} items
- * @property {number} size The total size of `items`, in characters.
+ * @property {string} [channel] The hub's channel or pattern. A direct conversation has one only if
+ *   it is between two accounts. That name is never displayed.
  * @property {string} draft
- * @property {string} lastId The greatest message ID received.
+ * @property {string} lastId The greatest ID that the subscription has reached.
  * @property {string} [lastDurableId] The greatest ID of a durable message. This ID and `lastId`
  *   form the cursor from which a subscription resumes.
- * @property {string} lastReadId
- * @property {string} unreadDividerId The `lastReadId` from before the conversation was marked as
- *   read. It keeps the "New" divider in place while the conversation is open.
+ * @property {string} newestId The ID of the newest message that is known to exist.
+ * @property {string} lastReadId The read marker.
+ * @property {string} [countedId] The newest message in the hub's counts, once it has sent any.
+ * @property {string} unreadDividerId The marker from before the user began to read. It keeps the
+ *   "New" divider in place while the conversation is open.
  * @property {number} unreadCount
  * @property {number} mentionCount Unread direct messages, or unread messages that mention the user.
- * @property {number} maxUnreadPriority
+ * @property {number} maxUnreadPriority Among the unread messages in memory.
+ * @property {NotifyLevel} notify
+ * @property {boolean} isMuted Derived from `notify`.
  * @property {Map<string, string>} latestIdBySequence The ID of the newest message in each
  *   notification sequence (a series of messages that replace each other).
  * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
  *   replays the missed messages.
  * @property {Gap} [gap] The counters of the latest notice about missed messages.
  * @property {GroupOptions} [group] The consumer group that the subscription joins.
+ * @property {number} [revision] Changes on the hub when a message is edited or deleted.
  * @property {string | null} [topic]
  * @property {string} [error] Why the hub rejected the subscription.
- * @property {number} [historyLimit] The `limit` of the last history request.
- * @property {boolean} [isLoaded]
- * @property {boolean} [isLoadingHistory]
- * @property {boolean} [isHistoryComplete]
+ * @property {boolean} [isPrivate] Whether only the channel's members can read it.
+ * @property {boolean} [isListed] Whether the hub stores the conversation for the account.
+ * @property {boolean} [isJoined] Whether subscribing and counting have finished at least once.
+ * @property {boolean} [isLoaded] Whether an empty `items` means that there are no messages.
  * @property {boolean} [hasStorageNotice] Whether a storage error has already been displayed.
- * @property {boolean} [isMuted]
  * @property {boolean} [isExpanded] Whether long messages are expanded by default.
  * @property {boolean} [isUnopened] Whether the user has yet to open this direct conversation.
  */
-/**
- * A conversation in the format of local storage.
- * @typedef {object} SavedConversation
- * @property {string} key
- * @property {string} read The ID of the last read message.
- * @property {string} draft
- * @property {boolean} [muted]
- * @property {boolean} [isUnopened]
- * @property {WireMessage[]} items Empty except for direct conversations.
- */
+/** @typedef {ConversationState & Timeline} Conversation */
 /** @typedef {{ name: string, account?: string, server?: string }} User */
 
 // All sizes are in characters.
 
-export const MAX_ITEMS = 10_000;
 const MAX_CHANNEL_SIZE = 32 << 20;
-const MAX_DIRECT_SIZE = 2 << 20;
+/** For direct conversations that the hub does not store, which anybody can start. */
+const MAX_UNSTORED_SIZE = 2 << 20;
 /**
  * The limit on direct conversations that the user has not opened. Without it, a sender could create
  * any number of them by changing names.
@@ -96,63 +102,9 @@ const MAX_DIRECT_SIZE = 2 << 20;
 export const MAX_UNOPENED = 100;
 /** The entry count at which a lookup table is cleared to bound its memory. */
 const MAX_TABLE_ENTRIES = 10_000;
+const MAX_AMENDMENTS = 200;
 /** How many of the newest items are searched for a local echo. */
 const ECHO_SEARCH_DEPTH = 50;
-
-// Direct messages are saved locally because the hub does not store them.
-const MAX_SAVED_MESSAGES = 50;
-const MAX_SAVED_MESSAGE_SIZE = 10_000;
-/** Browsers allow about five million characters per origin. */
-const MAX_SAVED_TOTAL_SIZE = 1 << 20;
-
-const ID_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-
-/**
- * Whether `id` belongs to a durable message. The last five base-62 digits of such an ID are a
- * multiple of 65,536. See "Cursors" in docs/reference/protocol.md.
- * @param {string} id
- */
-function isDurableId(id) {
-  if (id.length !== 12) return false;
-  const suffix = [...id.slice(7)].reduce(
-    (value, digit) => value * 62 + ID_DIGITS.indexOf(digit),
-    0,
-  );
-  return suffix % 65_536 === 0;
-}
-
-/**
- * @param {WireMessage} message
- * @param {number} [size] The length on the wire, if known.
- * @returns {Message}
- */
-function toMessage(message, size) {
-  const { id, from, at, channel, delivery } = message;
-  const content = sanitize(message);
-  size ??= JSON.stringify(content).length;
-  return { type: "message", id, from, at, channel, delivery, ...content, size };
-}
-
-/** @param {Item} item */
-const sizeOf = (item) => (item.type === "notice" ? 0 : (item.size ?? 0));
-
-/**
- * Returns the index of the first item with an ID greater than `id`, by binary search.
- * @param {readonly { readonly id: string }[]} items
- * @param {string} id
- */
-export function upperBound(items, id) {
-  let low = 0;
-  let high = items.length;
-  // Most messages arrive in order.
-  if ((items.at(-1)?.id ?? "") <= id) return high;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if ((items[middle]?.id ?? "") <= id) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}
 
 /**
  * @param {string} key
@@ -160,15 +112,22 @@ export function upperBound(items, id) {
  */
 export const createConversation = (key) => ({
   key,
+  channel: key && kindOf(key) !== "direct" ? nameOf(key) : undefined,
   items: [],
+  parked: [],
   size: 0,
   draft: "",
   lastId: "",
+  newestId: "",
   lastReadId: "",
   unreadDividerId: "",
   unreadCount: 0,
   mentionCount: 0,
   maxUnreadPriority: 0,
+  notify: "mentions",
+  get isMuted() {
+    return this.notify === "muted";
+  },
   latestIdBySequence: new Map(),
   offlineSeconds: 0,
 });
@@ -186,6 +145,9 @@ export function sortConversations(conversations) {
   );
 }
 
+/** @param {Conversation} conversation */
+const maxSizeOf = ({ channel }) => (channel ? MAX_CHANNEL_SIZE : MAX_UNSTORED_SIZE);
+
 export class Conversations {
   /** @type {Map<string, Conversation>} */
   byKey = new Map();
@@ -198,6 +160,12 @@ export class Conversations {
    * @type {Map<string, Map<string, number>>}
    */
   #lastSeq = new Map();
+  /**
+   * The latest edits and deletions, by channel and ID. They also apply to replies that the hub read
+   * before the change, but sent after it.
+   * @type {Map<string, StoredMessage>}
+   */
+  #amendments = new Map();
   #localIdCounter = 0;
 
   /** @param {Readonly<User>} user The current user. The caller updates this object in place. */
@@ -205,11 +173,31 @@ export class Conversations {
     this.#user = user;
   }
 
+  /**
+   * Returns a conversation. The names of users are compared without regard to case.
+   * @param {string} key
+   */
+  get(key) {
+    if (this.byKey.has(key) || kindOf(key) !== "direct") return this.byKey.get(key);
+    const folded = key.toLowerCase();
+    return [...this.byKey.values()].find((other) => other.key.toLowerCase() === folded);
+  }
+
   /** @param {string} key */
   getOrCreate(key) {
-    const conversation = this.byKey.get(key) ?? createConversation(key);
-    this.byKey.set(key, conversation);
+    const conversation = this.get(key) ?? createConversation(key);
+    this.byKey.set(conversation.key, conversation);
     return conversation;
+  }
+
+  /**
+   * Returns the key of the conversation that shows one of the hub's channels or patterns.
+   * @param {string} channel
+   */
+  keyOf(channel) {
+    if (!isDirectChannel(channel)) return channelKey(channel);
+    const key = `@${directPeer(channel, this.#user.account ?? "")}`;
+    return this.get(key)?.key ?? key;
   }
 
   /** @param {string} key */
@@ -227,32 +215,93 @@ export class Conversations {
    */
   receive(event, size, now) {
     const conversation =
-      event.event === "direct"
-        ? this.#directConversation(event)
-        : this.byKey.get(channelKey(event.via ?? event.channel));
+      event.event === "direct" ? this.#senderConversation(event) : this.#subscriber(event);
     if (!conversation) return null;
 
-    const id = event.id ?? this.#localId(conversation, now);
-    const message = toMessage({ ...event, id }, size);
-    if (event.event === "message") {
-      this.#detectGap(conversation, event, now);
-      if (id > conversation.lastId) conversation.lastId = id;
-      const { lastDurableId } = conversation;
-      if (lastDurableId !== undefined && isDurableId(id) && id > lastDurableId) {
-        conversation.lastDurableId = id;
-      }
-    }
-    if (message.from === this.#user.name) this.#removeEchoOf(conversation, message);
-    return this.#addMessage(conversation, message) ? { conversation, message } : null;
+    const id = event.id ?? this.#localId(conversation, now, idAt(event.at));
+    const message = this.toMessage({ ...event, id }, size);
+    // Transient messages have no sequence number.
+    message.isStored = event.event === "direct" ? Boolean(event.id) : event.seq > 0;
+    if (kindOf(conversation.key) === "direct") message.isMention = true;
+    else if (event.event === "message") this.#advanceCursor(conversation, event, now);
+    conversation.newestId = maxId(conversation.newestId, toHubId(id));
+
+    if (message.isOwn) this.#removeEchoOf(conversation, message);
+    const isNew = !find(conversation, id);
+    const isDisplayed = this.#addMessage(conversation, message);
+    trim(conversation, "oldest", maxSizeOf(conversation));
+    if (isNew) countMessage(conversation, message);
+    return isNew && isDisplayed ? { conversation, message } : null;
   }
 
   /**
-   * Adds stored messages. Messages newer than `lastReadId` count as unread.
+   * Replaces an edited or deleted message wherever it is in memory. Returns its new form, and its
+   * previous payload if that was in memory.
+   * @param {StoredMessage} amended
+   */
+  amend(amended) {
+    const { id, channel } = amended;
+    this.#amendments.set(`${channel} ${id}`, amended);
+    const [oldest = ""] = this.#amendments.keys();
+    if (this.#amendments.size > MAX_AMENDMENTS) this.#amendments.delete(oldest);
+
+    const message = this.toMessage(amended);
+    let previous;
+    for (const conversation of this.byKey.values()) {
+      const existing = find(conversation, id);
+      if (existing?.type === "message" && existing.channel === channel) {
+        previous = existing.data;
+        insert(conversation, message);
+      }
+      // The output of a command such as `/history` may quote the old text.
+      for (const item of [...conversation.items, ...conversation.parked]) {
+        const listed = item.type === "output" && isObject(item.result) && item.result.messages;
+        if (Array.isArray(listed) && listed.some((row) => row.id === id)) {
+          remove(conversation, item.id);
+        }
+      }
+    }
+    return { message, previous };
+  }
+
+  /**
+   * Adds a page of the hub's history, and marks the gaps in it.
+   * @param {Conversation} conversation
+   * @param {StoredMessage[]} page Oldest first.
+   * @param {Pick<Timeline, "older" | "newer">} range The timeline's range, including the page.
+   * @param {"older" | "newer"} [side] The end of the previous range that the page adjoins, if any.
+   */
+  addPage(conversation, page, range, side) {
+    const messages = page.map((message) => this.toMessage(message));
+    const neighbor = side && find(conversation, conversation[side] ?? "");
+    const run = [...messages];
+    if (neighbor?.type === "message") run.splice(side === "older" ? run.length : 0, 0, neighbor);
+
+    setRange(conversation, range);
+    conversation.hasHistory = true;
+    this.#markGaps(conversation, run);
+    for (const message of messages) {
+      // A page can overtake the live delivery of its newest messages.
+      if (message.id > conversation.newestId) countMessage(conversation, message);
+      else notePriority(conversation, message);
+      this.#addMessage(conversation, message);
+    }
+    conversation.newestId = maxId(conversation.newestId, messages.at(-1)?.id ?? "");
+    trim(conversation, side === "older" ? "newest" : "oldest", maxSizeOf(conversation));
+    if (conversation.countedId === undefined) recount(conversation);
+  }
+
+  /**
+   * Adds direct messages from local storage.
    * @param {Conversation} conversation
    * @param {WireMessage[]} messages
    */
-  addHistory(conversation, messages) {
-    for (const message of messages) this.#addMessage(conversation, toMessage(message));
+  addUnstored(conversation, messages) {
+    for (const message of messages) {
+      insert(conversation, { ...this.toMessage(message), isStored: false, isMention: true });
+      conversation.newestId = maxId(conversation.newestId, toHubId(message.id));
+    }
+    recount(conversation);
   }
 
   /**
@@ -262,7 +311,7 @@ export class Conversations {
    */
   addNotice(conversation, content, now) {
     if (!content) return;
-    this.#insert(conversation, { type: "notice", id: this.#localId(conversation, now), content });
+    this.#addLocal(conversation, { type: "notice", id: this.#localId(conversation, now), content });
   }
 
   /**
@@ -272,7 +321,8 @@ export class Conversations {
    */
   addOutput(conversation, output, now) {
     const id = this.#localId(conversation, now);
-    this.#insert(conversation, { type: "output", id, at: new Date(now).toISOString(), ...output });
+    const at = new Date(now).toISOString();
+    this.#addLocal(conversation, { type: "output", id, at, ...output });
   }
 
   /**
@@ -284,22 +334,25 @@ export class Conversations {
   addPending(conversation, content, now) {
     const id = this.#localId(conversation, now);
     const at = new Date(now).toISOString();
-    const message = toMessage({ ...content, id, from: this.#user.name, at }, 0);
-    message.isPending = true;
-    this.#insert(conversation, message);
+    const { channel } = conversation;
+    const message = this.toMessage({ ...content, id, channel, from: this.#user.name, at }, 0);
+    Object.assign(message, { isPending: true, isStored: false });
+    this.#addLocal(conversation, message);
     conversation.unreadDividerId = "";
     return message;
   }
 
   /**
-   * Gives a local echo its final ID, unless the delivered message has already replaced it.
+   * Ends the pending state of a local echo, unless the delivered message has already replaced it.
    * @param {Conversation} conversation
    * @param {Message} message
+   * @param {string} [id] The ID under which the hub has stored the message.
    */
-  confirmPending(conversation, message, id = message.id) {
-    if (this.removePending(conversation, message)) {
-      this.#insert(conversation, { ...message, id, isPending: false });
-    }
+  confirmPending(conversation, message, id) {
+    if (!this.removePending(conversation, message) || (id && find(conversation, id))) return;
+    const stored = id && { id, channel: conversation.channel, isStored: true };
+    this.#addLocal(conversation, { ...message, ...stored, isPending: false });
+    conversation.newestId = maxId(conversation.newestId, id ?? "");
   }
 
   /**
@@ -308,9 +361,7 @@ export class Conversations {
    * @param {Message} message
    */
   removePending(conversation, message) {
-    const index = conversation.items.lastIndexOf(message);
-    if (index >= 0) this.#removeAt(conversation, index);
-    return index >= 0;
+    return remove(conversation, message.id);
   }
 
   /**
@@ -340,78 +391,27 @@ export class Conversations {
     conversation.offlineSeconds = 0;
   }
 
-  /** @param {Conversation} conversation */
-  markRead(conversation) {
-    conversation.lastReadId = conversation.items.at(-1)?.id ?? conversation.lastReadId;
-    conversation.unreadCount = 0;
-    conversation.mentionCount = 0;
-    conversation.maxUnreadPriority = 0;
-  }
-
   /**
-   * Like `markRead`, but the "New" divider stays above the messages that were unread.
-   * @param {Conversation} conversation
+   * Sanitizes a message from the hub's history.
+   * @param {WireMessage} wire
+   * @param {number} [size] The length on the wire, if known.
+   * @returns {Message}
    */
-  markReadWithDivider(conversation) {
-    conversation.unreadDividerId = conversation.lastReadId;
-    this.markRead(conversation);
-  }
-
-  /**
-   * Whether a message is direct, or contains the user's name as a whole word.
-   * @param {Conversation} conversation
-   * @param {Message} message
-   */
-  isMention(conversation, { data, headers }) {
-    if (kindOf(conversation.key) === "direct") return true;
-    const name = this.#user.name.toLowerCase();
-    if (!name) return false;
-
-    const text = `${headers.title} ${typeof data === "string" ? data : ""}`.toLowerCase();
-    for (let index = text.indexOf(name); index >= 0; index = text.indexOf(name, index + 1)) {
-      const adjacentChars = text.charAt(index - 1) + text.charAt(index + name.length);
-      if (!/[\w-]/.test(adjacentChars)) return true;
-    }
-    return false;
-  }
-
-  /** @returns {SavedConversation[]} */
-  serialize() {
-    let budget = MAX_SAVED_TOTAL_SIZE;
-    /** @param {Item[]} items */
-    const newestWithinBudget = (items) => {
-      const candidates = items
-        .filter((item) => item.type === "message")
-        .filter(({ isPending, size }) => !isPending && size <= MAX_SAVED_MESSAGE_SIZE);
-      const saved = [];
-      for (const { id, from, at, data } of candidates.slice(-MAX_SAVED_MESSAGES).reverse()) {
-        if (budget > 0) budget -= JSON.stringify({ id, from, at, data }).length;
-        if (budget <= 0) break;
-        saved.unshift({ id, from, at, data });
-      }
-      return saved;
+  toMessage(wire, size) {
+    const message = this.#amendments.get(`${wire.channel} ${wire.id}`) ?? wire;
+    const { id, from, at, channel, origin, seq, delivery } = message;
+    const content = sanitize(message);
+    const { name, account = name } = this.#user;
+    return {
+      type: "message",
+      ...{ id, from, at, channel, origin, seq, delivery },
+      ...content,
+      size: size ?? JSON.stringify(content).length,
+      isStored: true,
+      isOwn: [name, account].some((own) => own.toLowerCase() === from.toLowerCase()),
+      isMention: isDirectChannel(channel ?? "") || mentions(content.data, account),
+      isText: typeof content.data === "string" && content.data === message.data,
     };
-
-    // Opened conversations are saved first, so that unopened ones cannot use up the size limit.
-    return sortConversations(this.byKey)
-      .sort((a, b) => Number(a.isUnopened ?? false) - Number(b.isUnopened ?? false))
-      .map(({ key, lastReadId, isMuted, draft, isUnopened, items }) => ({
-        key,
-        read: lastReadId,
-        muted: isMuted,
-        draft,
-        isUnopened,
-        items: kindOf(key) === "direct" ? newestWithinBudget(items) : [],
-      }));
-  }
-
-  /** @param {SavedConversation[]} saved */
-  restore(saved) {
-    for (const { key, read, muted, draft = "", isUnopened, items } of saved) {
-      const conversation = this.getOrCreate(key);
-      Object.assign(conversation, { lastReadId: read, isMuted: muted, draft, isUnopened });
-      this.addHistory(conversation, items);
-    }
   }
 
   /**
@@ -419,11 +419,23 @@ export class Conversations {
    * @param {Conversation} conversation
    * @param {number} now
    */
-  #localId({ key, lastId }, now) {
+  #localId({ lastId, newestId, lastReadId }, now, minId = FIRST_ID) {
     const counter = (this.#localIdCounter++ % 36 ** 3).toString(36).padStart(3, "0");
-    const suffix = now.toString(36) + counter;
-    // Until the first message arrives, "0" sorts local items before the history.
-    return kindOf(key) === "direct" ? suffix : `${lastId || "0"}~${suffix}`;
+    const base = maxId(toHubId(lastId), toHubId(lastReadId), newestId, minId);
+    return `${base}~${now.toString(36)}${counter}`;
+  }
+
+  /**
+   * Returns the conversation whose subscription delivered a message.
+   * @param {ChannelMessageEvent} event
+   */
+  #subscriber({ channel, via, from }) {
+    if (!isDirectChannel(channel)) return this.byKey.get(channelKey(via ?? channel));
+    // The channel's name has lost the case of the sender's.
+    const key = this.keyOf(channel);
+    const conversation = this.getOrCreate(key === `@${from.toLowerCase()}` ? `@${from}` : key);
+    conversation.channel = channel;
+    return conversation;
   }
 
   /**
@@ -431,13 +443,13 @@ export class Conversations {
    * {@link MAX_UNOPENED} unopened conversations, evicts the oldest.
    * @param {DirectMessageEvent} event
    */
-  #directConversation({ from, origin }) {
-    // Users on other servers are addressed as NAME@SERVER. `origin` is the server's name followed
-    // by a dash and a suffix.
+  #senderConversation({ from, origin, id }) {
+    // Users without an account on other servers are addressed as NAME@SERVER. `origin` is the
+    // server's name followed by a dash and a suffix.
     const server = origin.replace(/-[^-]*$/, "");
-    const isLocal = !this.#user.server || server === this.#user.server;
+    const isLocal = id || !this.#user.server || server === this.#user.server;
     const key = isLocal ? `@${from}` : `@${from}@${server}`;
-    const existing = this.byKey.get(key);
+    const existing = this.get(key);
     if (existing) return existing;
 
     const unopened = [...this.byKey.values()].filter(({ isUnopened }) => isUnopened);
@@ -453,11 +465,25 @@ export class Conversations {
    * @param {Message} message
    */
   #removeEchoOf(conversation, message) {
-    const echo = conversation.items
-      .slice(-ECHO_SEARCH_DEPTH)
+    const echo = [...conversation.items.slice(-ECHO_SEARCH_DEPTH), ...conversation.parked]
       .filter((item) => item.type === "message")
       .find(({ isPending, data }) => isPending && data === message.data);
     if (echo) this.removePending(conversation, echo);
+  }
+
+  /**
+   * @param {Conversation} conversation
+   * @param {ChannelMessageEvent} event
+   * @param {number} now
+   */
+  #advanceCursor(conversation, event, now) {
+    const { id } = event;
+    this.#detectGap(conversation, event, now);
+    if (id > conversation.lastId) conversation.lastId = id;
+    const { lastDurableId } = conversation;
+    if (lastDurableId !== undefined && isDurableId(id) && id > lastDurableId) {
+      conversation.lastDurableId = id;
+    }
   }
 
   /**
@@ -467,7 +493,6 @@ export class Conversations {
    * @param {number} now
    */
   #detectGap(conversation, { channel, origin, seq }, now) {
-    // Transient messages have no sequence number.
     if (seq === 0) return;
     if (this.#lastSeq.size > MAX_TABLE_ENTRIES) this.#lastSeq.clear();
     const byOrigin = this.#lastSeq.get(channel) ?? new Map();
@@ -481,31 +506,55 @@ export class Conversations {
 
     if (!conversation.gap || !offlineSeconds) {
       conversation.gap = { offlineSeconds, recovered: 0, lost: 0 };
-      this.addNotice(conversation, conversation.gap, now);
+      // The hub's counts may already include the messages that are being replayed, so `newestId`
+      // would place the notice after them.
+      const id = this.#localId({ ...conversation, newestId: "", lastReadId: "" }, now);
+      this.#addLocal(conversation, { type: "notice", id, content: conversation.gap });
     }
     conversation.gap.lost += lost;
     if (offlineSeconds) conversation.gap.recovered++;
   }
 
   /**
-   * Inserts a message and updates the unread counters. Returns whether it was inserted.
+   * Adds a notice wherever consecutive stored messages of one origin skip sequence numbers.
+   * @param {Conversation} conversation
+   * @param {Message[]} messages
+   */
+  #markGaps(conversation, messages) {
+    /** @type {Map<string | undefined, number>} */
+    const lastSeq = new Map();
+    let previousId = "";
+    for (const { id, origin, seq = 0 } of messages) {
+      const lost = seq - (lastSeq.get(origin) ?? seq) - 1;
+      if (lost > 0) {
+        const content = { offlineSeconds: 0, recovered: 0, lost };
+        insert(conversation, { type: "notice", id: `${previousId}~gap`, content, isStored: true });
+      }
+      lastSeq.set(origin, seq);
+      previousId = id;
+    }
+  }
+
+  /**
+   * Inserts a message. Returns `false` if a later one has superseded it, or it is a removal.
    * @param {Conversation} conversation
    * @param {Message} message
    */
   #addMessage(conversation, message) {
     if (message.headers.sequence && !this.#supersede(conversation, message)) return false;
-    if (!this.#insert(conversation, message)) return false;
-
+    insert(conversation, message);
     if (this.bots.size > MAX_TABLE_ENTRIES) this.bots.clear();
     if (isObject(message.data)) this.bots.add(message.from);
-
-    if (message.id > conversation.lastReadId && message.from !== this.#user.name) {
-      conversation.unreadCount++;
-      if (this.isMention(conversation, message)) conversation.mentionCount++;
-      const priority = isSilent(message) ? 0 : message.headers.priority;
-      conversation.maxUnreadPriority = Math.max(conversation.maxUnreadPriority, priority);
-    }
     return true;
+  }
+
+  /**
+   * @param {Conversation} conversation
+   * @param {Item} item
+   */
+  #addLocal(conversation, item) {
+    insert(conversation, item);
+    trim(conversation, "oldest", maxSizeOf(conversation));
   }
 
   /**
@@ -515,51 +564,18 @@ export class Conversations {
    * @param {Message} message
    */
   #supersede(conversation, { id, from, channel, headers }) {
-    const { latestIdBySequence, items } = conversation;
+    const { latestIdBySequence } = conversation;
     // All anonymous senders count as one sender, because each HTTP request gets a new name.
     const scope = isAnonymous(from) ? "" : from.toLowerCase();
     const sequenceKey = headers.alert?.id
       ? `${channel}\n${headers.alert.id}`
       : `${channel} ${scope} ${headers.sequence}`;
     const previousId = latestIdBySequence.get(sequenceKey) ?? "";
-    if (previousId >= id) return false;
+    if (previousId > id) return false;
     if (latestIdBySequence.size > MAX_TABLE_ENTRIES) latestIdBySequence.clear();
     latestIdBySequence.set(sequenceKey, id);
 
-    const index = upperBound(items, previousId) - 1;
-    if (items[index]?.id === previousId) {
-      this.#removeAt(conversation, index);
-      const wasUnread = previousId > conversation.lastReadId && from !== this.#user.name;
-      if (wasUnread && conversation.unreadCount > 0) conversation.unreadCount--;
-    }
+    if (previousId !== id) remove(conversation, previousId);
     return !headers.isRemoval;
-  }
-
-  /**
-   * Inserts an item in ID order and evicts the oldest items beyond the limits. Returns `false` for
-   * a duplicate.
-   * @param {Conversation} conversation
-   * @param {Item} item
-   */
-  #insert(conversation, item) {
-    const { items, key } = conversation;
-    const index = upperBound(items, item.id);
-    if (items[index - 1]?.id === item.id) return false;
-    items.splice(index, 0, item);
-    conversation.size += sizeOf(item);
-
-    const maxSize = kindOf(key) === "direct" ? MAX_DIRECT_SIZE : MAX_CHANNEL_SIZE;
-    while (items.length > MAX_ITEMS || (conversation.size > maxSize && items.length > 1)) {
-      this.#removeAt(conversation, 0);
-    }
-    return true;
-  }
-
-  /**
-   * @param {Conversation} conversation
-   * @param {number} index
-   */
-  #removeAt(conversation, index) {
-    for (const item of conversation.items.splice(index, 1)) conversation.size -= sizeOf(item);
   }
 }

@@ -1,6 +1,35 @@
 // Requests that use the HTTP API instead of the WebSocket.
 
-/** @import { TokenArgs } from "./protocol.js" */
+/** @import { SignupArgs, TokenArgs } from "./protocol.js" */
+
+/** An error response from the hub. */
+export class HttpError extends Error {
+  /**
+   * @param {number} status
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/**
+ * Creates an account or, given only a token, checks the invitation. It does not use the WebSocket,
+ * which is closed while a login is required. Throws an {@link HttpError} if the hub refuses.
+ * @param {SignupArgs} args
+ */
+export async function signUp(args) {
+  // Without `omit`, a 401 response could open the browser's own password prompt.
+  /** @type {RequestInit} */
+  const init = { method: "POST", credentials: "omit", body: JSON.stringify(args) };
+  const response = await fetch("/v1/signup", init).catch(() => null);
+  if (!response) throw new Error("the hub is unreachable");
+  if (response.ok) return;
+  /** @type {{ error?: string }} */
+  const reply = await response.json().catch(() => ({}));
+  throw new HttpError(response.status, reply.error ?? `HTTP status ${response.status}`);
+}
 
 /**
  * Uploads a file and returns the value for its `attachment` header.

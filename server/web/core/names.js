@@ -35,6 +35,26 @@ export const nameOf = (key) => key.replace(/^[#@]/, "") || "Channels";
 export const channelKey = (channel) => (channel.startsWith("@") ? `#${channel}` : channel);
 
 /**
+ * Whether a channel holds the direct messages between two accounts.
+ * @param {string} channel
+ */
+export const isDirectChannel = (channel) => channel.startsWith("$dm.");
+
+/**
+ * Returns the lowercase name of the participant of a direct channel who is not `account`, or
+ * `account` in a conversation with oneself. See shared/src/names/direct.rs.
+ * @param {string} channel
+ * @param {string} account
+ */
+export function directPeer(channel, account) {
+  const names = channel
+    .split(".")
+    .slice(1)
+    .map((key) => decodeURIComponent(key.slice(0, key.lastIndexOf("~"))));
+  return names.find((name) => name !== account.toLowerCase()) ?? account.toLowerCase();
+}
+
+/**
  * Returns a key as the `channel` argument of a command.
  * @param {string} key
  */
@@ -65,6 +85,7 @@ export function keyFromUrl({ hash, pathname }) {
 
 /** The titles of the pages that replace the conversation. */
 export const PAGE_TITLES = Object.freeze({
+  channels: "All channels",
   dashboard: "Dashboard",
   alerts: "Alerts",
   monitors: "Monitors",
@@ -75,6 +96,7 @@ export const PAGE_TITLES = Object.freeze({
 
 /** @type {[parameter: string, page: PageName][]} */
 const PAGE_BY_PARAMETER = [
+  ["channels", "channels"],
   ["hub", "dashboard"],
   ["list", "sidebar"],
   ["alerts", "alerts"],

@@ -14,8 +14,11 @@
  * @property {unknown} data
  * @property {Record<string, string>} [headers]
  * @property {string} [channel]
+ * @property {string} [origin]
+ * @property {number} [seq]
  * @property {string} [delivery] The ID that acknowledges a work queue job.
  */
+/** @typedef {WireMessage & { channel: string }} StoredMessage */
 
 // Events
 
@@ -26,7 +29,9 @@
  *   event: "message", channel: string, origin: string, seq: number, via?: string
  * }} ChannelMessageEvent
  */
+/** @typedef {StoredMessage & { event: "amended" }} AmendedEvent An edit or a deletion. */
 /**
+ * `id` is present if the hub has stored the message.
  * @typedef {{
  *   event: "direct", id?: string, from: string, origin: string, at: string, data: unknown
  * }} DirectMessageEvent
@@ -40,11 +45,41 @@
 /** @typedef {ErrorBody & { event: "closing", retry_ms?: number | null }} ClosingEvent */
 /**
  * @typedef {ChannelMessageEvent | DirectMessageEvent | RequestEvent | NoticeEvent | ClosingEvent
- * } HubEvent
+ *   | AmendedEvent} HubEvent
+ */
+
+/**
+ * The payload of a message on an account's `changes` channel.
+ * @typedef {{ channel: string } & (
+ *   { change: "updated" } | { change: "removed" } | { change: "read", read: string }
+ * )} ConversationChange
  */
 
 // Records in replies
 
+/** @typedef {"all" | "mentions" | "muted"} NotifyLevel */
+/**
+ * @typedef {object} ConversationInfo
+ * @property {string} channel
+ * @property {string} [with] The other account in a direct conversation.
+ * @property {boolean} [private]
+ * @property {NotifyLevel} notify
+ * @property {string} read The read marker.
+ * @property {string} [last] The newest message in the counts.
+ * @property {number} unread
+ * @property {number} mentions
+ * @property {number} revision Changes when a message is edited or deleted.
+ */
+/**
+ * `changes` and `direct` are the channels to subscribe to, if the hub stores the conversations.
+ * @typedef {{ conversations: ConversationInfo[], changes?: string, direct?: string[] }
+ * } ConversationsReply
+ */
+/**
+ * `older` and `until` are the cursors of the adjacent pages.
+ * @typedef {{ messages: StoredMessage[], older?: string, until?: string, expired?: boolean }
+ * } HistoryReply
+ */
 /**
  * @typedef {object} CommandSpec
  * @property {string} name
@@ -67,7 +102,36 @@
  * @property {string} [closed_at]
  * @property {string} [reason] Why the connection closed. Starts with the error code, if any.
  */
-/** @typedef {{ name: string, topic: string, subscribers: number, messages: number }} ChannelInfo */
+/**
+ * @typedef {object} ChannelInfo
+ * @property {string} name
+ * @property {string} topic
+ * @property {number} subscribers
+ * @property {number} messages
+ * @property {boolean} [private]
+ * @property {number} [followers] The accounts that have the channel among their conversations.
+ */
+/**
+ * @typedef {object} PersonInfo
+ * @property {string} name
+ * @property {string} [display_name]
+ * @property {boolean} [admin]
+ * @property {boolean} [bot] Whether the account has no password.
+ * @property {boolean} online
+ * @property {string} [channel] The channel of the user's direct conversation with the account.
+ */
+/** @typedef {{ private: boolean, owner?: string, members: string[] }} MembersReply */
+/**
+ * @typedef {{
+ *   id: string, label: string, channels: string[], created_by?: string, expires_at: string
+ * }} InviteInfo
+ */
+/**
+ * `data` is absent for long or binary payloads, unless a single channel was requested.
+ * @typedef {{
+ *   channel: string, bytes: number, at: string, data?: unknown, headers?: Record<string, string>
+ * }} RetainedInfo
+ */
 /**
  * @typedef {object} ServerInfo
  * @property {string} id
@@ -183,6 +247,10 @@
 /** @typedef {{ data: string, headers?: Record<string, string> }} Content */
 /** @typedef {{ name?: string, password?: string, role?: string, can?: string }} AccountArgs */
 /** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
+/** @typedef {{ label?: string, expires?: string, channels?: string }} InviteArgs */
+/**
+ * @typedef {{ token: string, name?: string, password?: string, display_name?: string }} SignupArgs
+ */
 /** @typedef {{ who?: string, right?: string, subject?: string }} AccessArgs */
 /** @typedef {{ action: "ack" | "resolve", channel: string, alert_id: number }} AlertArgs */
 /**
@@ -212,26 +280,45 @@
  * @property {Command<
  *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
- * @property {Command<Partial<Rule>>} allow
+ * @property {Command<Partial<Rule>, { warning?: string }>} allow
  * @property {Command<{ schedule_id: string }>} cancel
- * @property {Command<NoArgs, { channels: ChannelInfo[] }>} channels
+ * @property {Command<NoArgs, { channels: ChannelInfo[], truncated?: boolean }>} channels
  * @property {Command<{ state?: "closed", limit?: number }, { clients: ClientInfo[] }>} clients
+ * @property {Command<
+ *   { action: "add" | "remove", channel: string, notify?: NotifyLevel, read?: string },
+ *   ConversationsReply
+ * >} conversation
+ * @property {Command<{ channel?: string, markers?: Record<string, string> }, ConversationsReply>
+ * } conversations
  * @property {Command<NoArgs>} drain
+ * @property {Command<{ channel: string, message_id: string, data: string }>} edit
  * @property {Command<HeartbeatArgs & { action: "add" | "delete" }, HeartbeatReply>} heartbeat
  * @property {Command<NoArgs, { heartbeats: HeartbeatInfo[], truncated?: boolean }>} heartbeats
  * @property {Command<Credentials & { client: string, ids: boolean }, HelloResult>} hello
  * @property {Command<NoArgs, { commands: CommandSpec[] }>} help
  * @property {Command<
- *   { channel: string, limit: number }, { messages: WireMessage[], truncated?: boolean }
+ *   { channel: string, limit: number, before?: string, after?: string }, HistoryReply
  * >} history
+ * @property {Command<InviteArgs & { action: "create" | "delete" }, { token: string, url?: string }>
+ * } invite
+ * @property {Command<NoArgs, { invites: InviteInfo[] }>} invites
  * @property {Command<{ name: string }>} kick
  * @property {Command<Credentials>} login
- * @property {Command<{ to: string, data: string }>} msg
+ * @property {Command<{ channel: string }, MembersReply>} members
+ * @property {Command<Content & { to: string }, { channel?: string, id?: string }>} msg
  * @property {Command<{ name: string }, { name: string }>} name
  * @property {Command<{ password: string }>} password
+ * @property {Command<{ name?: string }, { people: PersonInfo[] }>} people
  * @property {Command<NoArgs>} ping
+ * @property {Command<{ action: "create" | "add" | "remove", channel: string, members: string[] }>
+ * } private
+ * @property {Command<{ display_name: string }>} profile
  * @property {Command<Content & { channel: string }, { id?: string }>} publish
  * @property {Command<NoArgs, { key: string }>} pushkey
+ * @property {Command<{ text: string }, { rows: string[] }>} qr
+ * @property {Command<{ channel: string, message_id: string }>} read
+ * @property {Command<{ channel: string, message_id: string }>} redact
+ * @property {Command<{ match: string }, { retained: RetainedInfo[] }>} retained
  * @property {Command<
  *   RouteArgs & { action: "add" | "delete" | "test" | "retry", route_id?: number },
  *   RouteReply & { results: RouteTestResult[] }
@@ -239,6 +326,12 @@
  * @property {Command<NoArgs, { routes: RouteInfo[], truncated?: boolean }>} routes
  * @property {Command<Content & { channel: string, at: string }>} schedule
  * @property {Command<{ match: string }, { schedules: WireMessage[] }>} schedules
+ * @property {Command<
+ *   {
+ *     text: string, channel?: string, from?: string, since?: string, before?: string, limit: number
+ *   },
+ *   { messages: StoredMessage[], next?: string }
+ * >} search
  * @property {Command<NoArgs, { servers: ServerInfo[] }>} servers
  * @property {Command<NoArgs, { services: { name: string }[] }>} services
  * @property {Command<{ channel?: string, for?: string, reason?: string }>} silence

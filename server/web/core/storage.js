@@ -2,7 +2,7 @@
 // format must stay backward compatible.
 
 /** @import { UnsentMessage } from "./connection.js" */
-/** @import { SavedConversation } from "./conversations.js" */
+/** @import { SavedConversation } from "./saved-conversations.js" */
 
 /**
  * @typedef {object} Preferences
@@ -19,6 +19,7 @@
  * @property {string} [token] Present only if the user chose to stay logged in.
  * @property {number} [expiresAt] When the token of a password login expires, in Unix milliseconds.
  * @property {string} [currentKey] The key of the open conversation.
+ * @property {string} [owner] The account that the saved conversations belong to, in lowercase.
  */
 /**
  * @typedef {object} Snapshot
@@ -39,6 +40,7 @@
  * @property {string} [token]
  * @property {number} [expires]
  * @property {string} [current]
+ * @property {string} [owner]
  * @property {SavedConversation[]} [talks]
  * @property {UnsentMessage[]} [unsent]
  */
@@ -69,6 +71,7 @@ export function loadSnapshot() {
       token: stored.token,
       expiresAt: stored.expires,
       currentKey: stored.current,
+      owner: stored.owner,
     },
     conversations: stored.talks ?? [],
     unsent: stored.unsent ?? [],
@@ -88,6 +91,7 @@ export function saveSnapshot({ preferences, session, conversations, unsent }) {
     token: session.token,
     expires: session.expiresAt,
     current: session.currentKey,
+    owner: session.owner,
     talks: conversations,
     unsent,
   };

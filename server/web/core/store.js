@@ -3,18 +3,25 @@
 // Only controllers have access to the store. Views receive a read-only `State` and call actions.
 
 /** @import { Connection, ConnectionStatus } from "./connection.js" */
+/** @import { ChannelData } from "./controllers/channels.js" */
 /** @import { DashboardData } from "./controllers/dashboard.js" */
 /** @import { DeliveryData } from "./controllers/delivery.js" */
 /** @import { DeviceState } from "./controllers/device.js" */
+/** @import { ScrollTarget } from "./controllers/history.js" */
+/** @import { Search } from "./controllers/search.js" */
+/** @import { Invitation } from "./controllers/signup.js" */
 /** @import { Conversation, Message, User } from "./conversations.js" */
 /** @import { AlertsView, PageName } from "./names.js" */
+/** @import { People } from "./people.js" */
 /** @import { ChannelInfo, ClientInfo, CommandSpec } from "./protocol.js" */
 /** @import { Credentials, RouteInfo, WireMessage } from "./protocol.js" */
 /** @import { Preferences, Snapshot } from "./storage.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 
+import { createChannelData } from "./controllers/channels.js";
 import { createDeliveryData } from "./controllers/delivery.js";
 import { Conversations, createConversation } from "./conversations.js";
+import { restoreConversations, serializeConversations } from "./saved-conversations.js";
 import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
 
 /**
@@ -33,13 +40,18 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {Conversation} current The open conversation. Its key is empty on the start page.
  * @property {ClientInfo[]} members The clients in the current conversation.
  * @property {WireMessage[]} scheduled The scheduled messages of the current conversation.
- * @property {{ query: string, items: Message[] } | null} search
+ * @property {boolean} isPositioning Whether the list is about to scroll to messages that are still
+ *   being loaded.
+ * @property {Search | null} search
  * @property {string | null} error The error that is displayed above the composer.
  * @property {Set<string>} bots The names of senders that appear to be automated.
  * @property {CommandSpec[]} commands
- * @property {{ channels: string[], users: string[], services: string[] }} knownNames Used for
- *   completion and in the switcher.
- * @property {ChannelInfo[] | null} availableChannels The channels listed on the start page.
+ * @property {{ users: string[], services: string[] }} knownNames The connected clients and the
+ *   services, for completion and the switcher.
+ * @property {ChannelInfo[] | null} availableChannels The hub's channels.
+ * @property {ChannelData} channels
+ * @property {People} people
+ * @property {Invitation | null} invitation Present while the sign-up page is open.
  * @property {DashboardData | null} dashboard
  * @property {DeliveryData} delivery
  * @property {DeviceState} device
@@ -52,12 +64,18 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {[]} route The URL changed and `page` was updated.
  * @property {[]} conversationSwitched `current` changed.
  * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.
+ * @property {[conversation: Conversation]} conversationRemoved
+ * @property {[conversation: Conversation]} joined A conversation is subscribed and counted.
+ * @property {[conversation: DeepReadonly<Conversation>]} read The read marker advanced.
+ * @property {[message: Message, previous: unknown]} amended A message was edited or deleted.
+ *   `previous` is its former payload, if that was in memory.
+ * @property {[target: ScrollTarget]} scroll The message list must scroll.
  * @property {[]} draftRestored Unsent text was returned to the current draft.
  * @property {[]} dashboardUpdated
  * @property {[routes: RouteInfo[]]} routesLoaded The hub listed all routes that the user may see.
  * @property {[message: DeepReadonly<Message>]} message Another client sent a message to `current`.
- * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message mentions the
- *   user, opens an alert or has a high priority.
+ * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message calls for a
+ *   notification, at its conversation's notification level.
  * @property {[text: string]} announce Text for screen readers.
  * @property {[error: string]} showLogin
  * @property {[]} hideLogin
@@ -92,7 +110,7 @@ export class Store {
     /** @type {User} */
     const user = { name: session.name ?? "" };
     this.conversations = new Conversations(user);
-    this.conversations.restore(conversations);
+    restoreConversations(this.conversations, conversations);
 
     /** @type {State} */
     this.state = {
@@ -109,12 +127,16 @@ export class Store {
       current: createConversation(""),
       members: [],
       scheduled: [],
+      isPositioning: false,
       search: null,
       error: null,
       bots: this.conversations.bots,
       commands: [],
-      knownNames: { channels: [], users: [], services: [] },
+      knownNames: { users: [], services: [] },
       availableChannels: null,
+      channels: createChannelData(),
+      people: new Map(),
+      invitation: null,
       dashboard: null,
       delivery: createDeliveryData(),
       device: { routeId: null, obstacle: null, isBusy: false, status: null },
@@ -174,7 +196,7 @@ export class Store {
     saveSnapshot({
       preferences: this.state.preferences,
       session: this.savedSession,
-      conversations: this.conversations.serialize(),
+      conversations: serializeConversations(this.conversations),
       unsent: this.#connection.unsentMessages(),
     });
   }

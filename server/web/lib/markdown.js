@@ -1,10 +1,15 @@
 // Parses the subset of Markdown that is common in chat into element trees for dom.js.
 //
+// People paste commands, globs and code into chat, so formatting must not remove their characters.
+// The only markup that is hidden is `**`, `~~` and backticks in pairs around whole words, code
+// fences, and the brackets of links. All other markers are styled, but stay in the text.
+//
 // Raw HTML is never interpreted, and links are limited to HTTP and HTTPS. Inline spans have a
 // maximum length, which bounds regex backtracking on hostile input.
 
 /** @import { Child, Props, Tree } from "./dom.js" */
 
+import { ESCAPE, parseAnsi, stripAnsi } from "./ansi.js";
 import { parseUrl } from "./sanitize.js";
 import { escapeControls } from "./text.js";
 
@@ -13,20 +18,31 @@ export const MAX_ELEMENTS = 500;
 const MAX_HIGHLIGHTS = 50;
 
 const BARE_URL = /(https?:\/\/[^\s<>"`]{1,2000})/g;
+/** A span starts after a space, an opening bracket, or a character of a script without spaces. */
+const SPAN_START = /(?<=^|[\s([]|[^\s!-~])/;
+/** A span ends likewise. Punctuation may follow, but not as in `_name_.py`. */
+const SPAN_END = /(?=[.,;:!?)\]]{0,4}(?:$|\s|[^\s!-~]))/;
 const INLINE_SPAN = new RegExp(
   [
-    /`(?<code>[^`\n]{1,300})`/,
-    /\*\*(?<bold>\S[^*\n]{0,300})\*\*/,
-    /(?<![\w*])[*_](?![\s*_])(?<italic>[^*_\n]{1,300})(?<!\s)[*_](?![\w*])/,
-    /~~(?<deleted>[^~\n]{1,300})~~/,
-    /\[(?<label>[^[\]\n]{1,300})\]\((?<target>https?:\/\/[^\s)]{1,2000})\)/,
-    BARE_URL,
-  ]
-    .map(({ source }) => source)
-    .join("|"),
+    ...[
+      /`(?<code>[^`\n]{1,300})`/,
+      /\*\*(?![\s/.])(?<bold>[^*\n]{1,300})(?<![\s/])\*\*/,
+      /(?<italic>(?<delimiter>[*_])(?![\s/.])[^*_\n]{1,300}(?<![\s/])\k<delimiter>)/,
+      /~~(?![\s/])(?<deleted>[^~\n]{1,300})(?<!\s)~~/,
+    ].map(({ source }) => SPAN_START.source + source + SPAN_END.source),
+    /\[(?<label>[^[\]\n]{1,300})\]\((?<target>https?:\/\/[^\s)]{1,2000})\)/.source,
+    BARE_URL.source,
+  ].join("|"),
   "g",
 );
-const LIST_ITEM = /^\s{0,8}(?:[-*+]|(?<number>\d{1,9})[.)])\s+(?<content>.*)$/;
+const LIST_MARKER = /^\s{0,8}(?:[-*+]|(?<number>\d{1,9})[.)]) (?=\s*\S)/;
+const OPENING_FENCE = /^```[\w+#-]{0,20}\s*$/;
+
+/**
+ * @param {string} text
+ * @returns {Tree}
+ */
+const marker = (text) => ["span", { class: "marker" }, text];
 
 /**
  * @param {Tree} tree
@@ -100,10 +116,11 @@ export const wordPattern = (word) =>
   word ? new RegExp(`(?<![\\w-])(${escapeRegExp(word)})(?![\\w-])`, "i") : undefined;
 
 /**
- * Returns a {@link highlight} pattern that matches `text` anywhere.
+ * Returns a {@link highlight} pattern that matches each word of `text` anywhere.
  * @param {string} text
  */
-export const substringPattern = (text) => new RegExp(`(${escapeRegExp(text)})`, "i");
+export const substringPattern = (text) =>
+  new RegExp(`(${text.trim().split(/\s+/).map(escapeRegExp).join("|")})`, "i");
 
 /**
  * Wraps the first {@link MAX_HIGHLIGHTS} matches of `pattern` in `<mark>`.
@@ -140,14 +157,20 @@ function replaceSpans(text, spanPattern, highlightPattern, parseSpan) {
 }
 
 /**
- * Turns the URLs in plain text into links.
+ * Turns the URLs in plain text into links, and its ANSI colors into styled spans.
  * @param {string} text
  * @param {RegExp} [highlightPattern]
+ * @returns {Child[]}
  */
 export function linkify(text, highlightPattern) {
-  const escaped = escapeControls(text);
-  const nodes = replaceSpans(escaped, BARE_URL, highlightPattern, ([url]) => autolink(url));
-  return countElements(nodes) > MAX_ELEMENTS ? [escaped] : nodes;
+  /** @param {string} run */
+  const parseRun = (run) =>
+    replaceSpans(escapeControls(run), BARE_URL, highlightPattern, ([url]) => autolink(url));
+  /** @type {Child[]} */
+  const nodes = text.includes(ESCAPE)
+    ? parseAnsi(text).map((run) => ["samp", { class: run.className }, ...parseRun(run.text)])
+    : parseRun(text);
+  return countElements(nodes) > MAX_ELEMENTS ? [escapeControls(stripAnsi(text))] : nodes;
 }
 
 /**
@@ -157,10 +180,14 @@ export function linkify(text, highlightPattern) {
  */
 function parseInline(text, highlightPattern) {
   return replaceSpans(text, INLINE_SPAN, highlightPattern, (match) => {
-    const { code, bold, italic, deleted, label, target } = match.groups ?? {};
+    const { code, bold, italic, deleted, delimiter = "", label, target } = match.groups ?? {};
     if (code) return [["code", {}, code]];
     if (bold) return [["b", {}, ...parseInline(bold, highlightPattern)]];
-    if (italic) return [["em", {}, ...parseInline(italic, highlightPattern)]];
+    if (italic) {
+      // Emphasis cannot be told from a glob such as `*cache*`.
+      const content = parseInline(italic.slice(1, -1), highlightPattern);
+      return [["em", {}, marker(delimiter), ...content, marker(delimiter)]];
+    }
     if (deleted) return [["s", {}, ...parseInline(deleted, highlightPattern)]];
     if (target) return [parseUrl(target) ? link(target, {}, label) : match[0]];
     return autolink(match[0]);
@@ -174,7 +201,7 @@ function parseInline(text, highlightPattern) {
  * @returns {Tree[]}
  */
 export function parseMarkdown(text, highlightPattern) {
-  const lines = escapeControls(text).split("\n");
+  const lines = escapeControls(stripAnsi(text)).split("\n");
   /** @type {Tree[]} */
   const unformatted = [["p", {}, lines.join("\n")]];
   if (lines.length > 4 * MAX_ELEMENTS) return unformatted;
@@ -184,23 +211,28 @@ export function parseMarkdown(text, highlightPattern) {
   /** @type {(Tree | null)[]} A blank line adds `null`, which ends the previous block. */
   const blocks = [];
   for (let line = lines.shift(); line !== undefined; line = lines.shift()) {
-    const listItem = LIST_ITEM.exec(line)?.groups;
+    const listItem = LIST_MARKER.exec(line);
     const previous = blocks.at(-1);
-    if (line.startsWith("```")) {
-      const fence = lines.findIndex((next) => next.startsWith("```"));
+    if (OPENING_FENCE.test(line) && lines.length) {
+      const fence = lines.findIndex((next) => next.trimEnd() === "```");
       blocks.push(["pre", {}, lines.splice(0, fence < 0 ? lines.length : fence).join("\n")]);
       lines.shift();
     } else if (listItem) {
-      const { number, content = "" } = listItem;
-      const tag = number ? "ol" : "ul";
+      const tag = listItem.groups?.number ? "ol" : "ul";
       /** @type {Tree} */
-      const item = ["li", {}, ...inline(content)];
+      const item = ["li", {}, marker(listItem[0]), ...inline(line.slice(listItem[0].length))];
       if (previous?.[0] === tag) previous.push(item);
-      else blocks.push([tag, number ? { start: number } : {}, item]);
-    } else if (/^#{1,6}\s/.test(line)) {
-      blocks.push(["p", { class: "title" }, ...inline(line.replace(/^#+\s+/, ""))]);
-    } else if (line.startsWith(">")) {
-      const quote = inline(line.replace(/^>\s?/, ""));
+      else blocks.push([tag, {}, item]);
+    } else if (/^#{1,6} /.test(line)) {
+      const end = line.indexOf(" ");
+      blocks.push([
+        "p",
+        { class: "title" },
+        marker(line.slice(0, end)),
+        ...inline(line.slice(end)),
+      ]);
+    } else if (/^>( |$)/.test(line)) {
+      const quote = [marker(">"), ...inline(line.slice(1))];
       if (previous?.[0] === "blockquote") previous.push("\n", ...quote);
       else blocks.push(["blockquote", {}, ...quote]);
     } else if (!line.trim()) {
@@ -220,10 +252,12 @@ export function parseMarkdown(text, highlightPattern) {
  * @returns {boolean}
  */
 const isFormatted = (node) =>
-  Array.isArray(node) && (!["p", "a"].includes(node[0]) || childrenOf(node).some(isFormatted));
+  Array.isArray(node) &&
+  (!["p", "a", "em", "span"].includes(node[0]) || childrenOf(node).some(isFormatted));
 
 /**
- * Whether `text` renders differently as Markdown than as plain text.
+ * Whether `text` should be sent as Markdown. Emphasis alone does not count, because other clients
+ * would remove its markers.
  * @param {string} text
  */
 export const containsMarkdown = (text) =>

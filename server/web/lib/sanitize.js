@@ -13,11 +13,14 @@ import { singleLine, truncate } from "./text.js";
  * @property {string} tags Comma-separated.
  * @property {URL | null} click The link target of the title.
  * @property {Attachment | null} attachment
+ * @property {string | null} image The payload as a `data:` URL, if it is a raster image.
  * @property {Action[]} actions
  * @property {boolean} isMarkdown
  * @property {string} sequence The ntfy sequence ID. A later message with this ID replaces this one.
  * @property {boolean} isRemoval Whether the message deletes the earlier message with the same
  *   sequence ID. A removal is not displayed.
+ * @property {boolean} isEdited
+ * @property {string} deletedBy Who deleted the message, if only its tombstone remains.
  * @property {AlertHeader | null} alert
  * @property {boolean} isHeartbeat Whether the message is a ping to a heartbeat monitor.
  */
@@ -63,6 +66,19 @@ const MAX_ACTIONS = 3;
  * request.
  */
 const MAX_ACTION_LENGTH = 8192;
+
+/** The limit on the Base64 text of an image that is displayed. */
+const MAX_IMAGE_LENGTH = 8 << 20;
+/**
+ * The image formats, recognized by their first bytes and never by a header. SVG is excluded,
+ * because it is a document that can contain scripts.
+ */
+const IMAGE_SIGNATURES = Object.entries({
+  png: /^\x89PNG\r\n/,
+  jpeg: /^\xff\xd8\xff/,
+  gif: /^GIF8[79]a/,
+  webp: /^RIFF.{4}WEBP/s,
+});
 
 export const Priority = Object.freeze({ MIN: 1, LOW: 2, DEFAULT: 3, HIGH: 4, MAX: 5 });
 
@@ -212,10 +228,25 @@ export function sanitizePayload(data = "") {
   return truncate(text, MAX_PAYLOAD_LENGTH, "… (truncated)");
 }
 
-/** @param {string} base64 */
-function describeBinary(base64) {
+/**
+ * Returns the format of the image that `base64` encodes, if any.
+ * @param {string} base64
+ */
+function imageFormat(base64) {
+  const isWellFormed = /^[\da-z+/]{16}/i.test(base64) && !/[^\da-z+/=]/i.test(base64);
+  if (!isWellFormed || base64.length > MAX_IMAGE_LENGTH) return undefined;
+  const start = atob(base64.slice(0, 16));
+  return IMAGE_SIGNATURES.find(([, signature]) => signature.test(start))?.[0];
+}
+
+/**
+ * @param {string} base64
+ * @param {string} [format] The image format, if any.
+ */
+function describeBinary(base64, format) {
+  const kind = format ? `${format.toUpperCase()} image` : "binary";
   const padding = base64.endsWith("==") ? 2 : Number(base64.endsWith("="));
-  return `(binary, ${formatBytes(Math.floor(((base64.length - padding) * 3) / 4))})`;
+  return `(${kind}, ${formatBytes(Math.floor(((base64.length - padding) * 3) / 4))})`;
 }
 
 /**
@@ -227,10 +258,11 @@ export function sanitize({ data, headers }) {
   /** @param {string} name */
   const header = (name) => stringOrEmpty(headers?.[name]);
   const base64 = header("encoding") === "base64" ? stringOrEmpty(data) : "";
+  const format = imageFormat(base64);
   const actions = parseJson(header("actions"));
   const alert = parseAlert(header);
   return {
-    data: base64 ? describeBinary(base64) : sanitizePayload(data),
+    data: base64 ? describeBinary(base64, format) : sanitizePayload(data),
     headers: {
       title: singleLine(header("title"), MAX_TITLE_LENGTH),
       priority: PRIORITY_BY_NAME.get(header("priority").toLowerCase()) ?? Priority.DEFAULT,
@@ -240,12 +272,15 @@ export function sanitize({ data, headers }) {
         .join(","),
       click: parseUrl(header("click")),
       attachment: parseAttachment(parseJson(header("attachment"))),
+      image: format ? `data:image/${format};base64,${base64}` : null,
       actions: Array.isArray(actions)
         ? actions.slice(0, MAX_ACTIONS).flatMap((action) => parseAction(action) ?? [])
         : [],
       isMarkdown: header("content-type").startsWith("text/markdown"),
       sequence: header("sequence").length <= MAX_SEQUENCE_LENGTH ? header("sequence") : "",
-      isRemoval: Boolean(header("event")) && !alert,
+      isRemoval: Boolean(header("event")) && !alert && !header("deleted-by"),
+      isEdited: Boolean(header("edited")),
+      deletedBy: singleLine(header("deleted-by"), MAX_LABEL_LENGTH),
       alert,
       isHeartbeat: Boolean(header("heartbeat")),
     },

@@ -1,5 +1,7 @@
 // Escaping, truncation and fuzzy matching of untrusted text.
 
+import { stripAnsi } from "./ansi.js";
+
 const CONTROLS =
   // biome-ignore lint/suspicious/noControlCharactersInRegex: matching them is the purpose
   /[\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
@@ -24,12 +26,13 @@ export const truncate = (text, maxLength, suffix = "…") =>
   text.length > maxLength ? text.slice(0, maxLength - suffix.length) + suffix : text;
 
 /**
- * Formats a string or JSON value as one escaped line of at most `maxLength` characters.
+ * Formats a string or JSON value as one escaped line of at most `maxLength` characters, without
+ * terminal escape sequences.
  * @param {unknown} value
  */
 export function singleLine(value, maxLength = Infinity) {
-  const text = truncate(typeof value === "string" ? value : JSON.stringify(value), maxLength);
-  return truncate(escapeControls(text).replace(/\s+/g, " "), maxLength);
+  const text = typeof value === "string" ? stripAnsi(value) : JSON.stringify(value);
+  return truncate(escapeControls(truncate(text, maxLength)).replace(/\s+/g, " "), maxLength);
 }
 
 /**
@@ -62,17 +65,28 @@ const decodeName = (name) =>
 export const hasOnlyNameCharacters = (text) =>
   /^[\w+=@:/~!&'()%$*>. \u{80}-\u{10ffff}-]+$/u.test(text);
 
+/**
+ * Returns `text` in lower case and without accents, so that "zoe" finds "Zoë".
+ * @param {string} text
+ */
+export const searchForm = (text) =>
+  text
+    .toLowerCase()
+    .normalize("NFKD")
+    .replace(/[\u0300-\u036f]/g, "");
+
 /** The results of {@link matchRank}. Among matches, a lower rank is better. */
 export const Rank = Object.freeze({ NONE: -1, WORD_START: 0, SUBSTRING: 1, SUBSEQUENCE: 2 });
 
 /**
- * Returns the best {@link Rank} of `query` in a name or its decoded form, ignoring case.
+ * Returns the best {@link Rank} of `query` in a name or its decoded form, ignoring case and
+ * accents.
  * @param {string} name
  * @param {string} query
  */
 export function matchRank(name, query) {
-  const ranks = [name, decodeName(name)]
-    .map((form) => rankIn(form.toLowerCase(), query.toLowerCase()))
+  const ranks = (name.includes("%") ? [name, decodeName(name)] : [name])
+    .map((form) => rankIn(searchForm(form), searchForm(query)))
     .filter((rank) => rank !== Rank.NONE);
   return ranks.length ? Math.min(...ranks) : Rank.NONE;
 }
@@ -83,7 +97,9 @@ export function matchRank(name, query) {
  */
 function rankIn(text, query) {
   const start = text.indexOf(query);
-  if (start >= 0) return /\w/.test(text.charAt(start - 1)) ? Rank.SUBSTRING : Rank.WORD_START;
+  if (start >= 0) {
+    return /[\p{L}\p{N}_]/u.test(text.charAt(start - 1)) ? Rank.SUBSTRING : Rank.WORD_START;
+  }
 
   let index = -1;
   for (const char of query) {

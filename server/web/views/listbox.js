@@ -31,6 +31,10 @@ export class Listbox {
     return this.options.length > 0;
   }
 
+  get isFirstActive() {
+    return this.#activeIndex === 0;
+  }
+
   /**
    * Replaces the options and activates the first one.
    * @param {readonly Option[]} options

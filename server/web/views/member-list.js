@@ -1,13 +1,23 @@
-// The panel that lists the users and bots in the current conversation.
+// The panel that lists the people and bots in the current conversation, including offline members.
 
-/** @import { ReadonlyState, ViewContext } from "../core/app.js" */
-/** @import { SearchBar } from "./search.js" */
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { ChannelDialog } from "./channels/dialog.js" */
 
 import { isBot, kindOf, nameOf, urlOf } from "../core/names.js";
+import { displayName, findPerson, foldName, fullName } from "../core/people.js";
 import { $, el, morph } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
+import { presenceIcon } from "./labels.js";
 
-/** @typedef {ReadonlyState["members"][number]} Member */
+/**
+ * @typedef {object} Member
+ * @property {string} name
+ * @property {string} address The name, with its server if that is needed to reach the client.
+ * @property {boolean} isOnline
+ * @property {boolean} isBot
+ * @property {string | null} [awayMessage]
+ * @property {string} [detail]
+ */
 
 const MAX_ROWS = 500;
 /** The viewport width at which the panel fits beside the messages. Must match hubbub.css. */
@@ -17,20 +27,22 @@ export class MemberList {
   #state;
   #actions;
   #pane = $("#conversation");
-  /** @type {readonly Member[] | undefined} */
-  #renderedMembers;
+  /** @type {unknown[]} The inputs of the last render. */
+  #inputs = [];
 
   /**
    * @param {ViewContext} context
-   * @param {SearchBar} search
+   * @param {ChannelDialog} channelDialog
    */
-  constructor({ state, actions, on }, search) {
+  constructor({ state, actions, on }, channelDialog) {
     this.#state = state;
     this.#actions = actions;
     $("#toggle-members").onclick = () => this.toggle();
-    $("#members-search").onclick = () => search.open();
-    $("#members-mute").onclick = () => actions.navigation.toggleMute();
-    $("#leave").onclick = () => actions.navigation.leave(state.current.key);
+    $("#edit-members").onclick = () => channelDialog.openMembers();
+    $("#leave").onclick = () => {
+      if (this.#isPrivateMember) channelDialog.openLeave();
+      else actions.navigation.leave(state.current.key);
+    };
     on("conversationSwitched", () => this.#pane.classList.remove("members-overlay"));
   }
 
@@ -46,62 +58,95 @@ export class MemberList {
   }
 
   render() {
-    const { current, members, preferences } = this.#state;
-    const { key, isMuted } = current;
+    const { channels, current, members, people, preferences } = this.#state;
+    const { key } = current;
     this.#pane.classList.toggle("with-members", preferences.showMembers);
     $("#toggle-members").setAttribute("aria-pressed", String($(".members").checkVisibility()));
     $("#member-actions").hidden = !key;
-    $("#members-mute").textContent = isMuted ? "Unmute" : "Mute";
     $("#leave").textContent =
       kindOf(key) === "direct" ? "Close conversation" : `Leave ${nameOf(key)}`;
 
-    if (members === this.#renderedMembers) return;
-    this.#renderedMembers = members;
-    const unique = this.#deduplicate(members).sort((a, b) => a.name.localeCompare(b.name));
+    $("#edit-members").hidden = !channels.membership?.private;
+
+    const inputs = [key, members, channels.membership, people];
+    if (inputs.every((input, index) => input === this.#inputs[index])) return;
+    this.#inputs = inputs;
+    const all = this.#collectMembers();
+    const persons = all.filter((member) => !member.isBot);
+    const bots = all.filter((member) => member.isBot);
     morph($("#member-groups"), [
-      ...this.#renderGroup(
-        unique.filter((member) => !isBot(member)),
-        "user",
-      ),
-      ...this.#renderGroup(unique.filter(isBot), "bot"),
+      ...this.#renderGroup(persons, pluralize(persons.length, "person", "people")),
+      ...this.#renderGroup(bots, pluralize(bots.length, "bot")),
     ]);
   }
 
-  /**
-   * Returns one connection for each name on each server, preferring connections that are not bots.
-   * @param {readonly Member[]} members
-   */
-  #deduplicate(members) {
-    /** @type {Map<string, Member>} */
-    const byAddress = new Map();
-    for (const member of members) {
-      const existing = byAddress.get(this.#addressOf(member));
-      if (!existing || isBot(existing)) byAddress.set(this.#addressOf(member), member);
-    }
-    return [...byAddress.values()];
+  /** An admin can read a private channel without being a member. */
+  get #isPrivateMember() {
+    const { channels, user } = this.#state;
+    const members = channels.membership?.private ? channels.membership.members : [];
+    return members.some((name) => foldName(name) === foldName(user.account ?? ""));
   }
 
-  /** @param {Member} member */
-  #addressOf({ name, server }) {
-    return server === this.#state.user.server ? name : `${name}@${server}`;
+  /** Merges the accounts that belong to the conversation with the clients that are connected. */
+  #collectMembers() {
+    const state = this.#state;
+    const { key } = state.current;
+    const { membership } = state.channels;
+    /** @type {Map<string, Member>} By folded address. */
+    const byAddress = new Map();
+
+    for (const name of kindOf(key) === "direct" ? [nameOf(key)] : (membership?.members ?? [])) {
+      const person = findPerson(state, name);
+      if (!person && !membership) continue;
+      byAddress.set(foldName(name), {
+        name,
+        address: name,
+        isOnline: person?.online ?? false,
+        isBot: person?.bot ?? false,
+        detail: membership?.private && name === membership.owner ? "owner" : undefined,
+      });
+    }
+
+    for (const client of state.members) {
+      const { name, server, welcome } = client;
+      const person = findPerson(state, name);
+      // An account is the same on every server, but other names are unique only per server.
+      const isRemote = !person && server !== state.user.server;
+      const address = isRemote ? `${name}@${server}` : name;
+      const known = byAddress.get(foldName(address));
+      byAddress.set(foldName(address), {
+        name,
+        address,
+        isOnline: true,
+        isBot: isBot(client) && (known?.isBot ?? (!person || Boolean(person.bot))),
+        awayMessage: known?.awayMessage || welcome,
+        detail: isRemote ? `on ${server}` : known?.detail,
+      });
+    }
+    return [...byAddress.values()].sort((a, b) => a.name.localeCompare(b.name));
   }
 
   /**
    * @param {Member[]} members
-   * @param {string} noun
+   * @param {string} heading
    */
-  #renderGroup(members, noun) {
+  #renderGroup(members, heading) {
     if (!members.length) return [];
     const rows = members.slice(0, MAX_ROWS).map((member) => {
-      const { name, server, welcome: awayMessage } = member;
-      const detail = awayMessage || (server !== this.#state.user.server && `on ${server}`);
+      const { name, address, awayMessage } = member;
+      const detail = awayMessage || member.detail;
       return el(
         "li",
-        { class: awayMessage ? "away" : isBot(member) && "bot" },
-        el("a", { href: urlOf(`@${this.#addressOf(member)}`) }, name),
+        { class: awayMessage ? "away" : member.isBot && "bot" },
+        el(
+          "a",
+          { class: "label", href: urlOf(`@${address}`), title: fullName(this.#state, name) },
+          presenceIcon(member.isOnline, member.isBot),
+          el("bdi", {}, displayName(this.#state, name)),
+        ),
         detail && el("small", {}, detail),
       );
     });
-    return [el("h2", {}, pluralize(members.length, noun)), el("ul", {}, ...rows)];
+    return [el("h2", {}, heading), el("ul", {}, ...rows)];
   }
 }

@@ -1,7 +1,9 @@
-// The choice of which messages in the current channel reach the user's devices.
+// The notification level of the current conversation, and the choice of which of its messages are
+// pushed to the user's devices.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Level } from "../core/notifications.js" */
+/** @import { NotifyLevel } from "../core/protocol.js" */
 
 import { kindOf, nameOf } from "../core/names.js";
 import { levelOf, personalRoutes } from "../core/notifications.js";
@@ -11,6 +13,7 @@ import { errorMessage } from "../lib/format.js";
 export class NotificationLevel {
   #state;
   #delivery;
+  #level = query("#conversation-level select", HTMLSelectElement);
   #select = query("#notification-level select", HTMLSelectElement);
   #error = $("#notification-level .error");
   #pendingChanges = 0;
@@ -20,12 +23,17 @@ export class NotificationLevel {
   constructor({ state, actions, on }) {
     this.#state = state;
     this.#delivery = actions.delivery;
+    this.#level.onchange = () =>
+      actions.sync.setNotify(/** @type {NotifyLevel} */ (this.#level.value));
     this.#select.onchange = () => this.#change();
     on("conversationSwitched", () => this.#error.replaceChildren());
   }
 
   render() {
     const { current, user, delivery } = this.#state;
+    $("#conversation-level").hidden = !current.key;
+    if (this.#level.value !== current.notify) this.#level.value = current.notify;
+
     const { account = "" } = user;
     const { items, isLoaded } = delivery.routes;
     const isAvailable = account && isLoaded && current.key && kindOf(current.key) !== "direct";

@@ -4,7 +4,8 @@
 /** @import { Message } from "../core/conversations.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 
-import { kindOf, nameOf } from "../core/names.js";
+import { toHubId } from "../core/ids.js";
+import { isDirectChannel, keyFromUrl, kindOf, nameOf } from "../core/names.js";
 import { levelOf, personalRoutes, pushTag } from "../core/notifications.js";
 import { $ } from "../lib/dom.js";
 import { parseTags } from "../lib/emoji.js";
@@ -15,6 +16,10 @@ const MAX_BODY_LENGTH = 300;
 const ANNOUNCE_DELAY_MS = 1000;
 /** Larger batches are announced as a count. */
 const MAX_ANNOUNCED_MESSAGES = 3;
+/** Beyond this number of notifications from the page, the oldest is closed. */
+const MAX_SHOWN = 50;
+/** Markers that advance within this time cause one search for pushed notifications. */
+const CLOSE_DELAY_MS = 250;
 
 /**
  * Announces text to screen readers.
@@ -31,15 +36,67 @@ export function announce(text) {
  */
 function isPushed({ device, delivery, user }, { channel, headers }) {
   if (!device.routeId) return false;
-  if (!channel) return true;
+  if (!channel || isDirectChannel(channel)) return true;
   const routes = personalRoutes(delivery.routes.items, channel, user.account ?? "");
   const level = levelOf(routes.filter(({ priority, hours }) => !priority && !hours));
   return level === "all" || (level === "alerts" && headers.alert !== null);
 }
 
+/** Returns the notifications that the service worker is showing. */
+async function pushedNotifications() {
+  const registration = await navigator.serviceWorker?.getRegistration("/").catch(() => null);
+  return (await registration?.getNotifications?.().catch(() => null)) ?? [];
+}
+
+/**
+ * Whether a pushed notification is about a message that has been read. An alert's notification
+ * leads to the alert and not to a conversation, so it stays.
+ * @param {ReadonlyState} state
+ * @param {Notification} notification
+ */
+function isRead({ conversations }, { tag, data }) {
+  if (!data?.url) return false;
+  const key = keyFromUrl(new URL(data.url));
+  const conversation = conversations.get(key) ?? conversations.get(key.toLowerCase());
+  if (!conversation?.isJoined) return false;
+  return toHubId(tag) === tag ? tag <= conversation.lastReadId : !conversation.unreadCount;
+}
+
 /** @param {ViewContext} context */
 export function installNotifications({ state, actions, on }) {
   on("announce", announce);
+
+  /** @type {Map<Notification, { key: string, id: string }>} The page's own notifications. */
+  const shown = new Map();
+  /** @param {(source: { key: string, id: string }) => boolean} predicate */
+  const closeShown = (predicate) => {
+    for (const [notification, source] of shown) {
+      if (!predicate(source)) continue;
+      notification.close();
+      shown.delete(notification);
+    }
+  };
+
+  let isCloseScheduled = false;
+  on("read", (conversation) => {
+    closeShown(({ key, id }) => key === conversation.key && id <= conversation.lastReadId);
+    if (isCloseScheduled) return;
+    isCloseScheduled = true;
+    setTimeout(async () => {
+      isCloseScheduled = false;
+      for (const pushed of await pushedNotifications()) {
+        if (isRead(state, pushed)) pushed.close();
+      }
+    }, CLOSE_DELAY_MS);
+  });
+  on("amended", async (message) => {
+    closeShown(({ id }) => id === message.id);
+    texts = [];
+    announce("");
+    for (const pushed of await pushedNotifications()) {
+      if (pushed.tag === message.id || pushed.tag === pushTag(message)) pushed.close();
+    }
+  });
 
   let batchSize = 0;
   /** @type {string[]} */
@@ -69,6 +126,9 @@ export function installNotifications({ state, actions, on }) {
     // one notification at a time.
     const tag = state.device.routeId || headers.alert ? pushTag(message) : key;
     const notification = new Notification(title, { body, tag, icon: "/static/icons/192.png" });
+    shown.set(notification, { key, id: message.id });
+    const [oldest] = shown.values();
+    if (shown.size > MAX_SHOWN) closeShown((source) => source === oldest);
     notification.onclick = () => {
       window.focus();
       actions.navigation.open(key);

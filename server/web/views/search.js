@@ -1,17 +1,39 @@
-// The search bar of a conversation. The message list displays the results.
+// The search form. The message list displays the results.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
 
+import { sortConversations } from "../core/conversations.js";
 import { showsConversation } from "../core/names.js";
-import { $, $$, query } from "../lib/dom.js";
+import { $, $$, el, onEscape, onSubmit, query } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
+
+/** The pause in typing after which the hub is asked. */
+const TYPING_DELAY_MS = 200;
+
+/**
+ * Returns the local midnight that starts a day, as an ISO 8601 timestamp.
+ * @param {string} date The value of a date input.
+ * @param {number} offset In days.
+ */
+function startOfDay(date, offset) {
+  const time = new Date(`${date}T00:00`);
+  time.setDate(time.getDate() + offset);
+  // The year has fewer than four digits while the user types it.
+  return time.getTime() > 0 ? time.toISOString() : undefined;
+}
 
 export class SearchBar {
   #state;
   #actions;
-  #bar = $("search");
-  #input = query("search input", HTMLInputElement);
+  #bar = $("#search-bar");
+  #form = query("#search-bar form", HTMLFormElement);
+  #input = query("#search-text", HTMLInputElement);
+  #scope = query("#search-scope", HTMLSelectElement);
+  #sender = query("#search-sender", HTMLInputElement);
+  #since = query("#search-since", HTMLInputElement);
+  #until = query("#search-until", HTMLInputElement);
+  #timer = 0;
 
   /**
    * @param {ViewContext} context
@@ -21,19 +43,25 @@ export class SearchBar {
     this.#state = state;
     this.#actions = actions;
     $("#toggle-search").onclick = () => (this.isOpen ? this.close() : this.open());
+    $("#toggle-filters").onclick = () => this.#showFilters($("#search-filters").hidden !== false);
     on("showSearch", (text) => this.open(text));
-    on("conversationSwitched", () => this.close());
+    on("conversationSwitched", () => this.hide());
 
-    this.#input.oninput = () => this.#search();
+    this.#form.oninput = () => {
+      clearTimeout(this.#timer);
+      this.#timer = setTimeout(() => this.#search(), TYPING_DELAY_MS);
+    };
+    onSubmit(this.#form, () => this.#search());
+    onEscape(this.#form, (event) => {
+      event.preventDefault();
+      this.close();
+      composer.focus();
+    });
     this.#input.onkeydown = (event) => {
-      if (event.key === "Escape") {
-        event.preventDefault();
-        this.close();
-        composer.focus();
-      } else if (event.key === "Enter" || event.key === "ArrowUp") {
-        event.preventDefault();
-        $$(".log .message").at(-1)?.focus();
-      }
+      if (event.isComposing || !["Enter", "ArrowUp", "ArrowDown"].includes(event.key)) return;
+      event.preventDefault();
+      if (state.search?.query.text !== this.#input.value.trim()) this.#search();
+      else $$(".log .message").at(-1)?.focus();
     };
   }
 
@@ -41,40 +69,100 @@ export class SearchBar {
     return !this.#bar.hidden;
   }
 
-  /** Opens the bar and loads the whole history, updating the results as it arrives. */
-  async open(text = this.#input.value) {
+  /** Opens the form with the previous search, or with new words. */
+  open(text = this.#input.value) {
     if (!showsConversation(this.#state.page)) return;
     $("#conversation").classList.remove("members-overlay");
     this.#setOpen(true);
+    this.#fillChoices();
+    // On a phone, the filters take room from the results, so they start collapsed if unused.
+    const isFiltered = [this.#scope, this.#sender, this.#since, this.#until].some((f) => f.value);
+    this.#showFilters(isFiltered || !$("#toggle-filters").checkVisibility());
     this.#input.value = text;
     this.#input.select();
     this.#input.focus();
-
     this.#search();
-    let hasMore = true;
-    while (hasMore && this.isOpen) {
-      hasMore = await this.#actions.subscriptions.loadOlder();
-      if (this.isOpen) this.#search();
-    }
   }
 
+  /** Ends the search and returns to the conversation. */
   close() {
-    if (!this.isOpen) return;
+    this.hide();
+    this.#endSearch();
+  }
+
+  /** Hides the form, because something else is replacing the results. */
+  hide() {
+    clearTimeout(this.#timer);
     this.#setOpen(false);
-    this.#actions.navigation.search("");
+  }
+
+  render() {
+    const output = $("#search-bar output");
+    const summary = this.#summary();
+    if (output.textContent !== summary) output.textContent = summary;
+    output.classList.toggle("error", Boolean(this.#state.search?.error));
+  }
+
+  #summary() {
+    const { search } = this.#state;
+    if (!search) return "";
+    const { items, older, isLoading, isPartial, isTruncated, error } = search;
+    if (error) return error;
+    if (isLoading && !items.length) return "Searching";
+
+    const count = items.length ? pluralize(items.length, "result") : "No results";
+    if (isPartial) return `${count} on this device. The hub cannot search now.`;
+    if (!older) return count;
+    return isTruncated ? `${count}. Add a filter to see more.` : `${count} so far`;
   }
 
   /** @param {boolean} isOpen */
   #setOpen(isOpen) {
     this.#bar.hidden = !isOpen;
-    $("#topic").hidden = isOpen;
+    $("#conversation").classList.toggle("searching", isOpen);
     $("#toggle-search").setAttribute("aria-pressed", String(isOpen));
   }
 
+  /** @param {boolean} isShown */
+  #showFilters(isShown) {
+    $("#search-filters").hidden = !isShown;
+    $("#toggle-filters").setAttribute("aria-expanded", String(isShown));
+  }
+
+  /** Lists the conversations, starting with the current one, and the known senders. */
+  #fillChoices() {
+    const { conversations, current, people, knownNames } = this.#state;
+    const selected = this.#scope.value;
+    const keys = new Set([current, ...sortConversations(conversations)].map(({ key }) => key));
+    keys.delete("");
+    this.#scope.replaceChildren(
+      el("option", { value: "" }, "Everywhere"),
+      ...[...keys].map((key) => el("option", { value: key, selected: key === selected }, key)),
+    );
+
+    const names = new Set([...[...people.values()].map(({ name }) => name), ...knownNames.users]);
+    $("#search-senders").replaceChildren(...[...names].map((value) => el("option", { value })));
+  }
+
   #search() {
-    this.#actions.navigation.search(this.#input.value.trim());
-    const results = this.#state.search?.items;
-    const summary = results?.length ? pluralize(results.length, "result") : "No results";
-    $("search output").textContent = results ? summary : "";
+    clearTimeout(this.#timer);
+    const text = this.#input.value.trim();
+    if (!text) {
+      this.#endSearch();
+      return;
+    }
+    this.#actions.search.find({
+      text,
+      key: this.#scope.value || undefined,
+      from: this.#sender.value.trim().replace(/^@/, "") || undefined,
+      since: startOfDay(this.#since.value, 0),
+      before: startOfDay(this.#until.value, 1),
+    });
+  }
+
+  #endSearch() {
+    if (!this.#state.search) return;
+    this.#actions.search.find(null);
+    this.#actions.history.open();
   }
 }

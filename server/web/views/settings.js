@@ -5,6 +5,7 @@
 /** @import { Composer } from "./composer/composer.js" */
 
 import { isAnonymous } from "../core/names.js";
+import { findPerson } from "../core/people.js";
 import { closeOnBackdropClick, el, linkButton, onSubmit, query, setChildren } from "../lib/dom.js";
 import { errorMessage } from "../lib/format.js";
 import { DeviceControl } from "./device-control.js";
@@ -19,6 +20,7 @@ const THEMES = [
 export class SettingsDialog {
   #state;
   #session;
+  #people;
   #composer;
   #device;
   #dialog = query("#settings", HTMLDialogElement);
@@ -31,6 +33,7 @@ export class SettingsDialog {
     const { state, actions, on } = context;
     this.#state = state;
     this.#session = actions.session;
+    this.#people = actions.people;
     this.#composer = composer;
     this.#device = new DeviceControl(context, () => this.#dialog.close());
     closeOnBackdropClick(this.#dialog);
@@ -66,23 +69,25 @@ export class SettingsDialog {
   }
 
   #renderGeneralForm() {
-    const { name } = this.#state.user;
+    const { name, account } = this.#state.user;
+    // Without a database, even an account has no display name.
+    const person = account ? findPerson(this.#state, account) : undefined;
     const error = el("p", { class: "error", role: "alert" });
     const nameInput = el("input", {
       class: "field",
       id: "own-name",
-      value: isAnonymous(name) ? "" : name,
+      value: person ? person.display_name : !isAnonymous(name) && name,
       placeholder: name,
-      maxlength: 32,
+      maxlength: person ? 64 : 32,
       autofocus: true,
-      autocapitalize: "none",
-      autocomplete: "nickname",
+      autocapitalize: person ? "words" : "none",
+      autocomplete: person ? "name" : "nickname",
       spellcheck: "false",
     });
     const form = el(
       "form",
       { class: "form-grid" },
-      el("label", { for: "own-name" }, "Name"),
+      el("label", { for: "own-name" }, person ? "Display name" : "Name"),
       el("div", { class: "row" }, nameInput, el("button", { class: "button" }, "Save")),
       error,
       el("label", { for: "theme" }, "Theme"),
@@ -103,7 +108,8 @@ export class SettingsDialog {
 
     onSubmit(form, async () => {
       try {
-        await this.#session.rename(nameInput.value.trim());
+        if (person) await this.#people.setDisplayName(nameInput.value.trim());
+        else await this.#session.rename(nameInput.value.trim());
         this.#dialog.close();
         this.#composer.focus();
       } catch (cause) {

@@ -3,12 +3,16 @@
 /** @import { ViewContext } from "../core/app.js" */
 
 import { kindOf, nameOf, PAGE_TITLES, showsConversation } from "../core/names.js";
-import { $, query } from "../lib/dom.js";
+import { $, el, morph, query, toNodes } from "../lib/dom.js";
 import { formatNumber, formatTime } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
+import { ChannelBrowser } from "./channels/browser.js";
+import { ChannelDialog } from "./channels/dialog.js";
+import { RetainedValue } from "./channels/retained-value.js";
 import { Composer } from "./composer/composer.js";
 import { DashboardPage } from "./dashboard/page.js";
 import { DeliveryPane } from "./delivery/pane.js";
+import { conversationIcon, conversationName } from "./labels.js";
 import { LoginForm } from "./login-form.js";
 import { MemberList } from "./member-list.js";
 import { MessageList } from "./messages/message-list.js";
@@ -18,6 +22,7 @@ import { SearchBar } from "./search.js";
 import { SettingsDialog } from "./settings.js";
 import { installShortcuts } from "./shortcuts.js";
 import { Sidebar } from "./sidebar.js";
+import { SignupForm } from "./signup-form.js";
 import { Switcher } from "./switcher.js";
 
 /**
@@ -32,6 +37,7 @@ export class Shell {
   #state;
   #sidebar;
   #deliveryPane;
+  #retainedValue;
   #notificationLevel;
   #isRenderScheduled = false;
   #wasOffline = false;
@@ -43,14 +49,18 @@ export class Shell {
 
     this.composer = new Composer(context);
     this.search = new SearchBar(context, this.composer);
-    this.messageList = new MessageList(context, this.composer, (id) => {
-      this.search.close();
-      this.messageList.reveal(id);
+    this.messageList = new MessageList(context, this.composer, (key, id) => {
+      this.search.hide();
+      actions.navigation.openMessage(key, id);
     });
     this.settings = new SettingsDialog(context, this.composer);
-    this.switcher = new Switcher(context, this.settings);
+    this.channelDialog = new ChannelDialog(context);
+    this.channelBrowser = new ChannelBrowser(context, () => this.channelDialog.openNew());
+    this.#retainedValue = new RetainedValue(context);
+    this.signupForm = new SignupForm(context);
+    this.switcher = new Switcher(context, this);
     this.loginForm = new LoginForm(context, this.composer);
-    this.memberList = new MemberList(context, this.search);
+    this.memberList = new MemberList(context, this.channelDialog);
     this.dashboard = new DashboardPage(context, () => this.#scheduleRender());
     this.#deliveryPane = new DeliveryPane(context);
     this.#notificationLevel = new NotificationLevel(context);
@@ -60,7 +70,7 @@ export class Shell {
 
     on("change", () => this.#scheduleRender());
     on("route", () => this.#showPage());
-    $("#mute").onclick = () => actions.navigation.toggleMute();
+    $("#mute").onclick = () => actions.sync.toggleMute();
     $("#rename").onclick = () => this.settings.open();
     addEventListener("resize", () => this.#scheduleRender());
     document.addEventListener("visibilitychange", () => {
@@ -106,8 +116,13 @@ export class Shell {
     this.memberList.render();
     this.#notificationLevel.render();
     this.composer.render();
+    this.search.render();
     this.settings.render();
     this.#deliveryPane.render();
+    this.channelBrowser.render();
+    this.channelDialog.render();
+    this.#retainedValue.render();
+    this.signupForm.render();
     this.#renderHeader();
     this.#renderTitle();
     this.#renderBanner();
@@ -117,12 +132,16 @@ export class Shell {
   #renderHeader() {
     const { key, topic, isLoaded, items, isMuted = false } = this.#state.current;
     const heading = $("#conversation h1");
-    heading.textContent = nameOf(key);
+    const name = conversationName(this.#state, key);
+    const kind = key && conversationIcon(this.#state, this.#state.current);
+    // The heading's accessible name is the name alone. The sidebar has the same icon, with a label.
+    if (kind) kind.ariaHidden = "true";
+    morph(heading, toNodes([kind, el("bdi", {}, name)]));
     heading.title = nameOf(key);
 
-    const emptyHint = kindOf(key) === "direct" ? "Direct conversation" : "No messages yet";
-    const isEmpty = key && isLoaded && !items.length;
-    $("#topic").textContent = singleLine(topic ?? "") || (isEmpty ? emptyHint : "");
+    let hint = key && isLoaded && !items.length ? "No messages yet" : "";
+    if (kindOf(key) === "direct") hint = `Direct conversation with ${key}`;
+    $("#topic").textContent = singleLine(topic ?? "") || hint;
 
     $("#mute").setAttribute("aria-pressed", String(isMuted));
     $("#mute").title = `${isMuted ? "Unmute" : "Mute"} (Alt M)`;

@@ -5,7 +5,8 @@
 
 import { el } from "../lib/dom.js";
 
-/** @typedef {Pick<Shell, "loginForm" | "memberList" | "search" | "settings" | "switcher">} Views */
+/** @typedef {Pick<Shell, "loginForm" | "memberList" | "search" | "settings" | "signupForm"
+ *   | "switcher">} Views */
 /**
  * @typedef {object} Shortcut
  * @property {"ctrl" | "alt" | "none"} modifier
@@ -25,7 +26,7 @@ const SHORTCUTS = [
     modifier: "ctrl",
     code: /^KeyK$/,
     label: `${CTRL} K`,
-    description: "Go to a conversation, user or page",
+    description: "Go to a conversation, person or page",
     run: ({ switcher }) => switcher.toggle(),
   },
   {
@@ -68,7 +69,7 @@ const SHORTCUTS = [
     code: /^KeyM$/,
     label: `${ALT} M`,
     description: "Mute or unmute",
-    run: (_, { navigation }) => navigation.toggleMute(),
+    run: (_, { sync }) => sync.toggleMute(),
   },
   {
     modifier: "alt",
@@ -98,9 +99,11 @@ const HELP_ONLY_KEYS = [
   { label: "Enter", description: "Send" },
   { label: "Shift Enter", description: "Insert a line break" },
   { label: "Tab", description: "Complete a command or name" },
-  { label: "↑", description: "Recall earlier input in an empty message box" },
+  { label: "↑", description: "In an empty box: edit your last message, or recall a command" },
+  { label: `${CTRL} ↑`, description: "Recall earlier input" },
   { label: "Esc", description: "Close a popup, or focus the message list" },
   { label: "↑ ↓ Enter", description: "Select a message, then its links and buttons" },
+  { label: "E, Delete", description: "Edit or delete the selected message" },
 ];
 
 /** @param {KeyboardEvent} event */
@@ -115,7 +118,7 @@ function modifierOf({ altKey, ctrlKey, metaKey }) {
  */
 export function installShortcuts(actions, views) {
   addEventListener("keydown", (event) => {
-    if (event.shiftKey || views.loginForm.isOpen) return;
+    if (event.shiftKey || views.loginForm.isOpen || views.signupForm.isOpen) return;
     // A second Ctrl F falls through to the browser.
     if (event.code === "KeyF" && views.search.isOpen) return;
 

@@ -4,19 +4,42 @@
 /** @import { ReadonlyState, ViewContext } from "../core/app.js" */
 /** @import { Shell } from "./shell.js" */
 
-import { sortConversations } from "../core/conversations.js";
+import { createConversation, sortConversations } from "../core/conversations.js";
 import { kindOf, nameOf, PAGE_TITLES, showsConversation, urlOf } from "../core/names.js";
-import { $, classNames, el, icon, morph } from "../lib/dom.js";
+import { colleagues, displayName, foldName, fullName } from "../core/people.js";
+import { latestMessage } from "../core/timeline.js";
+import { $, classNames, el, icon, linkButton, morph } from "../lib/dom.js";
 import { formatNumber, formatRounded } from "../lib/format.js";
 import { singleLine, splitLastToken } from "../lib/text.js";
+import { conversationIcon, conversationName } from "./labels.js";
 import { PRIORITY_ICONS } from "./messages/message.js";
 
 const MAX_PREVIEW_LENGTH = 200;
+/** In a larger team, only the people with whom the user has a conversation are listed. */
+const MAX_LISTED_PEOPLE = 20;
 const PAGE_LINKS = /** @type {const} */ ([
+  { page: "channels", iconName: "tree" },
   { page: "alerts", iconName: "bell" },
   { page: "monitors", iconName: "pulse" },
   { page: "routes", iconName: "route" },
 ]);
+
+/**
+ * Renders a badge. Mentions and direct messages have a filled one.
+ * @param {number} count
+ * @param {"unread" | "mention" | "direct"} kind
+ */
+function renderCount(count, kind) {
+  const isMention = kind === "mention";
+  const label = isMention ? ` mention${count === 1 ? "" : "s"}, ` : " unread";
+  return el(
+    "span",
+    { class: classNames("count", kind !== "unread" && "filled") },
+    isMention && el("span", { "aria-hidden": "true" }, "@"),
+    formatNumber(count),
+    el("span", { class: "visually-hidden" }, label),
+  );
+}
 
 export class Sidebar {
   #state;
@@ -26,7 +49,7 @@ export class Sidebar {
 
   /**
    * @param {ViewContext} context
-   * @param {Pick<Shell, "dashboard" | "settings" | "switcher">} views
+   * @param {Pick<Shell, "channelDialog" | "dashboard" | "settings" | "switcher">} views
    */
   constructor({ state }, views) {
     this.#state = state;
@@ -39,6 +62,10 @@ export class Sidebar {
     const { page, user, connection } = this.#state;
     const navigation =
       page === "dashboard" ? this.#views.dashboard.renderNavigation() : this.#renderConversations();
+    // On a narrow screen, the sidebar is a page of its own.
+    const isPage = page === "sidebar" && !$("#conversation").checkVisibility();
+    $(".sidebar").role = isPage ? "main" : "navigation";
+    $(".sidebar h1").hidden = !isPage;
     morph($(".navigation"), navigation);
     morph($(".page-links"), this.#renderPageLinks());
 
@@ -48,7 +75,7 @@ export class Sidebar {
     const status = $(".session span");
     status.className = isOnline ? "online" : "offline";
     status.textContent = isOnline ? `${user.server}${latency}` : offlineText;
-    $(".session b").textContent = user.name;
+    $(".session b").textContent = fullName(this.#state, user.name);
   }
 
   #renderPageLinks() {
@@ -73,23 +100,33 @@ export class Sidebar {
   }
 
   #renderConversations() {
-    const sorted = sortConversations(this.#state.conversations);
+    const conversations = new Map(this.#state.conversations);
+    const people = colleagues(this.#state);
+    const listsEverybody = people.length <= MAX_LISTED_PEOPLE;
+    const keys = new Set([...conversations.keys()].map(foldName));
+    for (const key of listsEverybody ? people.map(({ name }) => `@${name}`) : []) {
+      if (!keys.has(foldName(key))) conversations.set(key, createConversation(key));
+    }
+
+    const sorted = sortConversations(conversations);
     const channels = sorted.filter(({ key }) => kindOf(key) !== "direct");
     const direct = sorted.filter(({ key }) => kindOf(key) === "direct");
-    const onclick = () => this.#views.switcher.toggle();
-    const joinButton = el(
+    const onclick = () => this.#views.channelDialog.openNew();
+    const newButton = el(
       "button",
-      { class: "icon-button", title: "Join or create a channel", onclick },
+      { class: "icon-button", title: "New channel", onclick },
       icon("plus"),
     );
+    const findButton = linkButton("Find a person", () => this.#views.switcher.toggle("@"));
 
     /** @param {typeof sorted} conversations */
     const list = (conversations) =>
       el("ul", {}, ...conversations.map((entry) => this.#renderEntry(entry)));
     return [
-      el("h2", {}, "Channels", joinButton),
+      el("h2", {}, "Channels", newButton),
       list(channels),
-      ...(direct.length ? [el("h2", {}, "Direct messages"), list(direct)] : []),
+      ...(direct.length || people.length ? [el("h2", {}, "People"), list(direct)] : []),
+      ...(listsEverybody ? [] : [findButton]),
     ];
   }
 
@@ -100,21 +137,24 @@ export class Sidebar {
     const isUnread = !isMuted && unreadCount > 0;
     const isMentioned = !isMuted && mentionCount > 0;
     const priority = isUnread && PRIORITY_ICONS.get(maxUnreadPriority);
-    const [prefix, lastToken] = splitLastToken(nameOf(key));
-    const count = formatNumber(isMentioned ? mentionCount : unreadCount);
+    const isDirect = kindOf(key) === "direct";
+    const name = conversationName(this.#state, key);
+    const [prefix, lastToken] = isDirect ? ["", name] : splitLastToken(name);
 
     const link = el(
       "a",
       {
         href: urlOf(key),
+        title: isDirect && fullName(this.#state, nameOf(key)),
         class: classNames(isMuted && "muted", isUnread && "unread", isMentioned && "mentioned"),
         "aria-current":
           conversation === this.#state.current && showsConversation(this.#state.page) && "page",
       },
+      conversationIcon(this.#state, conversation),
       el("span", {}, prefix && el("i", {}, prefix), lastToken),
       priority && icon(priority.name, priority.label, priority.name),
-      unreadCount > 0 &&
-        el("span", { class: "count" }, count, el("span", { class: "visually-hidden" }, " unread")),
+      isMentioned && !isDirect && renderCount(mentionCount, "mention"),
+      unreadCount > 0 && renderCount(unreadCount, isMentioned && isDirect ? "direct" : "unread"),
       isUnread && this.#renderPreview(conversation),
     );
     return el("li", {}, link);
@@ -124,13 +164,15 @@ export class Sidebar {
    * Renders the newest message on one line. Only narrow screens display it.
    * @param {ReadonlyState["current"]} conversation
    */
-  #renderPreview({ key, items }) {
-    const message = items.findLast((item) => item.type === "message");
+  #renderPreview(conversation) {
+    const { key } = conversation;
+    const message = latestMessage(conversation);
     if (!message) return null;
     const preview =
       this.#previews.get(message) ??
       singleLine(message.headers.title || message.data, MAX_PREVIEW_LENGTH);
     this.#previews.set(message, preview);
-    return el("small", {}, kindOf(key) === "direct" ? preview : `${message.from}: ${preview}`);
+    const sender = kindOf(key) === "direct" ? "" : `${displayName(this.#state, message.from)}: `;
+    return el("small", {}, sender + preview);
   }
 }

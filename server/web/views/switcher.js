@@ -1,135 +1,143 @@
-// The quick switcher: fuzzy search over conversations, channels, users and pages.
+// The quick switcher: fuzzy search over conversations, channels, people and pages.
 
 /** @import { ViewContext } from "../core/app.js" */
-/** @import { SettingsDialog } from "./settings.js" */
+/** @import { Destination, PageDestination } from "../core/destinations.js" */
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Shell } from "./shell.js" */
 
-import { sortConversations } from "../core/conversations.js";
+import { findDestinations } from "../core/destinations.js";
 import { kindOf, nameOf } from "../core/names.js";
-import { $, closeOnBackdropClick, query } from "../lib/dom.js";
-import { hasOnlyNameCharacters, matchRank, Rank } from "../lib/text.js";
+import { findPerson } from "../core/people.js";
+import { $, closeOnBackdropClick, el, icon, query } from "../lib/dom.js";
+import { formatNumber } from "../lib/format.js";
+import { channelIcon, conversationIcon, personLabel } from "./labels.js";
 import { Listbox } from "./listbox.js";
 
-/**
- * A conversation or a page that the switcher can open. Only conversations have a `key`.
- * @typedef {{ key?: string, label: string, hint: string, open: () => void }} Destination
- */
+/** @typedef {{ label: Child, hint: string, open: () => void }} Option */
 
-const MAX_RESULTS = 12;
-const DELIVERY_PAGES = [
+const PAGES = [
+  { label: "All channels", hint: "browse, with retained values", url: "/?channels" },
+  { label: "Dashboard", hint: "servers, clients, accounts", url: "/?hub" },
   { label: "Alerts", hint: "acknowledge, resolve, silence", url: "/?alerts" },
   { label: "Monitors", hint: "heartbeats of jobs", url: "/?monitors" },
   { label: "Routes", hint: "devices, webhooks, e-mail", url: "/?routes" },
+  { label: "Invitations", hint: "add a person", url: "/?hub#invitations", isForAdmins: true },
 ];
+
+/**
+ * @param {SVGElement} symbol
+ * @param {...Child} text
+ */
+const renderLabel = (symbol, ...text) =>
+  el("span", { class: "label" }, symbol, el("bdi", {}, ...text));
 
 export class Switcher {
   #state;
   #actions;
-  #settings;
+  #views;
   #dialog = query("#switcher", HTMLDialogElement);
   #input = query("#switcher input", HTMLInputElement);
-  /** @type {Listbox<Destination>} */
-  #listbox = new Listbox(this.#input, $("#destinations"), (destination) => {
+  /** @type {Listbox<Option>} */
+  #listbox = new Listbox(this.#input, $("#destinations"), (option) => {
     this.#dialog.close();
-    destination.open();
+    option.open();
   });
 
   /**
    * @param {ViewContext} context
-   * @param {SettingsDialog} settings
+   * @param {Pick<Shell, "channelBrowser" | "channelDialog" | "settings">} views
    */
-  constructor({ state, actions }, settings) {
+  constructor({ state, actions }, views) {
     this.#state = state;
     this.#actions = actions;
-    this.#settings = settings;
+    this.#views = views;
     closeOnBackdropClick(this.#dialog);
     this.#input.addEventListener("input", () => this.#showMatches());
     this.#input.addEventListener("keydown", (event) => this.#listbox.handleKey(event));
   }
 
-  async toggle() {
+  /** @param {string} text The initial input, such as `@` to list people. */
+  async toggle(text = "") {
     if (this.#dialog.open) {
       this.#dialog.close();
       return;
     }
 
-    this.#input.value = "";
+    this.#input.value = text;
     this.#dialog.showModal();
     this.#showMatches();
-    await this.#actions.subscriptions.refreshNames();
-    if (this.#dialog.open) this.#showMatches();
+    const { channels, people, subscriptions } = this.#actions;
+    for (const refresh of [people.refresh(), subscriptions.refreshNames(), channels.refresh()]) {
+      await refresh;
+      // Do not replace the options while the user is choosing among them.
+      if (this.#dialog.open && this.#listbox.isFirstActive) this.#showMatches();
+    }
   }
 
   #showMatches() {
-    const text = this.#input.value.trim().replace(/^#/, "");
-    const isUserQuery = text.startsWith("@");
-    const name = text.replace(/^@/, "");
-    const destinations = this.#destinations();
-    const matches = destinations
-      .filter(({ key }) => !isUserQuery || key?.startsWith("@"))
-      .map((destination) => ({ destination, rank: matchRank(destination.label, name) }))
-      .filter(({ rank }) => rank !== Rank.NONE)
-      .sort((a, b) => a.rank - b.rank)
-      .slice(0, MAX_RESULTS)
-      .map(({ destination }) => destination);
-
-    const isValidName = isUserQuery
-      ? /^\S+$/.test(name)
-      : !name.startsWith(" ") && hasOnlyNameCharacters(name);
-    const exists = destinations.some(({ key, label }) => key && label === name);
-    if (isValidName && !exists) {
-      matches.push(
-        this.#conversationDestination(text, isUserQuery ? "new message" : "join or create"),
-      );
-    }
-    this.#listbox.show(matches);
+    const destinations = findDestinations(this.#state, this.#input.value, this.#pages());
+    this.#listbox.show(destinations.map((destination) => this.#toOption(destination)));
   }
 
-  /** @returns {Destination[]} */
-  #destinations() {
-    const { conversations, knownNames, user } = this.#state;
-    const joined = sortConversations(conversations)
-      .sort(
-        (a, b) =>
-          b.mentionCount - a.mentionCount || Math.sign(b.unreadCount) - Math.sign(a.unreadCount),
-      )
-      .map(({ key, unreadCount }) => {
-        if (unreadCount) return this.#conversationDestination(key, `${unreadCount} unread`);
-        return this.#conversationDestination(key, kindOf(key) === "direct" ? "user" : "");
-      });
-    const channels = knownNames.channels
-      .filter((name) => !conversations.has(name))
-      .map((name) => this.#conversationDestination(name, "channel"));
-    const users = knownNames.users
-      .filter((name) => name !== user.name && !conversations.has(`@${name}`))
-      .map((name) => this.#conversationDestination(`@${name}`, "user"));
+  /** @returns {PageDestination[]} */
+  #pages() {
+    const { channelDialog, settings } = this.#views;
     return [
-      ...joined,
-      ...channels,
-      ...users,
-      {
-        label: "Dashboard",
-        hint: "servers, clients, accounts",
-        open: () => this.#actions.navigation.navigate("/?hub"),
-      },
-      ...DELIVERY_PAGES.map(({ label, hint, url }) => ({
-        label,
-        hint,
-        open: () => this.#actions.navigation.navigate(url),
+      ...PAGES.filter(({ isForAdmins }) => !isForAdmins || this.#state.isAdmin).map((page) => ({
+        ...page,
+        open: () => this.#actions.navigation.navigate(page.url),
       })),
-      {
-        label: "Settings",
-        hint: "name, notifications, shortcuts",
-        open: () => this.#settings.open(),
-      },
-    ];
+      { label: "New channel", hint: "public or private", open: () => channelDialog.openNew() },
+      { label: "Settings", hint: "name, notifications, shortcuts", open: () => settings.open() },
+    ].map((page) => ({ type: "page", ...page }));
   }
 
   /**
-   * @param {string} key
-   * @param {string} hint
-   * @returns {Destination}
+   * @param {Destination} destination
+   * @returns {Option}
    */
-  #conversationDestination(key, hint) {
-    return { key, label: nameOf(key), hint, open: () => this.#actions.navigation.open(key) };
+  #toOption(destination) {
+    switch (destination.type) {
+      case "page":
+        return {
+          ...destination,
+          label: renderLabel(icon("forward", "", "kind"), destination.label),
+        };
+      case "browse":
+        return {
+          label: renderLabel(icon("tree", "", "kind"), "Show all matching channels"),
+          hint: formatNumber(destination.count),
+          open: () => this.#views.channelBrowser.open(destination.filter),
+        };
+      case "create": {
+        const { name, isPrivate } = destination;
+        const action = `Create ${isPrivate ? "private" : "public"} channel `;
+        return {
+          label: renderLabel(channelIcon(isPrivate), action, el("b", {}, name), "…"),
+          hint: isPrivate ? "only for its members" : "open to everyone",
+          open: () => this.#views.channelDialog.openNew({ name, isPrivate }),
+        };
+      }
+      default: {
+        const { key } = destination;
+        return {
+          label:
+            kindOf(key) === "direct"
+              ? personLabel(this.#state, nameOf(key))
+              : renderLabel(conversationIcon(this.#state, destination), nameOf(key)),
+          hint: this.#hintFor(destination),
+          open: () => this.#actions.navigation.open(key),
+        };
+      }
+    }
+  }
+
+  /** @param {{ key: string, isPrivate?: boolean }} conversation */
+  #hintFor({ key, isPrivate }) {
+    const unreadCount = this.#state.conversations.get(key)?.unreadCount;
+    if (unreadCount) return `${formatNumber(unreadCount)} unread`;
+    if (kindOf(key) === "pattern") return "all matching channels";
+    if (kindOf(key) === "channel") return isPrivate ? "private channel" : "channel";
+    return findPerson(this.#state, nameOf(key))?.bot ? "bot" : "direct message";
   }
 }

@@ -2,7 +2,7 @@
 //! machine.
 
 use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
-use hubbub_tests::{Encoding, Hub, Program, prerequisite};
+use hubbub_tests::{Encoding, Hub, Program, prerequisite, wait};
 use std::path::Path;
 use std::process::Command;
 
@@ -136,6 +136,22 @@ fn new_user_selects_channel_and_changes_password() {
     hub.client(Encoding::Json)
         .call("login ann battery-staple")
         .ok();
+}
+
+#[test]
+fn invited_colleague_signs_up_and_every_view_is_accessible() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let Some(mut chromium) = browser_script(&script("../web/onboarding.py")) else {
+        return;
+    };
+    let Some(axe) = program("node/node_modules/axe-core/axe.min.js") else {
+        return;
+    };
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(axe.get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 8);
 }
 
 #[test]

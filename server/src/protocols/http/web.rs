@@ -10,10 +10,11 @@ use std::hash::BuildHasher;
 use std::io::Write;
 use std::sync::{LazyLock, OnceLock};
 
-/// Blocks all cross-origin resources except images in messages.
+/// Blocks all cross-origin resources except images in messages. `data:` is for payloads that are
+/// images, and `blob:` for the previews of files.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    connect-src 'self'; img-src 'self' http: https:; manifest-src 'self'; worker-src 'self'; \
-    base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+    connect-src 'self'; img-src 'self' http: https: data: blob:; manifest-src 'self'; \
+    worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 macro_rules! files {
     ($($name:literal)*) => {
@@ -28,17 +29,25 @@ files! {
     "core/app.js" "core/command-parser.js" "core/connection.js" "core/conversations.js"
     "core/http.js" "core/names.js" "core/notifications.js" "core/protocol.js" "core/push.js"
     "core/storage.js" "core/store.js"
+    "core/ids.js" "core/saved-conversations.js" "core/timeline.js" "core/unread.js"
+    "core/controllers/history.js" "core/controllers/search.js" "core/controllers/sync.js"
     "core/controllers/dashboard.js" "core/controllers/delivery.js" "core/controllers/device.js"
     "core/controllers/messages.js" "core/controllers/navigation.js"
     "core/controllers/session.js" "core/controllers/slash-commands.js"
     "core/controllers/subscriptions.js"
+    "core/channels.js" "core/destinations.js" "core/people.js" "core/controllers/channels.js"
+    "core/controllers/people.js" "core/controllers/signup.js"
     "icons/192.png" "icons/512.png" "icons/apple-touch.png" "icons/badge.png" "icons/maskable.png"
     "lib/dom.js" "lib/emoji.js" "lib/format.js" "lib/markdown.js" "lib/sanitize.js" "lib/text.js"
-    "lib/types.js"
+    "lib/ansi.js" "lib/types.js"
     "views/device-control.js" "views/listbox.js" "views/login-form.js" "views/member-list.js"
     "views/notification-level.js" "views/notifications.js"
     "views/search.js" "views/settings.js" "views/shell.js" "views/shortcuts.js" "views/sidebar.js"
     "views/switcher.js"
+    "views/labels.js" "views/signup-form.js"
+    "views/channels/browser.js" "views/channels/dialog.js" "views/channels/people-picker.js"
+    "views/channels/retained-value.js"
+    "views/composer/file-previews.js" "views/dashboard/invitations.js"
     "views/composer/completion.js" "views/composer/composer.js" "views/composer/options.js"
     "views/dashboard/access-control.js" "views/dashboard/edit-form.js"
     "views/dashboard/monitoring.js" "views/dashboard/page.js" "views/dashboard/section.js"
@@ -49,6 +58,7 @@ files! {
     "views/messages/action-buttons.js" "views/messages/alert-controls.js"
     "views/messages/attachment.js"
     "views/messages/command-output.js" "views/messages/empty-state.js" "views/messages/layout.js"
+    "views/messages/message-menu.js"
     "views/messages/message-list.js" "views/messages/message.js" "views/messages/scheduled.js"
 }
 

@@ -4,6 +4,7 @@
 /** @import { Connection } from "../connection.js" */
 /** @import { AccessArgs, AccessInfo, AccountArgs, ChannelInfo } from "../protocol.js" */
 /** @import { ClientInfo, Request, Rule, ServerInfo, TokenArgs } from "../protocol.js" */
+/** @import { InviteArgs, InviteInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
 import { createTokenWithPassword } from "../http.js";
@@ -16,6 +17,7 @@ import { createTokenWithPassword } from "../http.js";
  * @property {ClientInfo[]} clients
  * @property {ClientInfo[]} closedClients
  * @property {Partial<AccessInfo> | null} access `null` if the user is not permitted to list it.
+ * @property {InviteInfo[] | null} invites `null` if the user cannot invite.
  * @property {number} outboundRate The delivery rate of the connected server, not of the cluster.
  */
 
@@ -79,13 +81,14 @@ export class DashboardController {
     const { state } = this.#store;
     const { request } = this.#connection;
     const start = performance.now();
-    const [servers, stats, clients, closed, channels, access] = await Promise.all([
+    const [servers, stats, clients, closed, channels, access, invites] = await Promise.all([
       request("servers").catch(() => null),
       request("stats").catch(() => null),
       request("clients", { limit: MAX_CLIENTS }).catch(() => null),
       request("clients", { state: "closed", limit: MAX_CLIENTS }).catch(() => null),
       request("channels").catch(() => null),
       request("access").catch(() => null),
+      state.isAdmin ? request("invites").catch(() => null) : null,
     ]);
 
     if (servers && stats) {
@@ -96,6 +99,7 @@ export class DashboardController {
         clients: clients?.clients ?? [],
         closedClients: closed?.clients ?? [],
         access,
+        invites: invites?.invites ?? null,
         outboundRate: this.#seriesFor("outbound").addRate(stats.messages_out, now),
       };
       this.#store.emit("dashboardUpdated");
@@ -162,9 +166,28 @@ export class DashboardController {
     await this.#execute("token", { of: id, action: "delete" });
   }
 
-  /** @param {Partial<Rule>} rule */
+  /**
+   * Creates an invitation. Returns its link and, unless that fails, the rows of the link's QR code.
+   * @param {InviteArgs} args
+   */
+  async createInvite(args) {
+    const invite = await this.#execute("invite", { ...args, action: "create" });
+    const url = invite.url ?? `${location.origin}/?invite#${invite.token}`;
+    const code = await this.#connection.request("qr", { text: url }).catch(() => null);
+    return { url, qrRows: code?.rows };
+  }
+
+  /** @param {string} id */
+  async deleteInvite(id) {
+    await this.#execute("invite", { label: id, action: "delete" });
+  }
+
+  /**
+   * Saves a rule. Returns the hub's warning if the rule does not have the effect that it suggests.
+   * @param {Partial<Rule>} rule
+   */
   async setRule(rule) {
-    await this.#execute("allow", rule);
+    return (await this.#execute("allow", rule)).warning;
   }
 
   /** @param {Readonly<Rule>} rule */

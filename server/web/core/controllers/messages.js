@@ -1,11 +1,10 @@
-// Incoming messages, drafts, and the sending of messages and files.
+// Incoming messages, drafts, and the sending, editing and deleting of messages.
 
 /** @import { Connection, UnsentMessage } from "../connection.js" */
 /** @import { Conversation, Message } from "../conversations.js" */
-/** @import { Content, HubEvent } from "../protocol.js" */
+/** @import { AmendedEvent, Content, HubEvent } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
-/** @import { NavigationController } from "./navigation.js" */
-/** @import { SubscriptionController } from "./subscriptions.js" */
+/** @import { Loaders, NavigationController } from "./navigation.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { Priority, sanitizePayload } from "../../lib/sanitize.js";
@@ -14,6 +13,9 @@ import { escapeCommand } from "../command-parser.js";
 import { uploadFile } from "../http.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { isSilent } from "../notifications.js";
+import { findPerson } from "../people.js";
+import { messagesOf } from "../timeline.js";
+import { recount } from "../unread.js";
 
 /** How many characters of a service request's payload are displayed. */
 const MAX_REQUEST_LENGTH = 4000;
@@ -22,18 +24,21 @@ export class MessageController {
   #store;
   #connection;
   #subscriptions;
+  #sync;
+  #history;
   #navigation;
 
   /**
    * @param {Store} store
    * @param {Connection} connection
-   * @param {SubscriptionController} subscriptions
-   * @param {NavigationController} navigation
+   * @param {Loaders & { navigation: NavigationController }} controllers
    */
-  constructor(store, connection, subscriptions, navigation) {
+  constructor(store, connection, { subscriptions, sync, history, navigation }) {
     this.#store = store;
     this.#connection = connection;
     this.#subscriptions = subscriptions;
+    this.#sync = sync;
+    this.#history = history;
     this.#navigation = navigation;
   }
 
@@ -47,6 +52,8 @@ export class MessageController {
     if (event.event === "message" || event.event === "direct") {
       const received = conversations.receive(event, size, Date.now());
       if (received) this.#onReceived(received.conversation, received.message);
+    } else if (event.event === "amended") {
+      this.#onAmended(event);
     } else if (event.event === "notice") {
       const conversation =
         state.conversations.get(channelKey(event.channel ?? "")) ?? state.current;
@@ -99,6 +106,24 @@ export class MessageController {
    */
   send(content) {
     this.#send(this.#store.state.current, content);
+    this.#history.showLatest();
+  }
+
+  /**
+   * Replaces the text of a stored message.
+   * @param {Readonly<Pick<Message, "channel" | "id">>} message
+   * @param {string} data
+   */
+  async edit({ channel, id }, data) {
+    await this.#connection.request("edit", { channel: `#${channel}`, message_id: id, data });
+  }
+
+  /**
+   * Deletes a stored message for everyone.
+   * @param {Readonly<Pick<Message, "channel" | "id">>} message
+   */
+  async delete({ channel, id }) {
+    await this.#connection.request("redact", { channel: `#${channel}`, message_id: id });
   }
 
   /**
@@ -149,6 +174,7 @@ export class MessageController {
     const isDirect = kindOf(conversation.key) === "direct";
     const subject = isDirect ? `person:${name.split("@")[0]}` : name;
 
+    this.#history.showLatest();
     for (const [index, file] of files.entries()) {
       const placeholder = store.conversations.addPending(
         conversation,
@@ -158,8 +184,8 @@ export class MessageController {
       store.notify();
       try {
         const attachment = await uploadFile(file, subject, store.credentials.token);
-        if (isDirect) {
-          // Direct messages have no headers, so the URL goes into the text.
+        if (!conversation.channel) {
+          // Only stored direct messages have headers, so the URL goes into the text.
           this.#send(conversation, { data: `${caption.data} ${attachment.url}`.trim() });
         } else {
           const data = (index === 0 && caption.data) || file.name;
@@ -181,28 +207,54 @@ export class MessageController {
    */
   async #send(conversation, content, retry) {
     const { conversations } = this.#store;
-    const { key } = conversation;
+    const wasRead = !conversation.unreadCount;
     const echo = conversations.addPending(conversation, content, Date.now());
     this.#store.notify();
     try {
-      if (kindOf(key) === "direct") {
-        await this.#connection.requestIdempotent(
-          "msg",
-          { to: nameOf(key), data: content.data },
-          retry,
-        );
-        conversations.confirmPending(conversation, echo);
-      } else {
-        const args = { channel: channelArgument(key), ...content };
-        const { id } = await this.#connection.requestIdempotent("publish", args, retry);
-        conversations.confirmPending(conversation, echo, id);
+      const id = await this.#transmit(conversation, content, retry);
+      conversations.confirmPending(conversation, echo, id);
+      // The hub counts the user's own messages in a channel as unread.
+      if (this.#navigation.isViewing(conversation)) {
+        this.#sync.markRead(conversation);
+      } else if (id && wasRead) {
+        const unread = messagesOf(conversation, conversation.lastReadId);
+        const skipsOthers = unread.some((other) => !other.isOwn && other.id < id);
+        if (!skipsOthers) this.#sync.markRead(conversation, id);
       }
     } catch (error) {
       conversations.removePending(conversation, echo);
       this.#onSendError(conversation, content, error);
     }
-    if (this.#navigation.isViewing(conversation)) conversations.markRead(conversation);
     this.#store.notify();
+  }
+
+  /**
+   * Sends a message, and returns its ID if it is in a history that this client can read.
+   * @param {Conversation} conversation
+   * @param {Content} content
+   * @param {UnsentMessage} [retry]
+   */
+  async #transmit(conversation, content, retry) {
+    const { key } = conversation;
+    if (kindOf(key) !== "direct") {
+      const args = { channel: channelArgument(key), ...content };
+      return (await this.#connection.requestIdempotent("publish", args, retry)).id;
+    }
+
+    const to = nameOf(key);
+    const isBetweenAccounts = conversation.channel ?? findPerson(this.#store.state, to)?.channel;
+    const args = {
+      to,
+      data: content.data,
+      headers: isBetweenAccounts ? content.headers : undefined,
+    };
+    const { channel, id } = await this.#connection.requestIdempotent("msg", args, retry);
+    if (!this.#sync.isStoredOnHub) return undefined;
+    if (!id && isBetweenAccounts) {
+      this.#store.setError("Sent, but not saved: your other devices will not show this message.");
+    }
+    conversation.channel ??= channel;
+    return id;
   }
 
   /**
@@ -221,20 +273,36 @@ export class MessageController {
    */
   #onReceived(conversation, message) {
     const store = this.#store;
-    const { conversations, state } = store;
+    const { key, channel, notify, isListed, unreadCount, lastReadId } = conversation;
     const isViewing = this.#navigation.isViewing(conversation);
-    if (isViewing) conversations.markRead(conversation);
-    if (message.from === state.user.name) return;
+    if (isViewing) this.#sync.markRead(conversation);
+    else if (unreadCount === 1 && message.id > lastReadId)
+      conversation.unreadDividerId = lastReadId;
+    // The first message of a direct conversation adds it to the account's list.
+    if (channel && !isListed && kindOf(key) === "direct") this.#sync.refresh(channel);
+    if (message.isOwn || message.headers.deletedBy) return;
 
-    if (conversation === state.current) store.emit("message", message);
-    if (isViewing || conversation.isMuted || message.id <= conversation.lastReadId) return;
-    if (isSilent(message)) return;
-    if (
-      message.headers.alert ||
-      message.headers.priority >= Priority.HIGH ||
-      conversations.isMention(conversation, message)
-    ) {
-      store.emit("alert", conversation.key, message);
+    if (conversation === store.state.current) store.emit("message", message);
+    if (isViewing || notify === "muted" || message.id <= lastReadId || isSilent(message)) return;
+    const { alert, priority } = message.headers;
+    if (notify === "all" || message.isMention || alert || priority >= Priority.HIGH) {
+      store.emit("alert", key, message);
     }
+  }
+
+  /** @param {AmendedEvent} event */
+  #onAmended(event) {
+    const { conversations, state } = this.#store;
+    const { message, previous } = conversations.amend(event);
+    const key = conversations.keyOf(event.channel);
+    for (const conversation of state.conversations.values()) {
+      const { channel, countedId, unreadCount } = conversation;
+      const mayContain =
+        conversation.key === key || (kindOf(conversation.key) === "pattern" && unreadCount);
+      if (!channel || !mayContain) continue;
+      if (countedId === undefined) recount(conversation);
+      else this.#sync.refresh(channel);
+    }
+    this.#store.emit("amended", message, previous);
   }
 }

@@ -3,35 +3,59 @@
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { Store } from "../store.js" */
-/** @import { SubscriptionController } from "./subscriptions.js" */
+/** @import { HistoryController } from "./history.js" */
+/** @import { SubscribeResult, SubscriptionController } from "./subscriptions.js" */
+/** @import { SyncController } from "./sync.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { singleLine } from "../../lib/text.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { createConversation, sortConversations } from "../conversations.js";
 import { keyFromUrl, pageFromQuery, showsConversation, urlOf } from "../names.js";
+import { findPerson } from "../people.js";
+import { isInRange } from "../timeline.js";
+
+/**
+ * The controllers that load a conversation.
+ * @typedef {object} Loaders
+ * @property {SubscriptionController} subscriptions
+ * @property {SyncController} sync
+ * @property {HistoryController} history
+ */
 
 /** The channel to open if the hub has no channels yet. */
 const DEFAULT_CHANNEL = "hello";
+/** Replaces {@link DEFAULT_CHANNEL} for an account. By default, invited people start here too. */
+const DEFAULT_TEAM_CHANNEL = "general";
 
 export class NavigationController {
   #store;
   #connection;
   #subscriptions;
+  #sync;
+  #history;
   #isScrolledToEnd;
   #startPage = createConversation("");
 
   /**
    * @param {Store} store
    * @param {Connection} connection
-   * @param {SubscriptionController} subscriptions
+   * @param {Loaders} loaders
    * @param {() => boolean} isScrolledToEnd
    */
-  constructor(store, connection, subscriptions, isScrolledToEnd) {
+  constructor(store, connection, loaders, isScrolledToEnd) {
     this.#store = store;
     this.#connection = connection;
-    this.#subscriptions = subscriptions;
+    this.#subscriptions = loaders.subscriptions;
+    this.#sync = loaders.sync;
+    this.#history = loaders.history;
     this.#isScrolledToEnd = isScrolledToEnd;
+    store.on("conversationRemoved", (conversation) => {
+      if (conversation !== store.state.current) return;
+      const key = this.#sortedConversations()[0]?.key ?? "";
+      if (!location.search) history.replaceState(null, "", urlOf(key));
+      this.#switchTo(key);
+      this.route();
+    });
   }
 
   /**
@@ -40,21 +64,21 @@ export class NavigationController {
    */
   route() {
     const { state } = this.#store;
-    const wasCovered = !showsConversation(state.page);
+    const { page: previousPage, current: previous } = state;
     Object.assign(state, pageFromQuery(location.search));
     this.#store.emit("route");
 
-    const urlKey = keyFromUrl(location);
-    const isNew = urlKey && !state.conversations.has(urlKey);
+    const urlKey = this.#normalize(keyFromUrl(location));
     this.#switchTo((location.search ? state.current.key : urlKey) || this.#fallbackKey());
-    if (wasCovered && state.page === "conversation") {
-      this.markReadIfViewing();
+    const isUncovered = previousPage !== "conversation" && state.page === "conversation";
+    if (isUncovered && state.current === previous) {
+      this.#history.open();
       this.#subscriptions.refreshDetails();
     }
     if (!state.connection.isOnline) return;
 
     // If the connection is lost, the next handshake repeats these requests.
-    if (isNew) this.#subscriptions.subscribe(state.current).catch(() => {});
+    if (state.current.key) this.#sync.join(state.current).catch(() => {});
     if (!state.current.key) this.loadStartPage().catch(() => {});
   }
 
@@ -71,6 +95,17 @@ export class NavigationController {
   open(key) {
     this.navigate(urlOf(key));
     this.#store.emit("conversationOpened");
+  }
+
+  /**
+   * Opens a conversation at one of its messages.
+   * @param {string} key
+   * @param {string} id
+   */
+  openMessage(key, id) {
+    this.#store.state.search = null;
+    if (key !== this.#store.state.current.key) this.navigate(urlOf(key));
+    this.#history.open({ to: "message", id });
   }
 
   /** @param {number} index A zero-based position in the sidebar. */
@@ -100,15 +135,8 @@ export class NavigationController {
 
   /** @param {string} key */
   leave(key) {
-    this.#subscriptions.unsubscribe(key);
-    if (key === this.#store.state.current.key) this.open(this.#sortedConversations()[0]?.key ?? "");
-    this.#store.notify();
-  }
-
-  toggleMute() {
-    const { current } = this.#store.state;
-    current.isMuted = !current.isMuted;
-    this.#store.notify();
+    const conversation = this.#store.conversations.get(key);
+    if (conversation) this.#sync.leave(conversation);
   }
 
   toggleExpanded() {
@@ -118,42 +146,30 @@ export class NavigationController {
   }
 
   /**
-   * Filters the loaded messages of the current conversation. An empty query ends the search.
-   * @param {string} query
-   */
-  search(query) {
-    const { state } = this.#store;
-    state.search = null;
-    if (query) {
-      const needle = query.toLowerCase();
-      const items = state.current.items
-        .filter((item) => item.type === "message")
-        .filter(({ from, data, headers }) =>
-          `${from} ${headers.title} ${headers.tags} ${singleLine(data)}`
-            .toLowerCase()
-            .includes(needle),
-        );
-      state.search = { query, items };
-    }
-    this.#store.notify();
-  }
-
-  /**
    * Whether the user can currently see the newest message of a conversation.
    * @param {Conversation} conversation
    */
   isViewing(conversation) {
-    const { current, page, search } = this.#store.state;
-    const isDisplayed = conversation === current && showsConversation(page) && !search;
-    return isDisplayed && document.hasFocus() && this.#isScrolledToEnd();
+    const isCurrent = conversation === this.#store.state.current;
+    return isCurrent && this.#isReading() && this.#isScrolledToEnd();
   }
 
-  /** Marks the current conversation as read if the user can see its newest message. */
-  markReadIfViewing() {
+  /**
+   * Marks the current conversation as read, as far as the user has seen it.
+   * @param {string} id The last message on the screen.
+   */
+  markSeen(id) {
     const { current } = this.#store.state;
-    if (current.unreadCount && this.isViewing(current)) {
-      this.#store.conversations.markReadWithDivider(current);
-    }
+    if (!current.unreadCount || !this.#isReading()) return;
+    if (this.#isScrolledToEnd()) this.#sync.markRead(current);
+    // The user has not read the messages that a search result skipped.
+    else if (isInRange(current, current.lastReadId)) this.#sync.markRead(current, id);
+  }
+
+  /** Scrolls to the first message that arrived while the user was in another window. */
+  resume() {
+    const { current } = this.#store.state;
+    if (current.unreadCount && this.isViewing(current)) this.#history.open();
     this.#store.notify();
   }
 
@@ -161,15 +177,15 @@ export class NavigationController {
    * Loads the start page, which lists the hub's channels for a user who has not joined any. If the
    * hub has no channels, opens {@link DEFAULT_CHANNEL} instead. Throws only if the connection is
    * lost.
-   * @returns {ReturnType<SubscriptionController["subscribe"]>}
+   * @returns {Promise<SubscribeResult>}
    */
   async loadStartPage(request = this.#connection.request) {
     const { state } = this.#store;
     try {
       const { channels } = await request("channels");
       if (!channels.length) {
-        this.#switchTo(DEFAULT_CHANNEL);
-        return await this.#subscriptions.subscribe(state.current, request);
+        this.#switchTo(state.user.account ? DEFAULT_TEAM_CHANNEL : DEFAULT_CHANNEL);
+        return await this.#sync.join(state.current, request);
       }
       state.availableChannels = channels;
       this.#startPage.isLoaded = true;
@@ -182,6 +198,24 @@ export class NavigationController {
     } finally {
       this.#store.notify();
     }
+  }
+
+  /** Whether the message list has the user's attention, and is not about to be replaced. */
+  #isReading() {
+    const { page, search, isPositioning, connection } = this.#store.state;
+    const isSettled = connection.isOnline && !isPositioning;
+    return isSettled && showsConversation(page) && !search && document.hasFocus();
+  }
+
+  /**
+   * Removes the server from the key of a conversation with an account, which is the same on all
+   * servers, and corrects the case of its name.
+   * @param {string} key
+   */
+  #normalize(key) {
+    const [, name = ""] = /^@([^@]+)/.exec(key) ?? [];
+    const person = findPerson(this.#store.state, name);
+    return person?.channel ? `@${person.name}` : key;
   }
 
   #sortedConversations() {
@@ -216,7 +250,8 @@ export class NavigationController {
     conversation.isUnopened = false;
     store.savedSession.currentKey = key;
     store.emit("conversationSwitched");
-    this.markReadIfViewing();
+    this.#history.open();
+    store.notify();
     this.#subscriptions.refreshDetails();
   }
 }

@@ -8,7 +8,7 @@
 /** @import { Preferences } from "../storage.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
-/** @import { SubscriptionController } from "./subscriptions.js" */
+/** @import { SyncController } from "./sync.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
@@ -26,21 +26,21 @@ const DAY_MS = 86_400_000;
 export class SessionController {
   #store;
   #connection;
-  #subscriptions;
+  #sync;
   #navigation;
   #hooks;
 
   /**
    * @param {Store} store
    * @param {Connection} connection
-   * @param {SubscriptionController} subscriptions
+   * @param {SyncController} sync
    * @param {NavigationController} navigation
    * @param {SessionHooks} hooks
    */
-  constructor(store, connection, subscriptions, navigation, hooks) {
+  constructor(store, connection, sync, navigation, hooks) {
     this.#store = store;
     this.#connection = connection;
-    this.#subscriptions = subscriptions;
+    this.#sync = sync;
     this.#navigation = navigation;
     this.#hooks = hooks;
   }
@@ -213,13 +213,9 @@ export class SessionController {
    */
   async #resubscribe(request) {
     const { state } = this.#store;
-    const { lostAt } = state.connection;
-    const offlineSeconds = lostAt ? (Date.now() - lostAt) / 1000 : 0;
-    const results = await Promise.all(
-      [...state.conversations.values()].map((conversation) =>
-        this.#subscriptions.subscribe(conversation, request, offlineSeconds),
-      ),
-    );
+    const results = await this.#sync.handshake(request);
+    // On a new device, the account's conversations were unknown until now.
+    if (!state.current.key && state.conversations.size) this.#navigation.route();
     if (!state.current.key) results.push(await this.#navigation.loadStartPage(request));
     if (results.includes("accepted")) return true;
     if (results.includes("rejected")) return false;

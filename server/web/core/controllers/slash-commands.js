@@ -5,9 +5,8 @@
 /** @import { Commands, Credentials, SubscribeArgs } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { MessageController } from "./messages.js" */
-/** @import { NavigationController } from "./navigation.js" */
+/** @import { Loaders, NavigationController } from "./navigation.js" */
 /** @import { SessionController } from "./session.js" */
-/** @import { SubscriptionController } from "./subscriptions.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { describeMissingArgument, parseCommand, unquote } from "../command-parser.js";
@@ -15,11 +14,9 @@ import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, kindOf } from "../names.js";
 
 /**
- * @typedef {object} Controllers
- * @property {SessionController} session
- * @property {NavigationController} navigation
- * @property {SubscriptionController} subscriptions
- * @property {MessageController} messages
+ * @typedef {Loaders & {
+ *   session: SessionController, navigation: NavigationController, messages: MessageController
+ * }} Controllers
  */
 
 /**
@@ -67,10 +64,10 @@ export class SlashCommandController {
    */
   #runLocal(verb, text) {
     const store = this.#store;
-    const { navigation, session } = this.#controllers;
+    const { navigation, session, sync } = this.#controllers;
     if ((verb === "query" || verb === "dm") && text) navigation.open(`@${text.replace(/^@/, "")}`);
     else if (verb === "go" && text) navigation.open(toKey(unquote(text)));
-    else if (verb === "mute") navigation.toggleMute();
+    else if (verb === "mute") sync.toggleMute();
     else if (verb === "away") this.run(`welcome ${text}`);
     else if (verb === "search") store.emit("showSearch", text);
     else if (verb === "keys") store.emit("showSettings", "shortcuts");
@@ -109,6 +106,10 @@ export class SlashCommandController {
     });
     if (op === "name" && args.name) {
       session.setName(/** @type {Commands["name"]["result"]} */ (result).name);
+    } else if (op === "msg") {
+      // The channel of a direct conversation is internal.
+      const { channel: _, ...rest } = /** @type {Commands["msg"]["result"]} */ (result);
+      this.#addOutput({ command: op, result: rest });
     } else {
       this.#addOutput({ command: op, result });
     }
@@ -117,7 +118,7 @@ export class SlashCommandController {
 
   /** @param {SubscribeArgs} args */
   async #subscribe({ channels = [], since, ...group }) {
-    const { navigation, subscriptions } = this.#controllers;
+    const { navigation, sync } = this.#controllers;
     for (const channel of channels) {
       const conversation = this.#store.conversations.getOrCreate(
         channelKey(channel.replace(/^#/, "")),
@@ -127,7 +128,7 @@ export class SlashCommandController {
         conversation.lastId = since;
         conversation.lastDurableId = undefined;
       }
-      await subscriptions.subscribe(conversation);
+      await sync.rejoin(conversation);
       navigation.open(conversation.key);
     }
   }
@@ -135,6 +136,6 @@ export class SlashCommandController {
   /** @param {Pick<CommandOutput, "command" | "result" | "error">} output */
   #addOutput(output) {
     this.#store.conversations.addOutput(this.#store.state.current, output, Date.now());
-    this.#store.notify();
+    this.#controllers.history.showLatest();
   }
 }

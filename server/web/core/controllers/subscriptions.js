@@ -1,4 +1,4 @@
-// Subscribes to conversations and fetches their history, members, topic and scheduled messages.
+// Subscribes to conversations and fetches their members, topic and scheduled messages.
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
@@ -7,6 +7,7 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
+import { toHubId } from "../ids.js";
 import {
   channelArgument,
   isAnonymous,
@@ -16,10 +17,10 @@ import {
   showsConversation,
 } from "../names.js";
 
-const INITIAL_HISTORY_LIMIT = 60;
-const HISTORY_GROWTH_FACTOR = 4;
-/** The most messages that the hub returns in one reply. */
-const MAX_HISTORY_LIMIT = 10_000;
+/** @typedef {"accepted" | "rejected" | "skipped"} SubscribeResult */
+
+/** The most unread messages that are replayed for a pattern, whose history cannot be paged. */
+const MAX_PATTERN_REPLAY = 2000;
 
 export class SubscriptionController {
   #store;
@@ -38,18 +39,21 @@ export class SubscriptionController {
    * Subscribes to a conversation, resuming after its cursor if it has one. Throws only if the
    * connection is lost.
    * @param {Conversation} conversation
-   * @returns {Promise<"accepted" | "rejected" | "skipped">} Direct conversations are skipped.
+   * @param {Request} request
+   * @returns {Promise<SubscribeResult>} Direct conversations are skipped.
    */
-  async subscribe(conversation, request = this.#connection.request, offlineSeconds = 0) {
-    const { conversations } = this.#store;
-    const { key, lastId, group } = conversation;
-    if (kindOf(key) === "direct") {
-      conversation.isLoaded = true;
-      return "skipped";
-    }
+  async subscribe(conversation, request) {
+    const { conversations, state } = this.#store;
+    const { key, lastId, lastReadId, unreadCount, group } = conversation;
+    if (kindOf(key) === "direct") return "skipped";
 
-    const cursor = [lastId, conversation.lastDurableId].filter(Boolean).join(".");
-    const since = lastId && !group ? cursor : undefined;
+    const replaysUnread =
+      kindOf(key) === "pattern" && unreadCount > 0 && unreadCount <= MAX_PATTERN_REPLAY;
+    let since;
+    if (lastId && !group) since = [lastId, conversation.lastDurableId].filter(Boolean).join(".");
+    else if (replaysUnread && !group) since = toHubId(lastReadId);
+    const { lostAt } = state.connection;
+    const offlineSeconds = lastId && lostAt ? (Date.now() - lostAt) / 1000 : 0;
     if (since) conversations.beginReplay(conversation, offlineSeconds);
     try {
       const start = await request("subscribe", {
@@ -58,8 +62,6 @@ export class SubscriptionController {
         ...group,
       });
       conversations.setSubscribed(conversation, start);
-      if (!since) await this.#loadHistory(conversation, request);
-      conversation.isLoaded = true;
       conversation.error = undefined;
       return "accepted";
     } catch (error) {
@@ -82,11 +84,6 @@ export class SubscriptionController {
       this.#connection.request("unsubscribe", { channels: [channelArgument(key)] }).catch(() => {});
     }
     this.#store.conversations.delete(key);
-  }
-
-  /** Loads older messages of the current conversation. Resolves to whether more may exist. */
-  loadOlder() {
-    return this.#loadHistory(this.#store.state.current, this.#connection.request);
   }
 
   /** Fetches the members, topic and scheduled messages of the current conversation. */
@@ -123,11 +120,10 @@ export class SubscriptionController {
     this.#setMembers(who?.clients ?? []);
   }
 
-  /** Fetches the names of channels, users and services, for completion and the switcher. */
+  /** Fetches the names of connected clients and of services, for completion and the switcher. */
   async refreshNames() {
     const { request } = this.#connection;
-    const [channels, clients, services] = await Promise.all([
-      request("channels").catch(() => null),
+    const [clients, services] = await Promise.all([
       request("clients").catch(() => null),
       request("services").catch(() => null),
     ]);
@@ -136,7 +132,6 @@ export class SubscriptionController {
     // Anonymous names are short-lived: each HTTP request gets a new one.
     const users = names(clients?.clients).filter((name) => !isAnonymous(name));
     this.#store.state.knownNames = {
-      channels: names(channels?.channels),
       users: [...new Set(users)].sort(),
       services: names(services?.services),
     };
@@ -153,54 +148,5 @@ export class SubscriptionController {
     const names = members.map(({ name }) => name);
     state.knownNames.users = [...new Set([...names, ...state.knownNames.users])];
     this.#store.notify();
-  }
-
-  /**
-   * Loads more history. The hub returns the newest messages, so each call raises the limit instead
-   * of paging backwards. Resolves to whether more may exist.
-   * @param {Conversation} conversation
-   * @param {Request} request
-   */
-  async #loadHistory(conversation, request) {
-    const { conversations } = this.#store;
-    const { key, historyLimit, isHistoryComplete, isLoadingHistory } = conversation;
-    if (isHistoryComplete || isLoadingHistory || kindOf(key) !== "channel") return false;
-
-    const limit = historyLimit
-      ? Math.min(historyLimit * HISTORY_GROWTH_FACTOR, MAX_HISTORY_LIMIT)
-      : INITIAL_HISTORY_LIMIT;
-    conversation.isLoadingHistory = true;
-    try {
-      const { messages, truncated } = await request("history", {
-        channel: channelArgument(key),
-        limit,
-      });
-      conversations.addHistory(conversation, messages);
-      if (truncated && !messages.length) {
-        conversations.addNotice(
-          conversation,
-          "Earlier messages are too large to load.",
-          Date.now(),
-        );
-      }
-      conversation.historyLimit = limit;
-      conversation.isHistoryComplete =
-        messages.length < limit || limit === MAX_HISTORY_LIMIT || truncated;
-      return !conversation.isHistoryComplete;
-    } catch (error) {
-      // Storage and connection errors are transient. The history stays marked as incomplete after
-      // them, so that scrolling up retries the request.
-      const isStorageError = hasCode(error, "storage");
-      if (isStorageError && !conversation.hasStorageNotice) {
-        conversation.hasStorageNotice = true;
-        const notice = `Could not load earlier messages: ${errorMessage(error)}`;
-        conversations.addNotice(conversation, notice, Date.now());
-      }
-      conversation.isHistoryComplete = !isStorageError && !hasCode(error, DISCONNECTED);
-      return false;
-    } finally {
-      conversation.isLoadingHistory = false;
-      this.#store.notify();
-    }
   }
 }

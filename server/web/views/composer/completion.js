@@ -1,11 +1,18 @@
-// Computes the composer's suggestions for commands, channels, users and services.
+// Computes the composer's suggestions for commands, channels, people and services.
 
 /** @import { ReadonlyState } from "../../core/app.js" */
 /** @import { Child } from "../../lib/dom.js" */
 
+import { partitionChannels } from "../../core/channels.js";
 import { findSpec, LOCAL_COMMANDS, placeholders, quote } from "../../core/command-parser.js";
+import { displayName, findPerson } from "../../core/people.js";
+import { el } from "../../lib/dom.js";
+import { matchRank, Rank } from "../../lib/text.js";
+import { channelIcon, personLabel } from "../labels.js";
 
 /** @typedef {{ text: string, label: Child, hint?: string }} Suggestion */
+
+export const MAX_SUGGESTIONS = 8;
 
 /**
  * Returns the word that a suggestion replaces.
@@ -17,19 +24,20 @@ export const lastWord = (input) => input.split(/\s/).at(-1) ?? "";
  * Returns the completions of the last word in `input`.
  * @param {ReadonlyState} state
  * @param {string} input The text before the cursor.
- * @param {boolean} isExplicit Whether the user pressed Tab. Otherwise only commands and their
- *   arguments are completed.
+ * @param {boolean} isExplicit Whether the user pressed Tab. Otherwise only commands, their
+ *   arguments and `@` mentions are completed.
  * @returns {Suggestion[]}
  */
-export function suggest({ commands, knownNames }, input, isExplicit) {
+export function suggest(state, input, isExplicit) {
   const word = lastWord(input);
   const prefix = word.toLowerCase();
   const isCommand = input.startsWith("/");
-  if (!isExplicit && !(isCommand && word)) return [];
+  const isMention = /^@./.test(word);
+  if (!isExplicit && !isMention && !(isCommand && word)) return [];
 
   const specs = [
     ...LOCAL_COMMANDS,
-    ...commands.filter(({ name }) => !findSpec(LOCAL_COMMANDS, name)),
+    ...state.commands.filter(({ name }) => !findSpec(LOCAL_COMMANDS, name)),
   ];
   if (/^\/\w*$/.test(input)) {
     return specs
@@ -46,23 +54,71 @@ export function suggest({ commands, knownNames }, input, isExplicit) {
   const [verb = "", ...args] = isCommand ? input.slice(1).split(" ") : [];
   const spec = findSpec(specs, verb);
   const placeholder = (spec && placeholders(spec.usage)[args.length - 1]) ?? "";
-  const fallback = isExplicit ? [...knownNames.users, ...knownNames.channels] : [];
-  return (namesFor(placeholder, knownNames) ?? fallback)
-    .filter((name) => name !== word && name.toLowerCase().startsWith(prefix))
-    .map((name) => {
-      // A user name at the start of a message addresses that user.
-      const isMention = !spec && !input.includes(" ") && knownNames.users.includes(name);
-      return { text: quote(name) + (isMention ? ": " : " "), label: name };
-    });
+  if (/CHANNEL|SUBJECT/.test(placeholder)) return suggestChannels(state, word);
+  if (/NAME|WHO|ACCOUNT/.test(placeholder)) return suggestPeople(state, word, "");
+  if (/SERVICE/.test(placeholder)) {
+    return state.knownNames.services
+      .filter((name) => completes(name, word))
+      .map((name) => ({ text: `${quote(name)} `, label: name }));
+  }
+  if (isMention) return suggestPeople(state, word, "@");
+  if (!isExplicit) return [];
+  return [...suggestPeople(state, word, isCommand ? "" : "@"), ...suggestChannels(state, word)];
 }
 
 /**
- * Returns the names that are valid for a placeholder in a usage string.
- * @param {string} placeholder
- * @param {ReadonlyState["knownNames"]} knownNames
+ * @param {string} name
+ * @param {string} word
  */
-function namesFor(placeholder, { channels, users, services }) {
-  if (/CHANNEL|SUBJECT/.test(placeholder)) return channels;
-  if (/NAME|WHO|ACCOUNT/.test(placeholder)) return users;
-  return /SERVICE/.test(placeholder) ? services : undefined;
+const completes = (name, word) =>
+  name !== word && name.toLowerCase().startsWith(word.toLowerCase());
+
+/**
+ * Finds people by account or display name. The completion is the account name, because only that
+ * counts as a mention.
+ * @param {ReadonlyState} state
+ * @param {string} word May start with `@`.
+ * @param {string} sigil Precedes the completed name.
+ * @returns {Suggestion[]}
+ */
+function suggestPeople(state, word, sigil) {
+  const start = word.replace(/^@/, "");
+  /** @param {string} name */
+  const matchesAccount = (name) => name.toLowerCase().startsWith(start.toLowerCase());
+  /** @param {string} name */
+  const matchesDisplayName = (name) =>
+    matchRank(displayName(state, name), start) === Rank.WORD_START;
+  const names = [...state.people.values()]
+    .map(({ name }) => name)
+    .concat(state.knownNames.users.filter((name) => !findPerson(state, name)));
+  // A complete name is not offered again, so that Enter submits the input.
+  if (names.some((name) => sigil + name === word)) return [];
+  return [...new Set([...names.filter(matchesAccount), ...names.filter(matchesDisplayName)])]
+    .slice(0, MAX_SUGGESTIONS)
+    .map((name) => ({ text: `${sigil}${name} `, label: personLabel(state, name) }));
+}
+
+/**
+ * Completes people's channels in full. The others are completed one token at a time, like paths in
+ * a shell, so that thousands of sensor topics take up one row.
+ * @param {ReadonlyState} state
+ * @param {string} word
+ * @returns {Suggestion[]}
+ */
+function suggestChannels(state, word) {
+  const { team, machine } = partitionChannels(state);
+  /** @param {string} name */
+  const nextToken = (name) => name.slice(0, name.indexOf(".", word.length) + 1 || undefined);
+  /** @type {Map<string, boolean | undefined>} Whether each completion is private. */
+  const completions = new Map();
+  for (const channel of team) {
+    if (completes(channel.name, word)) completions.set(channel.name, channel.private);
+  }
+  for (const { name } of machine) {
+    if (completes(name, word)) completions.set(name.includes(" ") ? name : nextToken(name), false);
+  }
+  return [...completions].slice(0, MAX_SUGGESTIONS).map(([name, isPrivate]) => ({
+    text: name.endsWith(".") ? name : `${quote(name)} `,
+    label: el("span", { class: "label" }, channelIcon(isPrivate), el("bdi", {}, name)),
+  }));
 }

@@ -3,21 +3,21 @@
 /** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { Suggestion } from "./completion.js" */
 
-import { escapeCommand } from "../../core/command-parser.js";
+import { containsSecret, escapeCommand } from "../../core/command-parser.js";
 import { isAnonymous, kindOf, nameOf } from "../../core/names.js";
+import { displayName } from "../../core/people.js";
 import { $, $$, el, onEscape, onSubmit, query } from "../../lib/dom.js";
 import { formatDateTime } from "../../lib/format.js";
 import { containsMarkdown } from "../../lib/markdown.js";
 import { Listbox } from "../listbox.js";
 import { announce } from "../notifications.js";
-import { lastWord, suggest } from "./completion.js";
+import { lastWord, MAX_SUGGESTIONS, suggest } from "./completion.js";
+import { FilePreviews } from "./file-previews.js";
 import { MessageOptions } from "./options.js";
 
-const MAX_SUGGESTIONS = 8;
+const COMMAND = /^\/(?!\/|me )/;
 /** The input grows to at most eight lines of text. */
 const MAX_HEIGHT_PX = 176;
-/** Commands that may contain a secret and are therefore excluded from the input history. */
-const SENSITIVE_COMMAND = /^\/(login|password|account|route)\b/;
 
 export class Composer {
   #state;
@@ -25,6 +25,12 @@ export class Composer {
   #form = query(".composer", HTMLFormElement);
   #input = query(".composer textarea", HTMLTextAreaElement);
   #options = new MessageOptions(() => this.focus());
+  #placeholder = this.#input.placeholder;
+  /** @type {FilePreviews} */
+  #files = new FilePreviews((hasRemoved) => {
+    this.#input.placeholder = this.#files.isEmpty ? this.#placeholder : "Add a caption, or send";
+    if (hasRemoved) this.focus();
+  });
   /** @type {Listbox<Suggestion>} */
   #suggestions = new Listbox(this.#input, $("#suggestions"), (suggestion) =>
     this.#complete(suggestion),
@@ -33,6 +39,8 @@ export class Composer {
   #history = [];
   /** @type {number | null} The recalled entry of `#history`, if any. */
   #historyIndex = null;
+  /** Starts to edit the user's last message, and returns whether there is one. */
+  editLastMessage = () => false;
 
   /** @param {ViewContext} context */
   constructor({ state, actions, on }) {
@@ -40,6 +48,11 @@ export class Composer {
     this.#actions = actions;
     on("conversationSwitched", () => this.#showConversation());
     on("draftRestored", () => this.#setText(state.current.draft));
+    on("amended", ({ headers }, previous) => {
+      if (!headers.deletedBy || typeof previous !== "string") return;
+      this.#history = this.#history.filter((text) => text !== escapeCommand(previous));
+      this.#historyIndex = null;
+    });
     on("conversationOpened", () => {
       // On touch screens, focusing would open the virtual keyboard.
       if (matchMedia("(hover: hover)").matches) this.focus();
@@ -74,7 +87,8 @@ export class Composer {
     const { name } = this.#state.user;
     const hasName = name !== "" && !isAnonymous(name);
     const label = $(".composer > .sender");
-    label.textContent = name;
+    label.textContent = displayName(this.#state, name);
+    label.title = name;
     label.hidden = !hasName;
     $("#rename").hidden = hasName;
     $("#rename").title = `Your current name is ${name}`;
@@ -102,6 +116,7 @@ export class Composer {
     $(".read-only-hint").textContent = `${nameOf(key)} is a pattern and is read-only.`;
     this.#input.setAttribute("aria-label", `Message to ${nameOf(key)}`);
     this.#setText(draft);
+    this.#files.show(key);
     this.#historyIndex = null;
   }
 
@@ -149,6 +164,8 @@ export class Composer {
    */
   #handleKey(event) {
     if (event.key === "Escape") return this.#handleEscape();
+    const hasCtrl = (event.ctrlKey || event.metaKey) && !event.altKey && !event.shiftKey;
+    if (hasCtrl && event.key === "ArrowUp") return this.#recallPrevious();
     if (event.shiftKey || event.ctrlKey || event.altKey || event.metaKey) return false;
 
     // Enter submits a fully typed command, even while it is still being suggested.
@@ -163,7 +180,7 @@ export class Composer {
       case "Tab":
         return this.#handleTab();
       case "ArrowUp":
-        return this.#recallPrevious();
+        return this.#handleArrowUp();
       case "ArrowDown":
         return this.#recallNext();
       default:
@@ -189,6 +206,13 @@ export class Composer {
     return first !== undefined;
   }
 
+  /** Edits the last message, unless the user has entered a command since or is recalling input. */
+  #handleArrowUp() {
+    const isIdle = !this.#input.value && this.#historyIndex === null;
+    const followsCommand = COMMAND.test(this.#history.at(-1) ?? "");
+    return (isIdle && !followsCommand && this.editLastMessage()) || this.#recallPrevious();
+  }
+
   #recallPrevious() {
     const isTyping = this.#input.value && this.#historyIndex === null;
     if (isTyping || !this.#history.length) return false;
@@ -210,12 +234,17 @@ export class Composer {
     const text = this.#input.value.trimEnd();
     const headers = this.#options.headers();
     const { time } = this.#options;
-    if (!text && !headers.title) return;
-    const isCommand = /^\/(?!\/|me )/.test(text);
+    const hasFiles = !this.#files.isEmpty;
+    if (!text && !headers.title && !hasFiles) return;
+    const isCommand = COMMAND.test(text);
     // Only ordinary messages can be queued while offline.
-    if ((isCommand || time) && !messages.requireOnline()) return;
+    if ((isCommand || time || hasFiles) && !messages.requireOnline()) return;
+    if (hasFiles && time && !isCommand) {
+      this.#options.rejectTime("Files cannot be sent later. Choose Now, or remove them.");
+      return;
+    }
 
-    if (!SENSITIVE_COMMAND.test(text)) this.#history.push(text);
+    if (text && !containsSecret(text)) this.#history.push(text);
     this.#historyIndex = null;
     this.#suggestions.hide();
     this.#clear();
@@ -227,7 +256,8 @@ export class Composer {
     const data = text.replace(/^\/\//, "/");
     if (containsMarkdown(data)) headers["content-type"] = "text/markdown";
     const content = { data, headers: Object.keys(headers).length ? headers : undefined };
-    if (time) messages.schedule(content, time);
+    if (hasFiles) messages.sendFiles(this.#files.take(), content);
+    else if (time) messages.schedule(content, time);
     else messages.send(content);
   }
 
@@ -238,7 +268,7 @@ export class Composer {
 
   #chooseFiles() {
     const picker = el("input", { type: "file", multiple: true });
-    picker.onchange = () => this.#sendFiles([...(picker.files ?? [])]);
+    picker.onchange = () => this.#attach([...(picker.files ?? [])]);
     picker.click();
   }
 
@@ -249,13 +279,14 @@ export class Composer {
   #onFileTransfer(event, transfer) {
     if (!transfer?.files.length) return;
     event.preventDefault();
-    this.#sendFiles([...transfer.files]);
+    this.#attach([...transfer.files]);
   }
 
   /** @param {File[]} files */
-  #sendFiles(files) {
-    const caption = { data: this.#input.value.trim(), headers: this.#options.headers() };
-    this.#clear();
-    this.#actions.messages.sendFiles(files, caption);
+  #attach(files) {
+    const { key } = this.#state.current;
+    if (!key || kindOf(key) === "pattern" || !files.length) return;
+    this.#files.add(files);
+    this.focus();
   }
 }

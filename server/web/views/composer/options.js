@@ -60,6 +60,13 @@ export class MessageOptions {
     this.#setDelay(Math.max(MINUTE_MS, Date.parse(time) - Date.now()));
   }
 
+  /** @param {string} reason Displayed at the time field. */
+  rejectTime(reason) {
+    this.#timeField.setCustomValidity(reason);
+    this.#timeField.reportValidity();
+    this.#timeField.onblur = () => this.#timeField.setCustomValidity("");
+  }
+
   /** Clears all fields and closes the panel. */
   reset() {
     for (const field of [...this.#headerFields, this.#timeField]) field.value = "";

@@ -28,7 +28,7 @@ const ACCESS_LABELS = {
 const ACCOUNT_FIELDS = [
   { name: "name", label: "Name", isRequired: true },
   { name: "password", label: "Password", isPassword: true, placeholder: "Optional, 8+ characters" },
-  { name: "role", label: "Role", options: { user: "user", admin: "admin" } },
+  { name: "role", label: "Role", options: { user: "user", member: "member", admin: "admin" } },
   { name: "can", label: "Permissions", placeholder: "read-write=team.>" },
 ];
 /** @type {Field[]} */
@@ -217,7 +217,10 @@ export function rulesSection({ state, actions: { dashboard } }) {
     openEditForm(formContainer, {
       fields: RULE_FIELDS,
       initial,
-      submit: (values) => dashboard.setRule(values),
+      async submit(values) {
+        const warning = await dashboard.setRule(values);
+        return warning && el("p", { class: "warning" }, `Saved, with a warning: ${warning}`);
+      },
     });
 
   /** @param {Readonly<Rule>} rule */

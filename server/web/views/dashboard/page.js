@@ -7,6 +7,7 @@ import { urlOf } from "../../core/names.js";
 import { $, el, icon, morph, toNodes } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
 import { accountsSection, bansSection, rulesSection, tokensSection } from "./access-control.js";
+import { invitationsSection } from "./invitations.js";
 import {
   channelsSection,
   clientsSection,
@@ -112,6 +113,7 @@ export class DashboardPage {
       clientsSection(context),
       channelsSection(),
       accountsSection(context),
+      invitationsSection(context),
       tokensSection(context),
       rulesSection(context),
       bansSection(context),

@@ -41,15 +41,19 @@ export const renderFacts = (...facts) =>
   el("p", { class: "facts" }, ...facts.map((fact) => fact && el("span", {}, fact)));
 
 /**
- * Renders a value with a button that copies it. The clipboard requires a secure context.
+ * Renders a value with a button that copies it.
  * @param {string} value
  */
 export function renderCopyable(value) {
+  const code = el("code", {}, value);
   const button = linkButton("Copy", async () => {
-    await navigator.clipboard.writeText(value);
+    getSelection()?.selectAllChildren(code);
+    // The Clipboard API is missing on a hub without HTTPS.
+    if (isSecureContext) await navigator.clipboard.writeText(value);
+    else if (!document.execCommand("copy")) return;
     button.textContent = "Copied";
   });
-  return el("p", { class: "copyable" }, el("code", {}, value), isSecureContext && button);
+  return el("p", { class: "copyable" }, code, button);
 }
 
 /**

@@ -15,6 +15,22 @@ import { uploadPath } from "../../lib/sanitize.js";
 const MAX_PIXELS = 52e6;
 
 /**
+ * Renders a binary payload that is an image. Its description stays if it cannot be displayed.
+ * @param {string} dataUrl
+ * @param {string} description
+ * @param {(update: () => void) => void} preserveScroll Runs an update that changes the height.
+ */
+export function renderPayloadImage(dataUrl, description, preserveScroll) {
+  const container = el("div", {}, description);
+  const image = el("img", { class: "image", alt: description, src: dataUrl });
+  image.onload = () => {
+    if (image.naturalWidth * image.naturalHeight > MAX_PIXELS) return;
+    preserveScroll(() => container.replaceChildren(image));
+  };
+  return container;
+}
+
+/**
  * @param {DeepReadonly<Attachment>} attachment
  * @param {(update: () => void) => void} preserveScroll Runs an update that changes the height.
  */

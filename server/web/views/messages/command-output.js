@@ -102,6 +102,10 @@ export function renderCommandOutput({ result, error }) {
     NESTED_RECORDS.includes(key) && isObject(value) ? Object.entries(value) : [[key, value]],
   );
   for (const [key, value] of entries) {
+    if (key === "warning") {
+      tables.push(el("p", { class: "warning" }, `Warning: ${formatValue(value)}`));
+      continue;
+    }
     if (!isRecordList(value)) {
       pairs.push(formatField(key, value, MAX_PAYLOAD_LENGTH));
       continue;

@@ -1,15 +1,17 @@
 // The content of an empty conversation: example commands, or the start page's channel list.
 
 /** @import { ReadonlyState } from "../../core/app.js" */
-/** @import { ChannelInfo } from "../../core/protocol.js" */
 /** @import { Child } from "../../lib/dom.js" */
 
+import { partitionChannels } from "../../core/channels.js";
 import { quote } from "../../core/command-parser.js";
 import { channelKey, kindOf, nameOf, urlOf } from "../../core/names.js";
+import { fullName } from "../../core/people.js";
 import { el, linkButton } from "../../lib/dom.js";
 import { pluralize } from "../../lib/format.js";
+import { channelIcon } from "../labels.js";
 
-const MAX_CHANNELS = 200;
+const MAX_CHANNELS = 20;
 const DEFAULT_PORT = "7411";
 
 /** @param {string} text */
@@ -103,45 +105,65 @@ function renderExamples(channel, port, account) {
   return isPlainHttp && !account ? [curl, netcat, cli] : [curl, cli];
 }
 
-/** @param {readonly Readonly<ChannelInfo>[]} channels */
-function renderChannelList(channels) {
-  const links = channels
-    .toSorted((a, b) => b.subscribers - a.subscribers || a.name.localeCompare(b.name))
+/**
+ * Lists people's channels, and links to the channel browser for all others.
+ * @param {ReadonlyState} state
+ */
+function renderChannelList(state) {
+  const { team, machine } = partitionChannels(state);
+  const total = team.length + machine.length;
+  const links = (total <= MAX_CHANNELS ? [...team, ...machine] : team)
     .slice(0, MAX_CHANNELS)
-    .map(({ name, topic, subscribers }) =>
+    .map(({ name, topic, followers, private: isPrivate }) =>
       el(
         "a",
         { href: urlOf(channelKey(name)) },
-        el("b", {}, name),
+        el("b", { class: "label" }, channelIcon(isPrivate), el("bdi", {}, name)),
         el("span", {}, topic),
-        el("small", {}, subscribers > 0 && pluralize(subscribers, "subscriber")),
+        el("small", {}, followers ? pluralize(followers, "person", "people") : ""),
       ),
     );
-  return el("div", { class: "channel-list" }, ...links);
+  const browse = el("a", { href: "/?channels" }, `Browse all ${pluralize(total, "channel")}`);
+  return el(
+    "div",
+    {},
+    el("div", { class: "channel-list" }, ...links),
+    links.length < total && el("p", { class: "browse" }, browse),
+  );
 }
 
 /** @param {ReadonlyState} state */
-export function renderEmptyState({ current, serverAddresses, availableChannels, user }) {
+export function renderEmptyState(state) {
+  const { current, serverAddresses, user } = state;
   if (current.error || !serverAddresses) return [];
   if (!current.key) {
-    const hint = "You can join more later with the + button in the sidebar.";
-    return [renderIntro("Join a channel", hint, renderChannelList(availableChannels ?? []))];
+    const hint = "The channels that you join appear in the sidebar.";
+    return [renderIntro("Join a channel", hint, renderChannelList(state))];
   }
 
   const name = nameOf(current.key);
   const port = serverAddresses[0]?.split(":").at(-1) ?? DEFAULT_PORT;
   switch (kindOf(current.key)) {
     case "direct":
-      return [renderIntro("No messages yet", `Messages that you send here go only to ${name}.`)];
+      return [
+        renderIntro(
+          "No messages yet",
+          `Messages that you send here go only to ${fullName(state, name)}.`,
+        ),
+      ];
     case "pattern":
       return [
         renderIntro("No messages yet", `Messages from channels matching ${name} appear here.`),
       ];
     default:
+      if (current.isPrivate) {
+        const text = `Only the members of ${name} and the hub's admins can read this channel.`;
+        return [renderIntro("No messages yet", text)];
+      }
       return [
         renderIntro(
           "Send your first message",
-          `You are subscribed to ${name}. Publish from a terminal, and the message appears here.`,
+          `Type it below, or publish to ${name} from a terminal.`,
         ),
         ...renderExamples(name, port, user.account),
         el("li", { class: "divider new" }, el("span", {}, "Waiting for messages")),

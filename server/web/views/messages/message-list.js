@@ -2,22 +2,25 @@
 //
 // The list is virtualized: only a window of the conversation is in the DOM. While the list is
 // scrolled to the end, the window advances as messages arrive. Once the user scrolls up, new
-// messages no longer move it.
+// messages no longer move it. At either end of the items in memory, the list loads another page.
 //
 // The container uses `column-reverse`, so `scrollTop` is 0 at the end and negative above it.
 
 /** @import { ViewContext } from "../../core/app.js" */
+/** @import { ScrollTarget } from "../../core/controllers/history.js" */
 /** @import { Composer } from "../composer/composer.js" */
 /** @import { ItemRow, Row } from "./layout.js" */
 
-import { upperBound } from "../../core/conversations.js";
-import { nameOf } from "../../core/names.js";
+import { kindOf, nameOf } from "../../core/names.js";
 import { currentAlertState } from "../../core/notifications.js";
+import { displayName, isAutomated } from "../../core/people.js";
+import { isInRange, upperBound } from "../../core/timeline.js";
 import { $, $$, el, setChildren } from "../../lib/dom.js";
-import { pluralize } from "../../lib/format.js";
+import { formatNumber } from "../../lib/format.js";
 import { renderEmptyState } from "./empty-state.js";
 import { layoutRows } from "./layout.js";
 import { renderItem } from "./message.js";
+import { MessageMenu } from "./message-menu.js";
 import { ScheduledRows } from "./scheduled.js";
 
 /** How many items the window gains when the user approaches its edge. */
@@ -26,6 +29,8 @@ const MAX_WINDOW_SIZE = 250;
 /** The distance from the window's edge at which it is extended. */
 const PRELOAD_DISTANCE_PX = 900;
 const END_TOLERANCE_PX = 8;
+/** How much of the read messages stays visible above the "New" divider. */
+const UNREAD_CONTEXT_PX = 72;
 /** "Expand all" skips messages with more characters than this. */
 const MAX_EXPAND_ALL_SIZE = 8192;
 
@@ -35,6 +40,7 @@ export class MessageList {
   #composer;
   #onSelectResult;
   #scheduledRows;
+  #menu;
   #container = $(".log");
   #list = $(".log > ol");
   #jumpButton = $(".jump-to-latest");
@@ -48,7 +54,12 @@ export class MessageList {
    * @type {string | undefined}
    */
   #lastId;
-  /** @type {Map<string, { element: HTMLElement, signature: string }>} Rendered rows by ID. */
+  /** @type {ScrollTarget | undefined} Applied by the next render in which the list is visible. */
+  #target;
+  /**
+   * The rendered rows by ID. An edit replaces the item, so its identity is compared too.
+   * @type {Map<string, { element: HTMLElement, signature: string, item?: ItemRow["item"] }>}
+   */
   #rowCache = new Map();
   /** @type {{ channels: unknown, rows: HTMLElement[] } | undefined} */
   #emptyStateCache;
@@ -58,7 +69,7 @@ export class MessageList {
   /**
    * @param {ViewContext} context
    * @param {Composer} composer
-   * @param {(id: string) => void} onSelectResult Called when the user selects a search result.
+   * @param {(key: string, id: string) => void} onSelectResult Called for a chosen search result.
    */
   constructor(context, composer, onSelectResult) {
     this.#state = context.state;
@@ -66,17 +77,29 @@ export class MessageList {
     this.#composer = composer;
     this.#onSelectResult = onSelectResult;
     this.#scheduledRows = new ScheduledRows(context, composer);
+    this.#menu = new MessageMenu(context, (id) => this.#rowCache.get(id)?.element);
+    composer.editLastMessage = () => this.#editLastMessage();
 
     this.#container.onscroll = () => this.#onScroll();
     this.#container.onkeydown = (event) => this.#onKeyDown(event);
-    this.#jumpButton.onclick = () => this.#jumpToEnd();
+    this.#jumpButton.onclick = () => context.actions.history.showLatest();
     context.on("conversationSwitched", () => {
       this.#container.setAttribute("aria-label", `Messages in ${nameOf(this.#state.current.key)}`);
-      this.render();
+      this.#target = undefined;
+      this.#renderWindow();
+    });
+    context.on("scroll", (target) => {
+      this.#target = target;
     });
   }
 
-  get isAtEnd() {
+  /** Whether the newest message of the conversation is on the screen. */
+  get showsLatest() {
+    const isSettled = !this.#target || this.#target.to === "end";
+    return isSettled && this.#isAtEnd && !this.#hasNewerPage && this.#isVisible;
+  }
+
+  get #isAtEnd() {
     return this.#isFollowing && this.#container.scrollTop > -END_TOLERANCE_PX;
   }
 
@@ -84,71 +107,145 @@ export class MessageList {
     return this.#lastId === undefined;
   }
 
+  get #hasNewerPage() {
+    return !this.#state.search && this.#state.current.newer !== undefined;
+  }
+
+  /** On a narrow screen, the sidebar or the member list can be in front. */
+  get #isVisible() {
+    return this.#container.checkVisibility() && !this.#container.closest(".members-overlay");
+  }
+
   get #itemSource() {
     return this.#state.search ?? this.#state.current;
   }
 
   render() {
+    this.#renderWindow();
+    if (!this.#isVisible || this.#state.isPositioning) return;
+    const target = this.#target;
+    this.#target = undefined;
+    if (target && !this.#state.search) this.#scrollTo(target);
+    // A list that is too short to scroll receives no scroll events.
+    if (target || this.#container.scrollHeight <= this.#container.clientHeight) this.#onScroll();
+    else this.#reportSeen();
+  }
+
+  #renderWindow() {
     const source = this.#itemSource;
     if (source !== this.#renderedSource) {
       this.#renderedSource = source;
       this.#rowCache.clear();
       this.#emptyStateCache = undefined;
       this.#list.replaceChildren();
-      this.#jumpToEnd();
-      return;
+      this.#firstId = undefined;
+      this.#lastId = undefined;
+      this.#container.scrollTop = 0;
     }
 
     const { items } = source;
     const { current, search } = this.#state;
+    // The range in memory may have moved away from the window.
+    if (this.#window().start >= this.#window().end) {
+      this.#firstId = undefined;
+      this.#lastId = undefined;
+    }
+    if (this.#hasNewerPage)
+      this.#lastId ??= items[this.#window().start + PAGE_SIZE]?.id ?? items.at(-1)?.id;
     let { start, end } = this.#window();
-    if (end - start > MAX_WINDOW_SIZE && this.isAtEnd) {
+    if (end - start > MAX_WINDOW_SIZE && this.#isAtEnd) {
       start = end - PAGE_SIZE;
       this.#firstId = items[start]?.id;
     }
 
-    const dividerId = current.unreadCount ? current.lastReadId : current.unreadDividerId;
-    const elements = this.#renderRows(layoutRows(items, start, end, search ? "" : dividerId));
-    const isEmpty = !search && current.isLoaded && (!items.length || !current.key);
+    const rows = layoutRows(items, start, end, this.#dividerId());
+    if (start === 0 && !search) rows.unshift(...this.#startOfHistory());
+    const elements = this.#renderRows(rows);
+    const isEmpty = !search && current.isLoaded && (!rows.length || !current.key);
     if (isEmpty) elements.push(...this.#renderEmptyState());
     if (this.#isFollowing && !search) elements.push(...this.#scheduledRows.render());
     this.#list.className = isEmpty ? "empty-state" : "";
-    this.#preserveScroll(() => setChildren(this.#list, elements));
 
-    const newerCount = items.length - end;
+    const focusedId = this.#focusedRow()?.dataset.id;
+    this.#preserveScroll(() => {
+      setChildren(this.#list, elements);
+      this.#menu.reattach();
+    });
+    if (focusedId && !this.#focusedRow()) {
+      this.#rowCache.get(focusedId)?.element.focus({ preventScroll: true });
+    }
+
+    const unread = current.unreadCount ? ` (${formatNumber(current.unreadCount)} unread)` : "";
     this.#jumpButton.hidden = this.#isFollowing;
-    this.#jumpButton.textContent = newerCount
-      ? pluralize(newerCount, "newer message")
-      : "Jump to latest";
+    this.#jumpButton.textContent = `Jump to latest${unread}`;
+  }
+
+  /** Returns the ID that the "New" divider follows, if that place is in memory. */
+  #dividerId() {
+    const { current, search } = this.#state;
+    const id = current.unreadDividerId || (current.unreadCount ? current.lastReadId : "");
+    return !search && (isInRange(current, id) || !current.older) ? id : "";
   }
 
   /**
-   * Scrolls to a message, then highlights and focuses it.
-   * @param {string} id
+   * Returns the divider that precedes the first item in memory, if any.
+   * @returns {Row[]}
    */
-  reveal(id) {
-    // Render before positioning the window, because the first render after a search resets it.
-    this.render();
-    const { items } = this.#itemSource;
-    const index = upperBound(items, id);
-    this.#firstId = items[Math.max(0, index - PAGE_SIZE)]?.id;
-    this.#lastId = items[index + PAGE_SIZE]?.id;
-    this.render();
-
-    const row = this.#rowCache.get(id)?.element;
-    if (!row) return;
-    row.scrollIntoView({ block: "center" });
-    row.focus({ preventScroll: true });
-    row.classList.add("highlighted");
-    row.onblur = () => row.classList.remove("highlighted");
+  #startOfHistory() {
+    const { key, older, isExpired } = this.#state.current;
+    if (kindOf(key) === "pattern" || !(older || isExpired)) return [];
+    const text = older ? "Fetching older messages" : "Older messages have expired";
+    return [{ type: "divider", id: "start", style: "gap", text }];
   }
 
-  #jumpToEnd() {
-    this.#firstId = undefined;
-    this.#lastId = undefined;
-    this.render();
+  /** @param {ScrollTarget} target */
+  #scrollTo(target) {
+    const { items } = this.#itemSource;
+    const index = target.to === "end" ? items.length : upperBound(items, target.id);
+    this.#firstId = items[Math.max(0, index - PAGE_SIZE)]?.id;
+    this.#lastId = items[index + PAGE_SIZE]?.id;
+    if (this.#hasNewerPage) this.#lastId ??= items.at(-1)?.id;
+    this.#renderWindow();
     this.#container.scrollTop = 0;
-    this.#actions.navigation.markReadIfViewing();
+
+    if (target.to === "unread") {
+      const divider = this.#rowCache.get("new")?.element;
+      if (!divider) return;
+      const { top } = this.#container.getBoundingClientRect();
+      this.#container.scrollTop = divider.getBoundingClientRect().top - top - UNREAD_CONTEXT_PX;
+    } else if (target.to === "message") {
+      // If a later notification has superseded the message, its neighbor shows the place.
+      const row = this.#rowCache.get(items[Math.max(0, index - 1)]?.id ?? "")?.element;
+      if (!row) return;
+      row.scrollIntoView({ block: "center" });
+      row.focus({ preventScroll: true });
+      row.classList.add("highlighted");
+      row.onblur = () => row.classList.remove("highlighted");
+    }
+  }
+
+  /** Advances the read marker to the last message that has scrolled into view. */
+  #reportSeen() {
+    if (!this.#state.current.unreadCount || this.#target || !this.#isVisible) return;
+    const { bottom } = this.#container.getBoundingClientRect();
+    const row = $$(".message[data-id]:not(.pending)", this.#list).findLast(
+      (element) => element.getBoundingClientRect().bottom <= bottom,
+    );
+    this.#actions.navigation.markSeen(row?.dataset.id ?? "");
+  }
+
+  #focusedRow() {
+    return $$(".message", this.#list).find((row) => row.contains(document.activeElement));
+  }
+
+  #editLastMessage() {
+    const message = [...this.#rowCache.values()]
+      .map(({ item }) => item)
+      .filter((item) => item?.type === "message")
+      .findLast((item) => this.#menu.canEdit(item));
+    if (!message || !this.#isFollowing) return false;
+    this.#menu.edit(message, () => this.#composer.focus());
+    return true;
   }
 
   /** Returns the window as a half-open range of item indices. */
@@ -174,8 +271,10 @@ export class MessageList {
     return rows.map((row) => {
       const signature = this.#signatureOf(row);
       const cached = previous.get(row.id);
-      const element = cached?.signature === signature ? cached.element : this.#renderRow(row);
-      this.#rowCache.set(row.id, { element, signature });
+      const item = row.type === "item" ? row.item : undefined;
+      const isCurrent = cached?.signature === signature && cached.item === item;
+      const element = isCurrent ? cached.element : this.#renderRow(row);
+      this.#rowCache.set(row.id, { element, signature, item });
       return element;
     });
   }
@@ -187,13 +286,15 @@ export class MessageList {
   #signatureOf(row) {
     if (row.type === "divider") return row.text;
     const { item, showsTime, showsSender, hasSameColumns } = row;
-    const { user, bots, connection } = this.#state;
+    const { user, connection } = this.#state;
     const messageState = item.type === "message" && [
       this.#isExpanded(item),
       item.isPending ? connection.isOnline : null,
-      bots.has(item.from),
+      isAutomated(this.#state, item.from),
+      displayName(this.#state, item.from),
       user.name,
       this.#alertStateOf(item),
+      this.#menu.canDelete(item),
     ];
     return JSON.stringify([showsTime, showsSender, hasSameColumns, messageState]);
   }
@@ -217,8 +318,24 @@ export class MessageList {
       return el("li", { class: `divider ${row.style}` }, el("span", {}, row.text));
     const element = this.#renderItemOrPlaceholder(row);
     element.dataset.id = row.id;
-    if (this.#state.search) element.onclick = () => this.#onSelectResult(row.id);
+    const result = this.#resultOf(row.item);
+    if (result) element.onclick = () => this.#onSelectResult(result.key, result.id);
     return element;
+  }
+
+  /** @param {ItemRow["item"]} item */
+  #resultOf(item) {
+    return this.#state.search?.items.find((result) => result === item);
+  }
+
+  /**
+   * Returns the label that tells where a message is from, in a list that has several sources.
+   * @param {ItemRow["item"]} item
+   */
+  #sourceOf(item) {
+    const { current, search } = this.#state;
+    if (search) return this.#resultOf(item)?.key;
+    return item.type === "message" && kindOf(current.key) === "pattern" ? item.channel : undefined;
   }
 
   /**
@@ -232,6 +349,9 @@ export class MessageList {
         isExpanded: this.#isExpanded(item),
         alertState: this.#alertStateOf(item),
         delivery: this.#actions.delivery,
+        source: this.#sourceOf(item),
+        menuButton:
+          item.type === "message" && this.#menu.canDelete(item) && this.#menu.renderButton(item),
         onToggleExpanded: () => {
           if (!this.#toggledItems.delete(item)) this.#toggledItems.add(item);
           this.render();
@@ -263,7 +383,7 @@ export class MessageList {
    * @param {() => void} update
    */
   #preserveScroll(update) {
-    if (this.isAtEnd) {
+    if (this.#isAtEnd) {
       update();
       return;
     }
@@ -271,7 +391,7 @@ export class MessageList {
     const viewportTop = this.#container.getBoundingClientRect().top;
     const candidates = [...this.#list.children]
       .map((row) => ({ row, bounds: row.getBoundingClientRect() }))
-      .filter(({ bounds }) => bounds.bottom > viewportTop);
+      .filter(({ row, bounds }) => bounds.bottom > viewportTop && !row.matches(".divider"));
     update();
     const anchor = candidates.find(({ row }) => row.isConnected);
     if (anchor)
@@ -279,6 +399,7 @@ export class MessageList {
   }
 
   #onScroll() {
+    if (this.#state.isPositioning || this.#target) return;
     const { items } = this.#itemSource;
     const { scrollTop, scrollHeight, clientHeight } = this.#container;
     const distanceToEnd = -scrollTop;
@@ -286,23 +407,31 @@ export class MessageList {
 
     if (this.#isFollowing && distanceToEnd > END_TOLERANCE_PX) {
       this.#lastId = items.at(-1)?.id;
-      this.render();
+      this.#renderWindow();
     } else if (!this.#isFollowing && distanceToEnd < PRELOAD_DISTANCE_PX) {
-      const { start, end } = this.#window();
-      if (end < items.length) {
-        this.#lastId = items[Math.min(end + PAGE_SIZE, items.length) - 1]?.id;
-        this.#firstId = items[Math.max(start, end + PAGE_SIZE - MAX_WINDOW_SIZE)]?.id;
-        this.render();
-      } else if (distanceToEnd < END_TOLERANCE_PX) {
-        this.#lastId = undefined;
-        this.render();
-        this.#actions.navigation.markReadIfViewing();
-      }
+      this.#extendForwards();
     }
     if (distanceToStart < PRELOAD_DISTANCE_PX) this.#extendBackwards();
+    this.#reportSeen();
   }
 
-  /** Adds older items to the window, fetching more history if none are left in memory. */
+  /** Adds newer items to the window. At the newest, the window follows new messages again. */
+  async #extendForwards() {
+    const { items } = this.#itemSource;
+    const { start, end } = this.#window();
+    if (end < items.length) {
+      this.#lastId = items[Math.min(end + PAGE_SIZE, items.length) - 1]?.id;
+      this.#firstId = items[Math.max(start, end + PAGE_SIZE - MAX_WINDOW_SIZE)]?.id;
+      this.#renderWindow();
+    } else if (this.#hasNewerPage) {
+      if (await this.#actions.history.loadPage("newer")) this.#onScroll();
+    } else if (this.#container.scrollTop > -END_TOLERANCE_PX) {
+      this.#lastId = undefined;
+      this.#renderWindow();
+    }
+  }
+
+  /** Adds older items to the window, fetching more if none are left in memory. */
   async #extendBackwards() {
     const { items } = this.#itemSource;
     const { start, end } = this.#window();
@@ -311,22 +440,28 @@ export class MessageList {
       this.#firstId = items[newStart]?.id;
       if (end - newStart > MAX_WINDOW_SIZE)
         this.#lastId = items[newStart + MAX_WINDOW_SIZE - 1]?.id;
-      this.render();
-    } else if (items.length && !this.#state.search) {
-      await this.#actions.subscriptions.loadOlder();
-      if (this.#window().start > 0) this.#extendBackwards();
+      this.#renderWindow();
+    } else {
+      const { history, search } = this.#actions;
+      const hasLoaded = await (this.#state.search ? search.loadOlder() : history.loadPage("older"));
+      if (hasLoaded) this.#onScroll();
     }
   }
 
   /**
    * The arrow keys move between messages, Enter moves into a message, and Escape moves back out.
+   * E and Delete edit and delete.
    * @param {KeyboardEvent} event
    */
   #onKeyDown(event) {
+    if (event.defaultPrevented || event.target instanceof HTMLTextAreaElement) return;
+    if (event.ctrlKey || event.altKey || event.metaKey) return;
     const rows = $$(".log .message");
     const index = rows.findIndex((row) => row.contains(document.activeElement));
     const row = rows[index];
     const isRowFocused = row === document.activeElement;
+    const item = isRowFocused ? this.#rowCache.get(row.dataset.id ?? "")?.item : undefined;
+    const message = item?.type === "message" ? item : undefined;
 
     if (event.key === "ArrowUp" || event.key === "ArrowDown") {
       const next = row ? rows[index + (event.key === "ArrowUp" ? -1 : 1)] : rows.at(-1);
@@ -334,8 +469,13 @@ export class MessageList {
     } else if (event.key === "Enter" && row && isRowFocused) {
       if (this.#state.search) row.click();
       else $$("a, button", row)[0]?.focus();
+    } else if (event.key === "e" && message && this.#menu.canEdit(message)) {
+      this.#menu.edit(message);
+    } else if (/^(Delete|Backspace)$/.test(event.key) && message && this.#menu.canDelete(message)) {
+      this.#menu.confirmDelete(message);
     } else if (event.key === "Escape") {
       if (row && !isRowFocused) row.focus();
+      else if (this.#state.search) $("#search-text").focus();
       else this.#composer.focus();
     } else {
       return;

@@ -7,7 +7,8 @@
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { ItemRow } from "./layout.js" */
 
-import { isAnonymous, kindOf, nameOf } from "../../core/names.js";
+import { isAnonymous, nameOf } from "../../core/names.js";
+import { displayName, fullName, isAutomated } from "../../core/people.js";
 import { classNames, el, icon, linkButton } from "../../lib/dom.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDateTime, formatTime } from "../../lib/format.js";
@@ -23,7 +24,7 @@ import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
 import { renderActionButtons } from "./action-buttons.js";
 import { renderAlertControls } from "./alert-controls.js";
-import { renderAttachment } from "./attachment.js";
+import { renderAttachment, renderPayloadImage } from "./attachment.js";
 import { renderCommandOutput, renderKeyValues } from "./command-output.js";
 import { columnsOf } from "./layout.js";
 
@@ -32,6 +33,8 @@ import { columnsOf } from "./layout.js";
  * @property {boolean} isExpanded
  * @property {AlertState | null} alertState The current state of the message's alert, if any.
  * @property {Actions["delivery"]} delivery
+ * @property {string | undefined} source The label of the conversation or channel, where they mix.
+ * @property {HTMLElement | false} menuButton
  * @property {() => void} onToggleExpanded
  * @property {(update: () => void) => void} preserveScroll Runs an update that changes the height.
  */
@@ -111,8 +114,18 @@ function renderContent(message, { current, search, user }, options) {
   const { from, channel, delivery, headers } = message;
   const { title, click, attachment, actions, priority, alert } = headers;
   const { isExpanded, alertState } = options;
-  const highlightPattern = search ? substringPattern(search.query) : wordPattern(user.name);
+  if (headers.deletedBy) {
+    const text = headers.deletedBy === from ? "Deleted" : `Deleted by ${headers.deletedBy}`;
+    return [el("p", { class: "deleted" }, text)];
+  }
+
+  const highlightPattern = search
+    ? substringPattern(search.query.text)
+    : wordPattern(message.isMention ? user.name : "");
   const { blocks, isExpandable } = renderBody(message, isExpanded, highlightPattern);
+  if (headers.image) {
+    blocks[0] = renderPayloadImage(headers.image, String(message.data), options.preserveScroll);
+  }
   // At the lowest priority, a message with a title collapses to that title.
   const isCollapsible = priority === Priority.MIN && title !== "";
   const showsBody = !isCollapsible || isExpanded;
@@ -133,8 +146,15 @@ function renderContent(message, { current, search, user }, options) {
   }
   heading.push(...tags.map((tag) => el("span", { class: "tag" }, tag)));
 
+  if (headers.isEdited) {
+    const mark = el("small", { class: "edited" }, " (edited)");
+    const last = blocks.at(-1);
+    if (last instanceof HTMLParagraphElement) last.append(mark);
+    else blocks.push(mark);
+  }
+
   return [
-    channel && kindOf(current.key) !== "channel" && el("span", { class: "tag source" }, channel),
+    options.source && el("span", { class: "tag source" }, options.source),
     delivery && el("span", { class: "tag source" }, `/ack ${delivery}`),
     heading.length > 0 && el("p", {}, ...heading),
     ...(showsBody ? blocks : []),
@@ -177,7 +197,7 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
   // An alert stands out only until somebody has acknowledged it.
   const isHandled = options.alertState !== null && options.alertState !== "open";
   const priority = isHandled ? undefined : PRIORITY_ICONS.get(headers.priority);
-  const isBot = state.bots.has(from) || isAnonymous(from);
+  const isBot = isAutomated(state, from) || isAnonymous(from);
   const isQueued = isPending && !state.connection.isOnline;
   const rowClass = classNames(
     "message",
@@ -191,11 +211,12 @@ export function renderItem({ item, showsTime, showsSender, hasSameColumns }, sta
   return el(
     "li",
     { class: rowClass, tabindex: -1 },
-    el("b", { class: senderClass, title: from }, from),
+    el("b", { class: senderClass, title: fullName(state, from) }, displayName(state, from)),
     priority
       ? icon(priority.name, priority.label, "status-icon")
       : isQueued && icon("clock", "Waiting for connection", "status-icon"),
     el("div", { class: "content" }, ...renderContent(item, state, options)),
     time,
+    options.menuButton,
   );
 }

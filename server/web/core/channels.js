@@ -1,0 +1,78 @@
+// Tells people's channels from machine traffic, and arranges channel names as a tree. Performs no
+// I/O.
+
+/** @import { ReadonlyState } from "./app.js" */
+/** @import { ChannelInfo } from "./protocol.js" */
+
+import { channelKey } from "./names.js";
+
+/** @typedef {Pick<ReadonlyState, "availableChannels" | "conversations" | "people">} ChannelState */
+/**
+ * A channel, or the common prefix of several.
+ * @typedef {object} TreeNode
+ * @property {string} path The channel's name, or the prefix without its last dot.
+ * @property {string} label The part of `path` that the parent does not show.
+ * @property {string[] | null} descendants The channels below a prefix. `null` for a channel.
+ */
+
+/** Sorts `room2` before `room10`. */
+const compareNames = new Intl.Collator("en", { numeric: true }).compare;
+
+/**
+ * Splits the hub's channels into those that people use and the rest.
+ * @param {ChannelState} state
+ */
+export function partitionChannels({ availableChannels, conversations, people }) {
+  /** @type {Record<"team" | "machine", Readonly<ChannelInfo>[]>} */
+  const groups = { team: [], machine: [] };
+  for (const channel of availableChannels ?? []) {
+    const { name, topic, followers } = channel;
+    // Without accounts, the hub does not know who follows a channel.
+    const isPlainName = people.size === 0 && /^[^.$]+$/.test(name);
+    const isJoined = conversations.has(channelKey(name));
+    const isTeam = channel.private || followers || topic || isJoined || isPlainName;
+    groups[isTeam ? "team" : "machine"].push(channel);
+  }
+  return groups;
+}
+
+/**
+ * Returns the longest run of whole tokens that all names start with, leaving each name at least one
+ * token of its own.
+ * @param {readonly string[]} names
+ */
+function commonPath(names) {
+  let prefix = names[0] ?? "";
+  for (const name of names) {
+    let length = 0;
+    while (length < prefix.length && prefix[length] === name[length]) length++;
+    prefix = prefix.slice(0, length);
+  }
+  return prefix.slice(0, prefix.lastIndexOf("."));
+}
+
+/**
+ * Returns one level of the tree, sorted by label. A prefix with a single child is merged with it.
+ * @param {readonly string[]} names The channels below `parent`.
+ * @param {string} parent The parent's path, or "" for the root.
+ * @returns {TreeNode[]}
+ */
+export function treeLevel(names, parent) {
+  const start = parent ? parent.length + 1 : 0;
+  /** @type {Map<string, string[]>} By the next token, with its dot if more tokens follow. */
+  const groups = new Map();
+  for (const name of names) {
+    const key = name.slice(start, name.indexOf(".", start) + 1 || undefined);
+    const group = groups.get(key) ?? [];
+    group.push(name);
+    groups.set(key, group);
+  }
+
+  return [...groups.values()]
+    .map((group) => {
+      const descendants = group.length > 1 ? group : null;
+      const path = descendants ? commonPath(group) : (group[0] ?? "");
+      return { path, label: path.slice(start), descendants };
+    })
+    .sort((a, b) => compareNames(a.label, b.label));
+}

@@ -1,0 +1,182 @@
+// The hub's channel list, retained values, and the members of private channels.
+
+/** @import { MessageHeaders } from "../../lib/sanitize.js" */
+/** @import { Connection } from "../connection.js" */
+/** @import { MembersReply } from "../protocol.js" */
+/** @import { Store } from "../store.js" */
+/** @import { NavigationController } from "./navigation.js" */
+
+import { errorMessage, formatBytes } from "../../lib/format.js";
+import { sanitize } from "../../lib/sanitize.js";
+import { singleLine } from "../../lib/text.js";
+import { channelArgument, channelKey, kindOf, nameOf, showsConversation } from "../names.js";
+
+/**
+ * @typedef {object} ChannelData
+ * @property {string | null} error Why the channel list could not be loaded.
+ * @property {boolean} isTruncated Whether the hub has more channels than it listed.
+ * @property {Map<string, string>} values Retained values on one line, by channel. Loaded only for
+ *   the channel browser, and replaced on every change.
+ * @property {MembersReply | null} membership Of the current channel.
+ * @property {{ at: string, data: unknown, headers: MessageHeaders } | null} retained The retained
+ *   value of the current channel.
+ */
+
+const MEMBERS_POLL_INTERVAL_MS = 15_000;
+/** How long after a message the retained value is reloaded. The hub stores it asynchronously. */
+const RETAINED_DELAY_MS = 2000;
+const MAX_VALUE_LENGTH = 200;
+
+/** @returns {ChannelData} */
+export const createChannelData = () => ({
+  error: null,
+  isTruncated: false,
+  values: new Map(),
+  membership: null,
+  retained: null,
+});
+
+export class ChannelController {
+  #store;
+  #connection;
+  #navigation;
+  /** @type {number | undefined} */
+  #retainedTimer;
+
+  /**
+   * @param {Store} store
+   * @param {Connection} connection
+   * @param {NavigationController} navigation
+   */
+  constructor(store, connection, navigation) {
+    this.#store = store;
+    this.#connection = connection;
+    this.#navigation = navigation;
+  }
+
+  start() {
+    const { state, on } = this.#store;
+    on("route", () => {
+      state.channels.values = new Map();
+      if (state.page === "channels") this.#loadBrowser();
+    });
+    on("conversationSwitched", () => {
+      state.channels.membership = null;
+      state.channels.retained = null;
+      this.#loadMembership();
+      this.#loadRetained();
+    });
+    on("joined", (conversation) => {
+      if (conversation === state.current) this.#loadMembership();
+    });
+    on("message", () => {
+      if (!state.channels.retained) return;
+      this.#retainedTimer ??= setTimeout(() => this.#loadRetained(), RETAINED_DELAY_MS);
+    });
+    setInterval(() => {
+      if (!document.hidden && showsConversation(state.page)) this.#loadMembership();
+    }, MEMBERS_POLL_INTERVAL_MS);
+  }
+
+  handleReady() {
+    if (this.#store.state.page === "channels") this.#loadBrowser();
+    else this.refresh();
+    this.#loadMembership();
+    this.#loadRetained();
+  }
+
+  /** Reloads `state.availableChannels`. On failure, the previous list stays. */
+  async refresh() {
+    const { state } = this.#store;
+    try {
+      const { channels, truncated = false } = await this.#connection.request("channels");
+      state.availableChannels = channels;
+      state.channels.isTruncated = truncated;
+      state.channels.error = null;
+    } catch (error) {
+      state.channels.error = state.connection.isOnline ? errorMessage(error) : null;
+    }
+    this.#store.notify();
+  }
+
+  /**
+   * Loads the retained values of the channels that match a pattern.
+   * @param {string} pattern
+   */
+  async loadValues(pattern) {
+    const { channels } = this.#store.state;
+    const reply = await this.#connection.request("retained", { match: pattern }).catch(() => null);
+    if (!reply?.retained.length) return;
+
+    channels.values = new Map(channels.values);
+    for (const row of reply.retained) {
+      const value = row.data === undefined ? `(${formatBytes(row.bytes)})` : sanitize(row).data;
+      channels.values.set(row.channel, singleLine(value, MAX_VALUE_LENGTH));
+    }
+    this.#store.notify();
+  }
+
+  /**
+   * Creates and opens a private channel.
+   * @param {string} name
+   * @param {string[]} members The hub adds the user.
+   */
+  async createPrivate(name, members) {
+    await this.#connection.request("private", { action: "create", channel: `#${name}`, members });
+    this.#navigation.open(channelKey(name));
+  }
+
+  /**
+   * Adds accounts to the current private channel, or removes them.
+   * @param {"add" | "remove"} action
+   * @param {string[]} members
+   */
+  async changeMembers(action, members) {
+    const channel = channelArgument(this.#store.state.current.key);
+    await this.#connection.request("private", { action, channel, members });
+    await this.#loadMembership();
+  }
+
+  /** Gives up the membership of the current private channel, and closes it. */
+  async leavePrivate() {
+    const { current, user } = this.#store.state;
+    await this.#connection.request("private", {
+      action: "remove",
+      channel: channelArgument(current.key),
+      members: [user.account ?? user.name],
+    });
+    this.#navigation.leave(current.key);
+  }
+
+  #loadBrowser() {
+    this.refresh();
+    this.loadValues(">");
+  }
+
+  async #loadMembership() {
+    const { state } = this.#store;
+    const { key } = state.current;
+    if (!key || kindOf(key) !== "channel") return;
+    const channel = channelArgument(key);
+    const reply = await this.#connection.request("members", { channel }).catch(() => null);
+    if (!reply || key !== state.current.key) return;
+    state.channels.membership = reply;
+    this.#store.notify();
+  }
+
+  async #loadRetained() {
+    clearTimeout(this.#retainedTimer);
+    this.#retainedTimer = undefined;
+    const { state } = this.#store;
+    const { key } = state.current;
+    if (!key || kindOf(key) !== "channel") return;
+    const match = channelArgument(key);
+    const reply = await this.#connection.request("retained", { match }).catch(() => null);
+    if (!reply || key !== state.current.key) return;
+
+    const row = reply.retained.find(({ channel }) => channel === nameOf(key));
+    if (row?.at === state.channels.retained?.at) return;
+    state.channels.retained = row ? { at: row.at, ...sanitize(row) } : null;
+    this.#store.notify();
+  }
+}

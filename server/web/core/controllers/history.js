@@ -1,0 +1,208 @@
+// Loads pages of a conversation's history, and decides where the message list opens.
+
+/** @import { Connection } from "../connection.js" */
+/** @import { Conversation } from "../conversations.js" */
+/** @import { Commands } from "../protocol.js" */
+/** @import { Store } from "../store.js" */
+
+import { errorMessage } from "../../lib/format.js";
+import { DISCONNECTED, hasCode } from "../connection.js";
+import { FIRST_ID, toHubId } from "../ids.js";
+import { kindOf } from "../names.js";
+import { isInRange } from "../timeline.js";
+
+/**
+ * Where the message list scrolls to: its end, the "New" divider after `id`, or the message `id`.
+ * @typedef {{ to: "end" } | { to: "unread" | "message", id: string }} ScrollTarget
+ */
+
+const PAGE_SIZE = 100;
+/** How many messages are loaded from a hub that cannot page, because it has no database. */
+const UNPAGED_LIMIT = 1000;
+/** How many conversations are loaded before the user opens them. */
+const MAX_PRELOADED = 30;
+const RETRY_DELAY_MS = 3000;
+
+/**
+ * Whether the hub can list the messages of a conversation.
+ * @param {Conversation} conversation
+ */
+const isPageable = ({ key, channel, error }) => channel && !error && kindOf(key) !== "pattern";
+
+/**
+ * Whether the sidebar needs a conversation's newest messages: for a preview, or to count the unread
+ * ones if the hub cannot.
+ * @param {Conversation} conversation
+ */
+function needsPreload(conversation) {
+  const { hasHistory, unreadCount, isMuted, countedId } = conversation;
+  if (hasHistory || !isPageable(conversation)) return false;
+  return (unreadCount > 0 && !isMuted) || countedId === undefined;
+}
+
+export class HistoryController {
+  #store;
+  #connection;
+  /** @type {ScrollTarget | undefined} The target that waits for the hub, if the user chose one. */
+  #requested;
+  /** Identifies the latest call of `open`. */
+  #openCount = 0;
+  /** When the next page may be requested after a failure, in Unix milliseconds. */
+  #retryAt = 0;
+  /** @type {WeakMap<Conversation, object>} Identifies the load whose reply is still wanted. */
+  #loads = new WeakMap();
+
+  /**
+   * @param {Store} store
+   * @param {Connection} connection
+   */
+  constructor(store, connection) {
+    this.#store = store;
+    this.#connection = connection;
+    store.on("joined", (conversation) => {
+      if (conversation === store.state.current) this.open(this.#requested);
+      else if (needsPreload(conversation)) this.#loadAround(conversation);
+    });
+  }
+
+  /**
+   * Loads what a new connection needs. The list moves only if it was at its end or is out of date.
+   * @param {boolean} isScrolledToEnd
+   */
+  handleReady(isScrolledToEnd) {
+    const { current, conversations, isPositioning } = this.#store.state;
+    const isStale = isPageable(current) && !current.hasHistory;
+    if (isPositioning || isStale || (isScrolledToEnd && current.unreadCount)) {
+      this.open(this.#requested);
+    }
+    const others = [...conversations.values()].filter((other) => other !== current);
+    for (const other of others.filter(needsPreload).slice(0, MAX_PRELOADED)) {
+      this.#loadAround(other);
+    }
+  }
+
+  /**
+   * Loads a part of the current conversation and scrolls to it. Nothing is marked as read until
+   * then.
+   * @param {ScrollTarget} [requested] By default, the first unread message or else the end.
+   */
+  async open(requested) {
+    const { state } = this.#store;
+    const conversation = state.current;
+    const { key, isJoined, unreadCount, lastReadId } = conversation;
+    const count = ++this.#openCount;
+    this.#requested = requested;
+    state.isPositioning = true;
+    if (key && !isJoined) return;
+
+    const id = lastReadId || FIRST_ID;
+    const target = requested ?? (unreadCount ? { to: "unread", id } : { to: "end" });
+    if (target.to === "unread") conversation.unreadDividerId = id;
+    const isInMemory =
+      conversation.hasHistory &&
+      (target.to === "end" ? !conversation.newer : isInRange(conversation, target.id));
+    if (isPageable(conversation) && !isInMemory) {
+      await this.#loadAround(conversation, target.to === "end" ? undefined : toHubId(target.id));
+    } else {
+      // A reply that is still on its way must not move the range away from the target.
+      this.#loads.delete(conversation);
+      conversation.isLoaded ||= Boolean(key);
+    }
+    if (count !== this.#openCount) return;
+
+    this.#requested = undefined;
+    state.isPositioning = false;
+    this.#store.emit("scroll", target);
+    this.#store.notify();
+  }
+
+  showLatest() {
+    return this.open({ to: "end" });
+  }
+
+  /**
+   * Extends the current conversation by one page. Resolves to whether it did.
+   * @param {"older" | "newer"} side
+   */
+  async loadPage(side) {
+    const { conversations, state } = this.#store;
+    const conversation = state.current;
+    const cursor = conversation[side];
+    if (!cursor || !isPageable(conversation) || this.#loads.has(conversation)) return false;
+    if (!state.connection.isOnline || Date.now() < this.#retryAt) return false;
+
+    return this.#load(conversation, async (isWanted) => {
+      const args = side === "older" ? { before: cursor } : { after: cursor };
+      const { messages, older, until, expired } = await this.#fetch(conversation, args);
+      if (!isWanted() || conversation[side] !== cursor) return;
+
+      const range = { older: conversation.older, newer: conversation.newer };
+      range[side] = side === "older" ? older : until;
+      if (side === "older") conversation.isExpired = expired;
+      conversations.addPage(conversation, messages, range, side);
+    });
+  }
+
+  /**
+   * Replaces the range with the pages before and after an ID, or else with the newest page.
+   * @param {Conversation} conversation
+   * @param {string} [id]
+   */
+  #loadAround(conversation, id) {
+    const fetchPages = async () => {
+      const after = id ? await this.#fetch(conversation, { after: id }) : undefined;
+      const newer = after?.messages ?? [];
+      const before = await this.#fetch(conversation, { before: newer[0]?.id ?? "now" });
+      return { ...before, messages: [...before.messages, ...newer], until: after?.until };
+    };
+    return this.#load(conversation, async (isWanted) => {
+      const { messages, older, until, expired } = await fetchPages().catch((error) => {
+        if (!hasCode(error, "storage")) throw error;
+        return this.#fetch(conversation, { limit: UNPAGED_LIMIT });
+      });
+      if (!isWanted()) return;
+      conversation.isExpired = expired;
+      this.#store.conversations.addPage(conversation, messages, { older, newer: until });
+    });
+  }
+
+  /**
+   * @param {Conversation} conversation
+   * @param {Partial<Commands["history"]["args"]>} args
+   */
+  #fetch({ channel }, args) {
+    const { request } = this.#connection;
+    return request("history", { channel: `#${channel}`, limit: PAGE_SIZE, ...args });
+  }
+
+  /**
+   * Runs a load, which supersedes any earlier one, and reports its failure. Resolves to whether it
+   * succeeded.
+   * @param {Conversation} conversation
+   * @param {(isWanted: () => boolean) => Promise<void>} run
+   */
+  async #load(conversation, run) {
+    const ticket = {};
+    const isWanted = () => this.#loads.get(conversation) === ticket;
+    this.#loads.set(conversation, ticket);
+    try {
+      await run(isWanted);
+      conversation.isLoaded = true;
+      return isWanted();
+    } catch (error) {
+      if (hasCode(error, DISCONNECTED)) return false;
+      this.#retryAt = Date.now() + RETRY_DELAY_MS;
+      conversation.isLoaded = true;
+      // Other errors mean that the channel has no history, as an inbox has none.
+      if (hasCode(error, "storage") && !conversation.hasStorageNotice) {
+        conversation.hasStorageNotice = true;
+        const notice = `Could not load earlier messages: ${errorMessage(error)}`;
+        this.#store.conversations.addNotice(conversation, notice, Date.now());
+      }
+      return false;
+    } finally {
+      if (isWanted()) this.#loads.delete(conversation);
+      this.#store.notify();
+    }
+  }
+}

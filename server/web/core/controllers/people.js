@@ -1,0 +1,49 @@
+// Loads the accounts into `state.people`. Views read them through core/people.js.
+
+/** @import { Connection } from "../connection.js" */
+/** @import { Store } from "../store.js" */
+
+import { foldName } from "../people.js";
+
+/** The hub does not announce changes of presence, so the client polls. */
+const POLL_INTERVAL_MS = 15_000;
+
+export class PeopleController {
+  #store;
+  #connection;
+
+  /**
+   * @param {Store} store
+   * @param {Connection} connection
+   */
+  constructor(store, connection) {
+    this.#store = store;
+    this.#connection = connection;
+  }
+
+  start() {
+    setInterval(() => {
+      if (!document.hidden) this.refresh();
+    }, POLL_INTERVAL_MS);
+  }
+
+  /**
+   * Reloads `state.people`. The map is replaced only if it has changed, so views can compare it by
+   * identity. On failure, the previous map stays.
+   */
+  async refresh() {
+    const { state } = this.#store;
+    const reply = await this.#connection.request("people").catch(() => null);
+    if (!reply || JSON.stringify(reply.people) === JSON.stringify([...state.people.values()])) {
+      return;
+    }
+    state.people = new Map(reply.people.map((person) => [foldName(person.name), person]));
+    this.#store.notify();
+  }
+
+  /** @param {string} name An empty name removes the display name. */
+  async setDisplayName(name) {
+    await this.#connection.request("profile", { display_name: name });
+    await this.refresh();
+  }
+}

@@ -1,0 +1,100 @@
+// Converts conversations to and from the format of local storage.
+//
+// Messages that the hub stores are never saved, so deleting one leaves no copy in the browser.
+
+/** @import { Conversation, Conversations } from "./conversations.js" */
+/** @import { WireMessage } from "./protocol.js" */
+
+import { containsSecret } from "./command-parser.js";
+import { sortConversations } from "./conversations.js";
+import { idAt } from "./ids.js";
+import { kindOf } from "./names.js";
+import { messagesOf } from "./timeline.js";
+
+/**
+ * @typedef {object} SavedConversation
+ * @property {string} key
+ * @property {string} read The ID of the last read message.
+ * @property {string} draft
+ * @property {boolean} [muted]
+ * @property {boolean} [notifiesAll]
+ * @property {boolean} [isListed]
+ * @property {boolean} [isUnopened]
+ * @property {WireMessage[]} items The direct messages that the hub does not store.
+ */
+
+const MAX_MESSAGES = 50;
+/** In characters. */
+const MAX_MESSAGE_SIZE = 10_000;
+/** In characters. Browsers allow about five million per origin. */
+const MAX_TOTAL_SIZE = 1 << 20;
+
+/**
+ * @param {Conversations} conversations
+ * @returns {SavedConversation[]}
+ */
+export function serializeConversations({ byKey }) {
+  let budget = MAX_TOTAL_SIZE;
+  /** @param {Conversation} conversation */
+  const newestWithinBudget = (conversation) => {
+    const candidates = messagesOf(conversation)
+      .filter(({ isPending, isStored }) => !isPending && !isStored)
+      .filter(({ size }) => size <= MAX_MESSAGE_SIZE)
+      .sort((a, b) => (a.id < b.id ? 1 : -1));
+    const saved = [];
+    for (const { id, from, at, data } of candidates.slice(0, MAX_MESSAGES)) {
+      if (budget > 0) budget -= JSON.stringify({ id, from, at, data }).length;
+      if (budget <= 0) break;
+      saved.unshift({ id, from, at, data });
+    }
+    return saved;
+  };
+
+  // Opened conversations are saved first, so that unopened ones cannot use up the size limit.
+  return sortConversations(byKey)
+    .sort((a, b) => Number(a.isUnopened ?? false) - Number(b.isUnopened ?? false))
+    .map((conversation) => {
+      const { key, lastReadId, notify, draft, isListed, isUnopened } = conversation;
+      return {
+        key,
+        read: lastReadId,
+        muted: notify === "muted" || undefined,
+        notifiesAll: notify === "all" || undefined,
+        draft: containsSecret(draft) ? "" : draft,
+        isListed,
+        isUnopened,
+        items: kindOf(key) === "direct" ? newestWithinBudget(conversation) : [],
+      };
+    });
+}
+
+/**
+ * @param {Conversations} conversations
+ * @param {SavedConversation[]} saved
+ */
+export function restoreConversations(conversations, saved) {
+  for (const entry of saved.map(upgrade)) {
+    const { key, read, muted, notifiesAll, draft = "", isListed, isUnopened, items } = entry;
+    const conversation = conversations.getOrCreate(key);
+    Object.assign(conversation, { lastReadId: read, draft, isListed, isUnopened });
+    if (muted || notifiesAll) conversation.notify = muted ? "muted" : "all";
+    conversations.addUnstored(conversation, items);
+  }
+}
+
+/**
+ * Converts the IDs of direct messages from earlier versions, which did not sort among the hub's.
+ * @param {SavedConversation} saved
+ * @returns {SavedConversation}
+ */
+function upgrade(saved) {
+  /** @param {string} id */
+  const isLegacy = (id) => /^[\da-z]{11}$/.test(id);
+  /** @param {WireMessage} message */
+  const convert = ({ id, at }) => (isLegacy(id) ? `${idAt(at)}~${id}` : id);
+
+  const items = saved.items.map((message) => ({ ...message, id: convert(message) }));
+  if (!isLegacy(saved.read)) return { ...saved, items };
+  const lastRead = saved.items.findLast(({ id }) => id <= saved.read);
+  return { ...saved, items, read: lastRead ? convert(lastRead) : "" };
+}

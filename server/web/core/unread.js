@@ -1,0 +1,140 @@
+// Read markers, and the counts of unread messages and mentions.
+//
+// The hub counts the stored messages up to some ID. The client adds the messages that arrive after
+// it, and those that the hub does not store. Both must apply the same rules.
+
+/** @import { Conversation, Message } from "./conversations.js" */
+/** @import { ConversationInfo } from "./protocol.js" */
+
+import { maxId } from "./ids.js";
+import { kindOf } from "./names.js";
+import { isSilent } from "./notifications.js";
+import { messagesOf } from "./timeline.js";
+
+/** @typedef {Pick<ConversationInfo, "read" | "last" | "unread" | "mentions">} Counts */
+
+// These limits and patterns match shared/src/message/mentions.rs.
+const MAX_SEARCH_BYTES = 4096;
+const MAX_MENTIONS = 20;
+const STRUCTURED = /^(\{|\[[{["])/;
+const ADDRESSED = /^[\w.[\]{}^|-]+(?=:([ \n]|$))/;
+const TAGGED = /(?<![A-Za-z0-9])@([\w.[\]{}^|-]+)/g;
+
+const ENCODER = new TextEncoder();
+/** Measures how many characters fit in {@link MAX_SEARCH_BYTES}. */
+const SEARCH_BUFFER = new Uint8Array(MAX_SEARCH_BYTES);
+
+/**
+ * Whether a payload has `@name` anywhere, or `name:` at its start.
+ * @param {unknown} data
+ * @param {string} name
+ */
+export function mentions(data, name) {
+  if (typeof data !== "string" || !name || STRUCTURED.test(data)) return false;
+  const text = data.slice(0, ENCODER.encodeInto(data, SEARCH_BUFFER).read);
+  // Remove a dot that ends the sentence, and a bracket that was opened before the name.
+  const tagged = [...text.matchAll(TAGGED)].map(([, word = ""]) =>
+    word.replace(/\.+$/, "").replace(/^([^[]*)\]$/, "$1"),
+  );
+  return [ADDRESSED.exec(text)?.[0] ?? "", ...tagged]
+    .filter(Boolean)
+    .slice(0, MAX_MENTIONS)
+    .some((word) => word.toLowerCase() === name.toLowerCase());
+}
+
+/**
+ * Whether a message counts while it is after the marker. In a channel, the user's own messages do,
+ * because a script may share the account.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+const isCountable = ({ key }, { isOwn, isPending, headers }) =>
+  !isPending && !headers.deletedBy && !(isOwn && kindOf(key) === "direct");
+
+/**
+ * @param {Conversation} conversation
+ * @param {Message} message
+ * @param {number} change
+ */
+function adjust(conversation, message, change) {
+  conversation.unreadCount = Math.max(0, conversation.unreadCount + change);
+  if (message.isMention) {
+    conversation.mentionCount = Math.max(0, conversation.mentionCount + change);
+  }
+}
+
+/**
+ * Raises the priority that the sidebar displays, if the message is unread.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+export function notePriority(conversation, message) {
+  if (message.id <= conversation.lastReadId || isSilent(message)) return;
+  if (!isCountable(conversation, message)) return;
+  const { maxUnreadPriority } = conversation;
+  conversation.maxUnreadPriority = Math.max(maxUnreadPriority, message.headers.priority);
+}
+
+/**
+ * Counts a message that the client has not seen before, unless the hub already has.
+ * @param {Conversation} conversation
+ * @param {Message} message
+ */
+export function countMessage(conversation, message) {
+  const isCounted = message.isStored && message.id <= (conversation.countedId ?? "");
+  if (!isCounted && message.id > conversation.lastReadId && isCountable(conversation, message)) {
+    adjust(conversation, message, 1);
+  }
+  notePriority(conversation, message);
+}
+
+/**
+ * Recomputes the counts from those of the hub, or else from the messages in memory alone. The hub's
+ * counts may predate both the newest message and the marker.
+ * @param {Conversation} conversation
+ * @param {Counts} [counts]
+ */
+export function recount(conversation, counts) {
+  const { read = "", last = "", unread = 0, mentions = 0 } = counts ?? {};
+  const marker = maxId(conversation.lastReadId, read);
+  const hasCounted = marker < last;
+  conversation.lastReadId = marker;
+  conversation.unreadCount = hasCounted ? unread : 0;
+  conversation.mentionCount = hasCounted ? mentions : 0;
+  conversation.maxUnreadPriority = 0;
+  if (counts) {
+    conversation.countedId = last;
+    conversation.newestId = maxId(conversation.newestId, last);
+  }
+
+  for (const message of messagesOf(conversation, hasCounted ? read : marker)) {
+    if (!isCountable(conversation, message)) continue;
+    const { id, isStored } = message;
+    const isCounted = hasCounted && isStored && id <= last;
+    adjust(conversation, message, Number(id > marker) - Number(isCounted));
+    notePriority(conversation, message);
+  }
+}
+
+/**
+ * Advances the marker. Returns whether it moved. Unless the marker reaches the newest message, the
+ * counts decrease only by the messages in memory.
+ * @param {Conversation} conversation
+ * @param {string} id
+ */
+export function advanceMarker(conversation, id) {
+  const previous = conversation.lastReadId;
+  if (id <= previous) return false;
+  conversation.lastReadId = id;
+  if (id >= conversation.newestId) {
+    recount(conversation);
+    return true;
+  }
+
+  conversation.maxUnreadPriority = 0;
+  for (const message of messagesOf(conversation, previous)) {
+    if (message.id <= id && isCountable(conversation, message)) adjust(conversation, message, -1);
+    notePriority(conversation, message);
+  }
+  return true;
+}

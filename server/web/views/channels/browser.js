@@ -1,0 +1,188 @@
+// The page that lists all channels: first those that people use, then the rest as a tree.
+//
+// Only expanded branches are rendered, a page of rows at a time, so the cost does not depend on the
+// number of channels.
+
+/** @import { ViewContext } from "../../core/app.js" */
+/** @import { TreeNode } from "../../core/channels.js" */
+/** @import { ChannelInfo } from "../../core/protocol.js" */
+
+import { partitionChannels, treeLevel } from "../../core/channels.js";
+import { channelKey, urlOf } from "../../core/names.js";
+import { $, el, icon, morph, query, toNodes } from "../../lib/dom.js";
+import { formatNumber, pluralize } from "../../lib/format.js";
+import { searchForm, singleLine } from "../../lib/text.js";
+import { renderSection } from "../delivery/parts.js";
+import { channelIcon } from "../labels.js";
+
+const PAGE_SIZE = 100;
+/** A filter with at most this many matches shows them as a list instead of a tree. */
+const MAX_FLAT_MATCHES = 30;
+/** The key of the first section's row limit. It is not a valid path. */
+const TEAM_LIST = ".";
+
+/**
+ * @param {Readonly<Pick<ChannelInfo, "name" | "private">>} channel
+ * @param {string} label
+ * @param {HTMLElement} detail
+ * @param {string} [status]
+ */
+const renderChannel = (channel, label, detail, status) =>
+  el(
+    "li",
+    {},
+    el(
+      "a",
+      { class: "tree-row", href: urlOf(channelKey(channel.name)), title: channel.name },
+      el("span", { class: "label" }, channelIcon(channel.private), el("bdi", {}, label)),
+      detail,
+      status && el("small", {}, status),
+    ),
+  );
+
+export class ChannelBrowser {
+  #state;
+  #actions;
+  #pane = $("#channel-browser");
+  #filter = query("#channel-filter", HTMLInputElement);
+  #results = $("#channel-results");
+  /** @type {Set<string>} The paths of the expanded branches. */
+  #expanded = new Set();
+  /** @type {Map<string, number>} The number of rows by path, where the user has asked for more. */
+  #limits = new Map();
+  /** @type {unknown[]} The inputs of the last render. */
+  #inputs = [];
+
+  /**
+   * @param {ViewContext} context
+   * @param {() => void} onNewChannel
+   */
+  constructor({ state, actions, on }, onNewChannel) {
+    this.#state = state;
+    this.#actions = actions;
+    $("#new-channel").onclick = onNewChannel;
+    this.#filter.oninput = () => this.#update();
+    // One listener serves all rows, because `morph` reuses their elements.
+    this.#results.onclick = ({ target }) => {
+      const button = target instanceof Element && target.closest("button");
+      if (button) this.#onClick(button.dataset);
+    };
+    on("route", () => {
+      this.#pane.hidden = state.page !== "channels";
+      this.#inputs = [];
+      if (this.#pane.hidden) this.#results.replaceChildren();
+    });
+  }
+
+  /** @param {string} filter */
+  open(filter) {
+    this.#filter.value = filter;
+    this.#actions.navigation.navigate("/?channels");
+  }
+
+  render() {
+    if (this.#pane.hidden) return;
+    const { availableChannels, channels, conversations, people } = this.#state;
+    const inputs = [availableChannels, channels.values, channels.error, conversations.size, people];
+    if (inputs.every((input, index) => input === this.#inputs[index])) return;
+    this.#inputs = inputs;
+    this.#update();
+  }
+
+  /** @param {DOMStringMap} data The attributes of the clicked button. */
+  #onClick({ branch, more }) {
+    if (more !== undefined) {
+      this.#limits.set(more, (this.#limits.get(more) ?? PAGE_SIZE) + PAGE_SIZE);
+    } else if (branch && !this.#expanded.delete(branch)) {
+      this.#expanded.add(branch);
+      this.#actions.channels.loadValues(`#${branch}.>`);
+    }
+    this.#update();
+  }
+
+  #update() {
+    const { availableChannels, channels } = this.#state;
+    const groups = partitionChannels(this.#state);
+    // A retained value can outlive the history of its channel.
+    const others = new Set([...groups.machine.map(({ name }) => name), ...channels.values.keys()]);
+    for (const { name } of groups.team) others.delete(name);
+
+    const words = searchForm(this.#filter.value).split(/\s+/).filter(Boolean);
+    /** @param {string} text */
+    const matches = (text) => words.every((word) => searchForm(text).includes(word));
+    const team = groups.team.filter(({ name, topic }) => matches(`${name} ${topic}`));
+    const machine = [...others].filter(matches);
+    const isFlat = words.length > 0 && machine.length <= MAX_FLAT_MATCHES;
+    const nodes = isFlat
+      ? machine.map((path) => ({ path, label: path, descendants: null }))
+      : treeLevel(machine, "");
+
+    const count = pluralize(team.length + machine.length, words.length ? "result" : "channel");
+    const limit = channels.isTruncated ? ". The hub has more than it can list." : "";
+    const status = channels.error ?? (availableChannels ? count + limit : "");
+    morph($("#channel-browser .topic"), toNodes([status]));
+    const teamList = this.#renderList(TEAM_LIST, team, (row) => this.#renderTeamChannel(row));
+    morph(
+      this.#results,
+      toNodes([
+        team.length > 0 && renderSection("Team", null, teamList),
+        nodes.length > 0 && renderSection("Devices and scripts", null, this.#renderTree("", nodes)),
+      ]),
+    );
+  }
+
+  /**
+   * Renders the first pages of a list, and a button for the next one.
+   * @template T
+   * @param {string} path
+   * @param {readonly T[]} items
+   * @param {(item: T) => HTMLElement} renderItem
+   */
+  #renderList(path, items, renderItem) {
+    const rows = items.slice(0, this.#limits.get(path) ?? PAGE_SIZE).map(renderItem);
+    const rest = items.length - rows.length;
+    const label = `Show more (${formatNumber(rest)})`;
+    const more = el("li", {}, el("button", { class: "link-button", "data-more": path }, label));
+    return el("ul", { class: "tree" }, ...rows, rest > 0 && more);
+  }
+
+  /** @param {Readonly<ChannelInfo>} channel */
+  #renderTeamChannel(channel) {
+    const { name, topic, followers } = channel;
+    const status = [
+      this.#state.conversations.has(channelKey(name)) && "joined",
+      followers && pluralize(followers, "person", "people"),
+    ];
+    const detail = topic ? el("span", {}, singleLine(topic)) : this.#renderValue(name);
+    return renderChannel(channel, name, detail, status.filter(Boolean).join(" · "));
+  }
+
+  /** @param {string} channel */
+  #renderValue(channel) {
+    return el("span", { class: "value" }, this.#state.channels.values.get(channel));
+  }
+
+  /**
+   * @param {string} parent
+   * @param {TreeNode[]} nodes
+   * @returns {HTMLElement}
+   */
+  #renderTree(parent, nodes) {
+    return this.#renderList(parent, nodes, ({ path, label, descendants }) => {
+      if (!descendants) return renderChannel({ name: path }, label, this.#renderValue(path));
+      const isExpanded = this.#expanded.has(path);
+      const button = el(
+        "button",
+        { class: "tree-row", "data-branch": path, "aria-expanded": String(isExpanded) },
+        el("span", { class: "label" }, icon("forward", "", "kind"), el("bdi", {}, label)),
+        el("small", {}, pluralize(descendants.length, "channel")),
+      );
+      return el(
+        "li",
+        {},
+        button,
+        isExpanded && this.#renderTree(path, treeLevel(descendants, path)),
+      );
+    });
+  }
+}

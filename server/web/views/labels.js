@@ -1,0 +1,67 @@
+// The icons and names that tell channels, private channels, patterns and people apart.
+
+/** @import { ReadonlyState } from "../core/app.js" */
+
+import { kindOf, nameOf } from "../core/names.js";
+import { displayName, findPerson, foldName } from "../core/people.js";
+import { el, icon } from "../lib/dom.js";
+
+/**
+ * @param {boolean} isOnline
+ * @param {boolean} [isBot]
+ */
+export const presenceIcon = (isOnline, isBot) =>
+  icon(
+    isBot ? "bot" : "person",
+    isOnline ? "Online" : "Offline",
+    isOnline ? "kind present" : "kind",
+  );
+
+/** @param {boolean} [isPrivate] */
+export const channelIcon = (isPrivate) =>
+  isPrivate ? icon("lock", "Private channel", "kind") : icon("hash", undefined, "kind");
+
+/**
+ * Returns the icon of an account, or of a client without one.
+ * @param {ReadonlyState} state
+ * @param {string} address A name, optionally followed by `@SERVER`.
+ */
+function personIcon(state, address) {
+  const person = findPerson(state, address);
+  const name = foldName(address.split("@")[0] ?? "");
+  const isOnline = person?.online ?? state.knownNames.users.some((user) => foldName(user) === name);
+  return presenceIcon(isOnline, person?.bot);
+}
+
+/**
+ * @param {ReadonlyState} state
+ * @param {{ key: string, isPrivate?: boolean }} conversation
+ */
+export function conversationIcon(state, { key, isPrivate }) {
+  if (kindOf(key) === "direct") return personIcon(state, nameOf(key));
+  return kindOf(key) === "pattern" ? icon("asterisk", "Pattern", "kind") : channelIcon(isPrivate);
+}
+
+/**
+ * Returns the name of a channel or pattern, or the display name of a person.
+ * @param {ReadonlyState} state
+ * @param {string} key
+ */
+export const conversationName = (state, key) =>
+  kindOf(key) === "direct" ? displayName(state, nameOf(key)) : nameOf(key);
+
+/**
+ * Renders a person's presence and display name, followed by the account name if that differs.
+ * @param {ReadonlyState} state
+ * @param {string} name
+ */
+export function personLabel(state, name) {
+  const shown = displayName(state, name);
+  return el(
+    "span",
+    { class: "label" },
+    personIcon(state, name),
+    el("bdi", {}, shown),
+    shown !== name && el("i", {}, ` ${name}`),
+  );
+}

@@ -1,0 +1,188 @@
+// The page on which an invited person creates an account.
+
+/** @import { ViewContext } from "../core/app.js" */
+/** @import { Child, Props } from "../lib/dom.js" */
+
+import { $, el, onSubmit, svg, toNodes } from "../lib/dom.js";
+import { errorMessage } from "../lib/format.js";
+import { searchForm } from "../lib/text.js";
+
+/** The hub's rule for names. Patterns are compiled with the `v` flag, which needs these escapes. */
+const NAME_PATTERN = String.raw`\w[\w.\-\[\]\{\}^\|]*`;
+
+/**
+ * Returns an account name for a display name: "zoe" for "Zoë Müller". It may be empty.
+ * @param {string} displayName
+ */
+const suggestName = (displayName) =>
+  /^\s*(\w{1,32})(\s|$)/.exec(searchForm(displayName))?.[1] ?? "";
+
+/**
+ * @param {string} id
+ * @param {Props} props
+ */
+const input = (id, props) =>
+  el("input", { class: "field", id, "aria-describedby": `${id}-hint`, ...props });
+
+/**
+ * @param {string} label
+ * @param {HTMLInputElement} field
+ * @param {string} hint
+ */
+const renderField = (label, field, hint) => [
+  el("label", { for: field.id }, label),
+  field,
+  el("p", { class: "hint", id: `${field.id}-hint` }, hint),
+];
+
+/**
+ * @param {string} title
+ * @param {string} text
+ * @param {Child} action
+ */
+const renderNotice = (title, text, action) =>
+  el(
+    "form",
+    {},
+    el("h1", {}, title),
+    el("p", { class: "intro", role: "alert" }, text),
+    el("div", { class: "row" }, action),
+  );
+
+export class SignupForm {
+  #state;
+  #actions;
+  /** In the document only while there is an invitation. The stylesheet then hides all else. */
+  #page = el("main", { class: "login signup" });
+  /** @type {string | undefined} */
+  #renderedStep;
+
+  /** @param {ViewContext} context */
+  constructor({ state, actions }) {
+    this.#state = state;
+    this.#actions = actions;
+  }
+
+  get isOpen() {
+    return this.#page.isConnected;
+  }
+
+  render() {
+    const step = this.#step();
+    if (step === this.#renderedStep) return;
+    this.#renderedStep = step;
+    if (!step) {
+      this.#page.remove();
+      this.#page.replaceChildren();
+      return;
+    }
+
+    const logo = svg(
+      "svg",
+      { class: "logo", viewBox: "0 0 82 24", "aria-hidden": "true" },
+      svg("use", { href: "#logo" }),
+    );
+    this.#page.replaceChildren(...toNodes([this.#renderStep(step), logo]));
+    $(".frame").append(this.#page);
+    this.#page.querySelector("input")?.focus();
+  }
+
+  #step() {
+    const { invitation, hasToken, connection } = this.#state;
+    // The form stays in place until the new account has logged in.
+    if (invitation?.status === "accepted") return "valid";
+    if (invitation?.status === "valid" && hasToken && connection.isOnline) return "logged in";
+    return invitation?.status;
+  }
+
+  /** @param {string} step */
+  #renderStep(step) {
+    const { invitation, user } = this.#state;
+    /** @param {string} label */
+    const homeLink = (label) => el("a", { class: "button", href: "/" }, label);
+    const onclick = () => this.#actions.signup.check();
+    switch (step) {
+      case "valid":
+        return this.#renderForm();
+      case "invalid":
+        return renderNotice(
+          "This invitation is no longer valid",
+          "The link has been used, has expired or is incomplete. Ask the person who invited you " +
+            "for a new one. If you have already signed up, log in instead.",
+          homeLink("Log in"),
+        );
+      case "unchecked":
+        return renderNotice(
+          "Could not check the invitation",
+          `Reason: ${invitation?.error}`,
+          el("button", { class: "button", type: "button", onclick }, "Try again"),
+        );
+      case "logged in":
+        return renderNotice(
+          "You are already logged in",
+          "The invitation is still unused. To create a new account with it, log out and open the " +
+            "link again.",
+          homeLink(`Continue as ${user.account ?? user.name}`),
+        );
+      default:
+        return null;
+    }
+  }
+
+  #renderForm() {
+    const displayName = input("signup-display-name", { autocomplete: "name", maxlength: 64 });
+    const name = input("signup-name", {
+      autocomplete: "username",
+      autocapitalize: "none",
+      spellcheck: "false",
+      required: true,
+      maxlength: 32,
+      pattern: NAME_PATTERN,
+      title: "Letters from A to Z, digits, dots, dashes and underscores, such as zoe.m",
+    });
+    const password = input("signup-password", {
+      type: "password",
+      autocomplete: "new-password",
+      required: true,
+      minlength: 8,
+    });
+    const stay = el("input", { type: "checkbox" });
+    const error = el("p", { class: "error", role: "alert" });
+    const form = el(
+      "form",
+      {},
+      el("h1", {}, "Welcome"),
+      el("p", { class: "intro" }, `Create your account on ${location.hostname}.`),
+      ...renderField("Display name", displayName, "How others see you, in any script. Optional."),
+      ...renderField("Account name", name, "For logging in and mentions, such as zoe."),
+      ...renderField("Password", password, "At least 8 characters."),
+      el("label", { class: "row" }, stay, "Stay logged in on this device"),
+      error,
+      el("div", { class: "row" }, el("button", { class: "button primary" }, "Create account")),
+    );
+
+    let suggestion = "";
+    displayName.oninput = () => {
+      if (name.value !== suggestion) return;
+      suggestion = suggestName(displayName.value);
+      name.value = suggestion;
+    };
+    onSubmit(form, async () => {
+      if (form.ariaBusy) return;
+      form.ariaBusy = "true";
+      error.textContent = "";
+      this.#actions.session.setPreferences({ stayLoggedIn: stay.checked });
+      try {
+        await this.#actions.signup.accept({
+          name: name.value,
+          displayName: displayName.value.trim(),
+          password: password.value,
+        });
+      } catch (cause) {
+        error.textContent = errorMessage(cause);
+        form.ariaBusy = null;
+      }
+    });
+    return form;
+  }
+}

@@ -1,0 +1,91 @@
+// Tests for display names, the channel tree and the quick switcher.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { partitionChannels, treeLevel } from "../../server/web/core/channels.js";
+import { containsSecret } from "../../server/web/core/command-parser.js";
+import { createConversation } from "../../server/web/core/conversations.js";
+import { findDestinations } from "../../server/web/core/destinations.js";
+import { displayName, fullName } from "../../server/web/core/people.js";
+
+const SENSORS = Array.from({ length: 4000 }, (_, n) => `plant.hall.zone${n % 40}.probe${n}`);
+
+const state = {
+  user: { name: "ann", account: "ann" },
+  people: new Map(
+    [
+      { name: "ann" },
+      { name: "Bob" },
+      { name: "eve", display_name: "BOB" },
+      { name: "ivan", display_name: "Иван Петров" },
+      { name: "zm", display_name: "Zoë Müller" },
+    ].map((person) => [person.name.toLowerCase(), { online: false, ...person }]),
+  ),
+  knownNames: { users: ["ann"] },
+  conversations: new Map(["ops", "bob"].map((key) => [key, createConversation(key)])),
+  availableChannels: [
+    { name: "backups" },
+    { name: "bob" },
+    { name: "leads", private: true },
+    { name: "ops" },
+    { name: "planning", followers: 2 },
+    ...SENSORS.map((name) => ({ name })),
+  ],
+};
+
+const find = (input) =>
+  findDestinations(state, input, []).map(({ type, key, isPrivate }) => {
+    if (type === "create") return isPrivate ? "create private" : "create public";
+    return key ?? type;
+  });
+
+test("display name cannot pass for another account", () => {
+  assert.deepEqual(
+    ["ZM", "eve", "Bob", "stranger"].map((name) => displayName(state, name)),
+    ["Zoë Müller", "eve: BOB", "Bob", "stranger"],
+  );
+  assert.equal(fullName(state, "zm"), "Zoë Müller (zm)");
+});
+
+test("switcher prefers offline people to creating a channel", () => {
+  assert.deepEqual(find("ivan"), ["@ivan", "create public", "create private"]);
+  assert.deepEqual(
+    ["zoe muller", "Zoë", "петров", "bob", "#bob", "@stranger"].map((input) => find(input)[0]),
+    ["@zm", "@zm", "@ivan", "@Bob", "bob", "@stranger"],
+  );
+  assert.deepEqual(find("launch"), ["create public", "create private"]);
+  assert.deepEqual(find("builds.*"), ["builds.*"]);
+});
+
+test("sensor topics do not flood the switcher", () => {
+  assert.ok(!find("").some((key) => key.startsWith("plant.")));
+  assert.deepEqual(find("plan").slice(0, 5), ["planning", ...SENSORS.slice(0, 3), "browse"]);
+  assert.equal(find(SENSORS[3999])[0], SENSORS[3999]);
+});
+
+test("people's channels are told from machine traffic", () => {
+  const team = (changes) =>
+    partitionChannels({ ...state, ...changes }).team.map(({ name }) => name);
+  assert.deepEqual(team({}), ["bob", "leads", "ops", "planning"]);
+  assert.deepEqual(team({ people: new Map() }), ["backups", "bob", "leads", "ops", "planning"]);
+});
+
+test("tree merges single children and sorts numbers", () => {
+  const summary = (nodes) => nodes.map(({ label, descendants }) => [label, descendants?.length]);
+  assert.deepEqual(summary(treeLevel([...SENSORS, "a.b.c", "plant", "x.y", "x.y.z"], "")), [
+    ["a.b.c", undefined],
+    ["plant", undefined],
+    ["plant.hall", 4000],
+    ["x", 2],
+  ]);
+  assert.deepEqual(summary(treeLevel(SENSORS, "plant.hall")).slice(9, 11), [
+    ["zone9", 100],
+    ["zone10", 100],
+  ]);
+});
+
+test("commands with secrets are recognized", () => {
+  const secret = ["/route add ops https://a/key", "/LOGIN ann x", "hi\n/auth tk_1", "/signup t"];
+  assert.ok(secret.every(containsSecret));
+  assert.ok(!["/routes", "//route", "see /login"].some(containsSecret));
+});
