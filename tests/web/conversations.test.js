@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { SyncController } from "../../server/web/core/controllers/sync.js";
 import {
   Conversations,
   MAX_UNOPENED,
@@ -13,7 +14,7 @@ import {
   serializeConversations,
 } from "../../server/web/core/saved-conversations.js";
 import { discardStored, MAX_ITEMS, upperBound } from "../../server/web/core/timeline.js";
-import { advanceMarker, mentions, recount } from "../../server/web/core/unread.js";
+import { advanceMarker, mentions, recount, skipsUnread } from "../../server/web/core/unread.js";
 import { columnsOf, layoutRows } from "../../server/web/views/messages/layout.js";
 
 const NOW = Date.parse("2026-05-01T09:30:00Z");
@@ -180,6 +181,95 @@ test("stored direct messages have both directions, and are not saved in the brow
   assert.deepEqual(contents(reload(model).byKey.get("@A.nn")), ["unsaved"]);
   discardStored(conversation);
   assert.deepEqual(contents(conversation), ["unsaved"]);
+});
+
+test("only an empty message is a tombstone", () => {
+  const { conversation, receive } = setUp("ops");
+  const headers = { "deleted-by": "root" };
+  receive(message(1, { headers }), message(2, { headers, data: "" }));
+  assert.deepEqual(
+    conversation.items.map((item) => item.headers.deletedBy),
+    ["", "root"],
+  );
+  assert.equal(conversation.unreadCount, 1);
+});
+
+test("every matching pattern gets a message, unless its channel is private", () => {
+  const { model, receive } = setUp("ops.db", "ops.hr", "$ops", "ops.>", "*.*", "*", ">");
+  const all = [...model.byKey.values()];
+  for (const entry of all) Object.assign(entry, { isJoined: true, isSubscribed: true });
+  model.get("ops.hr").isPrivate = true;
+  receive(
+    message(1, { channel: "ops.db" }),
+    message(2, { channel: "ops.hr" }),
+    message(3, { channel: "$ops" }),
+    message(4, { channel: "ops.a.b", via: ">" }),
+  );
+  assert.deepEqual(
+    all.map(({ unreadCount }) => unreadCount),
+    [1, 1, 1, 2, 1, 0, 2],
+  );
+});
+
+test("unread messages that are not in memory count as skipped", () => {
+  const { model, conversation } = setUp("ops", "*");
+  const pattern = model.get("*");
+  const counts = { read: id(1), last: id(5), unread: 4, mentions: 0 };
+  recount(conversation, counts);
+  assert.ok(skipsUnread(conversation), "no history");
+  model.addPage(conversation, messages(4, 5), { older: id(4) });
+  assert.ok(skipsUnread(conversation), "only the end");
+  model.addPage(conversation, messages(1, 3), {}, "older");
+  assert.ok(!skipsUnread(conversation));
+
+  recount(pattern, counts);
+  model.skipUnread(pattern);
+  assert.ok(skipsUnread(pattern));
+  assert.match(contents(pattern)[0], /Too many unread/);
+});
+
+test("conversation with a recreated account is separate from the old one", () => {
+  const { model, receive } = setUp("ops");
+  const [before, after] = ["$dm.ann~1f.bob~2", "$dm.ann~20.bob~2"];
+  receive(message(1, { channel: before }), message(2, { channel: after }));
+  assert.deepEqual(
+    [model.keyOf(before), model.keyOf(after)],
+    ["@ann (deleted account 1f)", "@ann"],
+  );
+  assert.deepEqual([contents(model.get("@ann")), model.get("@ann").unreadCount], [["text 2"], 1]);
+  assert.equal(model.get(model.keyOf(before)).channel, before);
+});
+
+test("handshake discards what changed offline, and another account's queue", async () => {
+  const { model, conversation: pattern, receive } = setUp("*", "@ann");
+  const channel = "$dm.ann~1.bob~2";
+  const direct = model.get("@ann");
+  model.addPage(direct, [message(1, { channel })], {});
+  model.addOutput(direct, { command: "history", result: { messages: [message(1)] } }, NOW);
+  pattern.revision = 1;
+
+  const state = { user: USER, conversations: model.byKey, connection: {} };
+  const store = { state, conversations: model, savedSession: {}, emit() {}, notify() {} };
+  const calls = [];
+  const connection = { discardQueued: () => calls.push("discard") };
+  const subscribe = async ({ key, lastId }) => key === "*" && calls.push(`since ${lastId}`);
+  const sync = new SyncController(store, connection, { subscribe });
+  const counts = { read: id(1), last: id(3), unread: 2, mentions: 0, revision: 2 };
+  const conversations = [
+    { ...counts, channel: "*" },
+    { ...counts, channel, with: "ann" },
+  ];
+  const request = async () => ({ people: [], changes: "$account.bob~2", conversations });
+
+  sync.handleOpen();
+  receive(message(3, { channel }));
+  await sync.handshake(request);
+  assert.deepEqual([direct.hasHistory, direct.items], [false, []], "message 2 was missed");
+  assert.deepEqual(calls, ["since "], "the pattern has no cursor");
+
+  store.savedSession.owner = "carol";
+  await sync.handshake(request);
+  assert.equal(calls[1], "discard");
 });
 
 test("draft with a password is not saved", () => {

@@ -86,6 +86,6 @@ test("tree merges single children and sorts numbers", () => {
 
 test("commands with secrets are recognized", () => {
   const secret = ["/route add ops https://a/key", "/LOGIN ann x", "hi\n/auth tk_1", "/signup t"];
-  assert.ok(secret.every(containsSecret));
+  assert.ok([...secret, "/invite delete TOKEN"].every(containsSecret));
   assert.ok(!["/routes", "//route", "see /login"].some(containsSecret));
 });

@@ -122,7 +122,11 @@ def colleague_signs_up(page):
     audit(page, "signup")
     form.get_by_label("Account name").fill("zoe")
     page.keyboard.press("Enter")
-    expect(page.get_by_label("Message to general")).to_be_visible()
+    composer = page.get_by_label("Message to general")
+    expect(composer).to_be_visible()
+    assert composer.evaluate("input => input.scrollHeight <= input.clientHeight"), "the placeholder is cut off"
+    expect(page.get_by_role("heading", name="No messages yet")).to_be_visible()
+    expect(page.get_by_text("Hello from curl")).to_be_hidden()
 
 
 def switcher_opens_offline_person(page):
@@ -236,6 +240,12 @@ def member_leaves_and_link_is_spent(page):
     expect(page.locator(".navigation a", has_text="launch")).to_have_count(0)
     assert command("members", channel="launch")["members"] == ["bob"]
     expect(page.locator(".banner")).to_be_hidden()
+
+    command("private", tokens["bob"], action="add", channel="launch", members=["zoe"])
+    page.locator(".navigation a", has_text="launch").click()
+    expect(page.get_by_role("button", name="Add or remove people")).to_be_visible()
+    command("private", action="remove", channel="launch", members=["zoe"])
+    expect(page.locator(".banner")).to_have_text("You were removed from the private channel launch.")
     page.set_viewport_size(PHONE)
     page.get_by_role("link", name="Conversations").click()
     expect(page.get_by_role("main", name="Conversations")).to_be_visible()

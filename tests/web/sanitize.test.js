@@ -6,7 +6,7 @@ import {
   linkify,
   MAX_ELEMENTS,
   parseMarkdown,
-  wordPattern,
+  substringPattern,
 } from "../../server/web/lib/markdown.js";
 import {
   isAllowedActionUrl,
@@ -175,7 +175,7 @@ test("formatting is bounded in time and element count", () => {
     for (const format of [linkify, parseMarkdown])
       assert.ok(
         countElements(
-          format(fragment.repeat(MAX_PAYLOAD_LENGTH / fragment.length), wordPattern("a")),
+          format(fragment.repeat(MAX_PAYLOAD_LENGTH / fragment.length), substringPattern("a")),
         ) <= MAX_ELEMENTS,
       );
     // Measure CPU time, which is independent of the machine's load. A linear scan takes

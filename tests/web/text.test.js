@@ -8,11 +8,12 @@ import {
   containsMarkdown,
   highlight,
   linkify,
+  mentionPattern,
   parseMarkdown,
   substringPattern,
-  wordPattern,
 } from "../../server/web/lib/markdown.js";
 import {
+  applyCarriageReturns,
   escapeControls,
   hasOnlyNameCharacters,
   matchRank,
@@ -77,13 +78,18 @@ test("URLs become links without trailing punctuation", () => {
   assert.deepEqual(linkify("javascript:alert(1)"), ["javascript:alert(1)"]);
 });
 
-test("highlighting matches whole words or substrings", () => {
-  assert.deepEqual(highlight("Bob: bobbin, bob", wordPattern("bob")), [
-    ["mark", {}, "Bob"],
-    ": bobbin, ",
-    ["mark", {}, "bob"],
-  ]);
-  assert.deepEqual(highlight("a [x] b", wordPattern("[x]")), ["a ", ["mark", {}, "[x]"], " b"]);
+test("a carriage return keeps the last part of its line", () => {
+  assert.equal(applyCarriageReturns("10%\r50%\r100%\r\r\n\r\ndone\r"), "100%\n\ndone");
+});
+
+test("highlighting matches mentions or substrings", () => {
+  const marked = (text, name = "bob") =>
+    linkify(text, mentionPattern(name, text))
+      .map((node) => (node[0] === "mark" ? `<${node[2]}>` : textOf(node)))
+      .join("");
+  assert.equal(marked("Bob: for bob, [@bob] @bob."), "<Bob>: for bob, [@<bob>] @<bob>.");
+  assert.equal(marked("bob, a@bob @bobbin @bob.x bob: x"), "bob, a@bob @bobbin @bob.x bob: x");
+  assert.equal(marked("[x] @[x] b", "[x]"), "[x] @<[x]> b");
   assert.deepEqual(highlight("bobbin", substringPattern("BIN")), ["bob", ["mark", {}, "bin"]]);
 });
 

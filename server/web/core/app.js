@@ -29,7 +29,7 @@ import { Store } from "./store.js";
  *   "logIn" | "logOut" | "promptLogin" | "rename" | "changePassword" | "setPreferences">} session
  * @property {Pick<NavigationController,
  *   "navigate" | "open" | "openAt" | "openAdjacent" | "openNextUnread" | "openMessage" | "leave"
- *   | "toggleExpanded" | "markSeen">} navigation
+ *   | "toggleExpanded" | "markSeen" | "markAllRead">} navigation
  * @property {Pick<HistoryController, "open" | "showLatest" | "loadPage">} history
  * @property {Pick<SearchController, "find" | "loadOlder">} search
  * @property {Pick<SyncController, "setNotify" | "toggleMute">} sync
@@ -62,7 +62,10 @@ const DETAILS_POLL_INTERVAL_MS = 10_000;
 export function createApp(isScrolledToEnd) {
   /** @type {Connection} */
   const connection = new Connection(`${location.origin.replace(/^http/, "ws")}/v1/connect`, {
-    handshake: (request) => session.handshake(request),
+    handshake(request) {
+      sync.handleOpen();
+      return session.handshake(request);
+    },
     onReady() {
       sync.handleReady();
       history.handleReady(isScrolledToEnd());
@@ -90,7 +93,7 @@ export function createApp(isScrolledToEnd) {
   const dashboard = new DashboardController(store, connection);
   const subscriptions = new SubscriptionController(store, connection);
   const sync = new SyncController(store, connection, subscriptions);
-  const history = new HistoryController(store, connection);
+  const history = new HistoryController(store, connection, sync);
   const search = new SearchController(store, connection);
   const loaders = { subscriptions, sync, history };
   const navigation = new NavigationController(store, connection, loaders, isScrolledToEnd);
@@ -114,6 +117,7 @@ export function createApp(isScrolledToEnd) {
 
   function start() {
     people.start();
+    search.start();
     channels.start();
     signup.start();
     store.on("route", () => {

@@ -90,7 +90,7 @@ export const escapeCommand = (text) => text.replace(/^\/(?!me \s*\S)/, "//");
  * @param {string} text
  */
 export const containsSecret = (text) =>
-  /^[ \t]*\/(account|auth|login|operator|password|qr|route|signup|token)\b/im.test(text);
+  /^[ \t]*\/(account|auth|invite|login|operator|password|qr|route|signup|token)\b/im.test(text);
 
 /**
  * Returns the positional placeholders in a usage string, such as `open|closed|all` and `TEXT…`.

@@ -177,6 +177,13 @@ export class Connection {
     );
   }
 
+  /** Drops the queued messages. Their promises never settle, so no sender restores their text. */
+  discardQueued() {
+    for (const [id, command] of this.#pending) {
+      if (command.isQueued) this.#pending.delete(id);
+    }
+  }
+
   /** @param {string} destination */
   #nextKey(destination) {
     const counter = (this.#keyCounters.get(destination) ?? 0) + 1;

@@ -11,8 +11,17 @@
 
 import { isObject, sanitize } from "../lib/sanitize.js";
 import { FIRST_ID, idAt, isDurableId, maxId, toHubId } from "./ids.js";
-import { channelKey, directPeer, isAnonymous, isDirectChannel, kindOf, nameOf } from "./names.js";
-import { find, insert, remove, setRange, trim } from "./timeline.js";
+import {
+  channelKey,
+  deletedPeerKey,
+  directPeer,
+  isAnonymous,
+  isDirectChannel,
+  kindOf,
+  matchesPattern,
+  nameOf,
+} from "./names.js";
+import { discardStored, find, insert, remove, setRange, trim } from "./timeline.js";
 import { countMessage, mentions, notePriority, recount } from "./unread.js";
 
 /**
@@ -81,6 +90,7 @@ import { countMessage, mentions, notePriority, recount } from "./unread.js";
  * @property {string} [error] Why the hub rejected the subscription.
  * @property {boolean} [isPrivate] Whether only the channel's members can read it.
  * @property {boolean} [isListed] Whether the hub stores the conversation for the account.
+ * @property {boolean} [isSubscribed] Whether the hub has accepted the latest `subscribe`.
  * @property {boolean} [isJoined] Whether subscribing and counting have finished at least once.
  * @property {boolean} [isLoaded] Whether an empty `items` means that there are no messages.
  * @property {boolean} [hasStorageNotice] Whether a storage error has already been displayed.
@@ -88,6 +98,11 @@ import { countMessage, mentions, notePriority, recount } from "./unread.js";
  * @property {boolean} [isUnopened] Whether the user has yet to open this direct conversation.
  */
 /** @typedef {ConversationState & Timeline} Conversation */
+/**
+ * A message that was added to a conversation. `isCopy` marks a matching pattern other than the one
+ * through which the hub delivered it.
+ * @typedef {{ conversation: Conversation, message: Message, isCopy: boolean }} Arrival
+ */
 /** @typedef {{ name: string, account?: string, server?: string }} User */
 
 // All sizes are in characters.
@@ -166,6 +181,8 @@ export class Conversations {
    * @type {Map<string, StoredMessage>}
    */
   #amendments = new Map();
+  /** @type {Map<string, string>} The direct channel with each existing account, by folded name. */
+  #directChannels = new Map();
   #localIdCounter = 0;
 
   /** @param {Readonly<User>} user The current user. The caller updates this object in place. */
@@ -196,8 +213,44 @@ export class Conversations {
    */
   keyOf(channel) {
     if (!isDirectChannel(channel)) return channelKey(channel);
-    const key = `@${directPeer(channel, this.#user.account ?? "")}`;
-    return this.get(key)?.key ?? key;
+    const { account = "" } = this.#user;
+    const name = directPeer(channel, account);
+    const conversation = this.get(`@${name}`);
+    const current = this.#directChannels.get(name) ?? conversation?.channel ?? channel;
+    if (channel !== current) return deletedPeerKey(channel, account);
+    return conversation?.key ?? `@${name}`;
+  }
+
+  /**
+   * Records the direct channel with an account that exists now. If the conversation under its name
+   * was with an earlier account, that one moves to a key of its own.
+   * @param {string} channel
+   */
+  setDirectChannel(channel) {
+    const { account = "" } = this.#user;
+    const name = directPeer(channel, account);
+    if (this.#directChannels.get(name) === channel) return;
+    this.#directChannels.set(name, channel);
+    const conversation = this.get(`@${name}`);
+    if (!conversation?.channel || conversation.channel === channel) return;
+
+    const { lastReadId, newestId, countedId, unreadCount, mentionCount } = conversation;
+    const { channel: previous, notify, isListed, hasHistory } = conversation;
+    Object.assign(this.getOrCreate(deletedPeerKey(previous, account)), {
+      ...{ channel: previous, notify, isListed },
+      ...{ lastReadId, newestId, countedId, unreadCount, mentionCount },
+    });
+    discardStored(conversation);
+    Object.assign(conversation, { channel, hasHistory, notify: "mentions", isListed: undefined });
+    recount(conversation, { read: "", unread: 0, mentions: 0 });
+  }
+
+  /** Forgets everything about the previous account. */
+  clear() {
+    this.byKey.clear();
+    this.#lastSeq.clear();
+    this.#amendments.clear();
+    this.#directChannels.clear();
   }
 
   /** @param {string} key */
@@ -208,16 +261,30 @@ export class Conversations {
   }
 
   /**
-   * Adds an incoming message. Returns `null` if there is nothing new to display.
+   * Adds an incoming message to its conversations. Returns those with something new to display.
    * @param {ChannelMessageEvent | DirectMessageEvent} event
    * @param {number} size The length on the wire.
    * @param {number} now In Unix milliseconds.
+   * @returns {Arrival[]}
    */
   receive(event, size, now) {
-    const conversation =
-      event.event === "direct" ? this.#senderConversation(event) : this.#subscriber(event);
-    if (!conversation) return null;
+    const isDirect = event.event === "direct";
+    const first = isDirect ? this.#senderConversation(event) : this.#subscriber(event);
+    const others = isDirect ? [] : this.#otherPatterns(event, first);
+    return (first ? [first, ...others] : others).flatMap((conversation) => {
+      const message = this.#receiveIn(conversation, event, size, now);
+      return message ? { conversation, message, isCopy: conversation !== first } : [];
+    });
+  }
 
+  /**
+   * Returns the message, or `null` if there is nothing new to display.
+   * @param {Conversation} conversation
+   * @param {ChannelMessageEvent | DirectMessageEvent} event
+   * @param {number} size
+   * @param {number} now
+   */
+  #receiveIn(conversation, event, size, now) {
     const id = event.id ?? this.#localId(conversation, now, idAt(event.at));
     const message = this.toMessage({ ...event, id }, size);
     // Transient messages have no sequence number.
@@ -231,7 +298,7 @@ export class Conversations {
     const isDisplayed = this.#addMessage(conversation, message);
     trim(conversation, "oldest", maxSizeOf(conversation));
     if (isNew) countMessage(conversation, message);
-    return isNew && isDisplayed ? { conversation, message } : null;
+    return isNew && isDisplayed ? message : null;
   }
 
   /**
@@ -253,15 +320,35 @@ export class Conversations {
         previous = existing.data;
         insert(conversation, message);
       }
-      // The output of a command such as `/history` may quote the old text.
+    }
+    this.removeListings(id);
+    return { message, previous };
+  }
+
+  /**
+   * Removes the output of commands such as `/history`, which may quote text that has changed.
+   * @param {string} [id] Removes only the output that lists this message.
+   */
+  removeListings(id) {
+    for (const conversation of this.byKey.values()) {
       for (const item of [...conversation.items, ...conversation.parked]) {
         const listed = item.type === "output" && isObject(item.result) && item.result.messages;
-        if (Array.isArray(listed) && listed.some((row) => row.id === id)) {
+        if (Array.isArray(listed) && listed.some((row) => !id || row.id === id)) {
           remove(conversation, item.id);
         }
       }
     }
-    return { message, previous };
+  }
+
+  /**
+   * Starts a pattern's timeline after its unread messages, with a notice in their place.
+   * @param {Conversation} conversation
+   */
+  skipUnread(conversation) {
+    const { newestId } = conversation;
+    const content = "Too many unread messages to show here. Open their channels to read them.";
+    setRange(conversation, { older: newestId });
+    insert(conversation, { type: "notice", id: `${newestId}~gap`, content, isStored: true });
   }
 
   /**
@@ -371,6 +458,7 @@ export class Conversations {
    * @param {{ id: string, position?: string }} cursor
    */
   setSubscribed(conversation, { id, position }) {
+    conversation.isSubscribed = true;
     conversation.lastDurableId = position;
     if (id > conversation.lastId) conversation.lastId = id;
     conversation.lastReadId ||= id;
@@ -431,11 +519,30 @@ export class Conversations {
    */
   #subscriber({ channel, via, from }) {
     if (!isDirectChannel(channel)) return this.byKey.get(channelKey(via ?? channel));
+    this.setDirectChannel(channel);
     // The channel's name has lost the case of the sender's.
     const key = this.keyOf(channel);
     const conversation = this.getOrCreate(key === `@${from.toLowerCase()}` ? `@${from}` : key);
     conversation.channel = channel;
     return conversation;
+  }
+
+  /**
+   * Returns the other patterns that match a message, which the hub sends only once. A pattern that
+   * is not subscribed yet is left to its own replay.
+   * @param {ChannelMessageEvent} event
+   * @param {Conversation} [first] The conversation whose subscription delivered the message.
+   */
+  #otherPatterns({ channel, via }, first) {
+    // Wildcards never match a private channel. That is known once the hub has described it.
+    const isDescribed = first?.isJoined || first?.countedId !== undefined;
+    const isPublic = via !== undefined || (isDescribed && !first?.isPrivate);
+    if (!isPublic || isDirectChannel(channel)) return [];
+    return [...this.byKey.values()].filter((other) => {
+      const { key, isSubscribed, group } = other;
+      const isCandidate = other !== first && isSubscribed && !group && kindOf(key) === "pattern";
+      return isCandidate && matchesPattern(nameOf(key), channel);
+    });
   }
 
   /**

@@ -55,6 +55,36 @@ export function directPeer(channel, account) {
 }
 
 /**
+ * Returns the key for a direct channel whose other participant has been deleted, and whose name
+ * another account has taken. The end of the serial number tells several such accounts apart.
+ * @param {string} channel
+ * @param {string} account
+ */
+export function deletedPeerKey(channel, account) {
+  const name = directPeer(channel, account);
+  const keys = channel.split(".").map(decodeURIComponent);
+  const serial = keys.find((key) => key.startsWith(`${name}~`))?.slice(name.length + 1) ?? "";
+  return `@${name} (deleted account ${serial.slice(-4)})`;
+}
+
+/** @param {string} key */
+export const isDeletedPeer = (key) => /^@\S+ \(deleted account \w+\)$/.test(key);
+
+/**
+ * Whether a pattern matches a public channel. A leading wildcard skips system channels.
+ * @param {string} pattern
+ * @param {string} channel
+ */
+export function matchesPattern(pattern, channel) {
+  if (channel.startsWith("$") && !pattern.startsWith("$")) return false;
+  const expected = pattern.split(".");
+  const tokens = channel.split(".");
+  const fits =
+    expected.at(-1) === ">" ? tokens.length >= expected.length : tokens.length === expected.length;
+  return fits && expected.every((token, index) => ["*", ">", tokens[index]].includes(token));
+}
+
+/**
  * Returns a key as the `channel` argument of a command.
  * @param {string} key
  */
@@ -118,6 +148,12 @@ export function pageFromQuery(search) {
 
 /** @param {number} id */
 export const alertUrl = (id) => `/?alerts=${id}`;
+
+/**
+ * Returns the link of a new invitation. The hub provides it only if it knows its own address.
+ * @param {{ token?: string, url?: string }} reply
+ */
+export const invitationUrl = ({ token, url }) => url ?? `${location.origin}/?invite#${token}`;
 
 /** @param {PageName} page */
 export const showsConversation = (page) => page === "conversation" || page === "sidebar";

@@ -299,7 +299,7 @@
  * @property {Command<
  *   { channel: string, limit: number, before?: string, after?: string }, HistoryReply
  * >} history
- * @property {Command<InviteArgs & { action: "create" | "delete" }, { token: string, url?: string }>
+ * @property {Command<InviteArgs & { action: "create" | "delete" }, { invite: InviteInfo, token: string, url?: string }>
  * } invite
  * @property {Command<NoArgs, { invites: InviteInfo[] }>} invites
  * @property {Command<{ name: string }>} kick

@@ -62,6 +62,7 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @typedef {object} Events
  * @property {[]} change The state changed and must be rendered.
  * @property {[]} route The URL changed and `page` was updated.
+ * @property {[]} accountChanged Another account logged in. The previous one's input must go.
  * @property {[]} conversationSwitched `current` changed.
  * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.
  * @property {[conversation: Conversation]} conversationRemoved

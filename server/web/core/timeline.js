@@ -133,12 +133,13 @@ export function setRange(timeline, { older, newer }) {
 /**
  * Discards everything that came from the hub's history, because it may be out of date.
  * @param {Timeline} timeline
+ * @param {string} [upTo] Keeps the items after this ID.
  */
-export function discardStored(timeline) {
+export function discardStored(timeline, upTo) {
   Object.assign(timeline, { older: undefined, newer: undefined });
   timeline.hasHistory = false;
   timeline.isExpired = false;
-  rebuild(timeline, (item) => !isStored(item));
+  rebuild(timeline, (item) => !isStored(item) || (upTo !== undefined && item.id > upTo));
 }
 
 /**

@@ -3,13 +3,14 @@
 // The hub counts the stored messages up to some ID. The client adds the messages that arrive after
 // it, and those that the hub does not store. Both must apply the same rules.
 
+/** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { Conversation, Message } from "./conversations.js" */
 /** @import { ConversationInfo } from "./protocol.js" */
 
 import { maxId } from "./ids.js";
 import { kindOf } from "./names.js";
 import { isSilent } from "./notifications.js";
-import { messagesOf } from "./timeline.js";
+import { isInRange, messagesOf } from "./timeline.js";
 
 /** @typedef {Pick<ConversationInfo, "read" | "last" | "unread" | "mentions">} Counts */
 
@@ -114,6 +115,24 @@ export function recount(conversation, counts) {
     adjust(conversation, message, Number(id > marker) - Number(isCounted));
     notePriority(conversation, message);
   }
+}
+
+/**
+ * Whether the hub can list the messages of a conversation.
+ * @param {DeepReadonly<Conversation>} conversation
+ */
+export const isPageable = ({ key, channel, error }) =>
+  Boolean(channel) && !error && kindOf(key) !== "pattern";
+
+/**
+ * Whether unread messages precede those in memory, as after a failed load or a jump to a search
+ * result. Viewing the later messages must not mark them as read.
+ * @param {DeepReadonly<Conversation>} conversation
+ */
+export function skipsUnread(conversation) {
+  const { hasHistory, countedId, lastReadId } = conversation;
+  if (hasHistory || !isPageable(conversation)) return !isInRange(conversation, lastReadId);
+  return countedId === undefined || lastReadId < countedId;
 }
 
 /**

@@ -109,11 +109,19 @@ function autolink(text) {
 const escapeRegExp = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
 
 /**
- * Returns a {@link highlight} pattern that matches `word` as a whole word.
- * @param {string} word
+ * Returns a {@link highlight} pattern that matches `name` where `text` mentions it: in `@name`, or
+ * in `name:` at the start. See `mentions` in core/unread.js.
+ * @param {string} name
+ * @param {string} text
  */
-export const wordPattern = (word) =>
-  word ? new RegExp(`(?<![\\w-])(${escapeRegExp(word)})(?![\\w-])`, "i") : undefined;
+export function mentionPattern(name, text) {
+  const word = escapeRegExp(name);
+  const tagged = String.raw`(?<=(?<![a-z\d])@)${word}(?=\]?\.*(?![\w.[\]{}^|-]))`;
+  const addressed = String.raw`^${word}(?=:(?:[ \n]|$))`;
+  // The pattern is applied to fragments of the text, in which `^` also matches later positions.
+  const isAddressed = new RegExp(addressed, "i").test(text);
+  return new RegExp(isAddressed ? `(${tagged}|${addressed})` : `(${tagged})`, "i");
+}
 
 /**
  * Returns a {@link highlight} pattern that matches each word of `text` anywhere.

@@ -261,6 +261,8 @@ export function sanitize({ data, headers }) {
   const format = imageFormat(base64);
   const actions = parseJson(header("actions"));
   const alert = parseAlert(header);
+  // Any publisher can set the header, so a tombstone must also be empty.
+  const deletedBy = data === "" ? singleLine(header("deleted-by"), MAX_LABEL_LENGTH) : "";
   return {
     data: base64 ? describeBinary(base64, format) : sanitizePayload(data),
     headers: {
@@ -278,9 +280,9 @@ export function sanitize({ data, headers }) {
         : [],
       isMarkdown: header("content-type").startsWith("text/markdown"),
       sequence: header("sequence").length <= MAX_SEQUENCE_LENGTH ? header("sequence") : "",
-      isRemoval: Boolean(header("event")) && !alert && !header("deleted-by"),
+      isRemoval: Boolean(header("event")) && !alert && !deletedBy,
       isEdited: Boolean(header("edited")),
-      deletedBy: singleLine(header("deleted-by"), MAX_LABEL_LENGTH),
+      deletedBy,
       alert,
       isHeartbeat: Boolean(header("heartbeat")),
     },

@@ -18,6 +18,19 @@ export const escapeControls = (text) =>
     .replace(STACKED_MARKS, "$1");
 
 /**
+ * Keeps only the last non-empty part of each line that carriage returns divide, such as the final
+ * state of a progress bar.
+ * @param {string} text
+ */
+export const applyCarriageReturns = (text) =>
+  text.includes("\r")
+    ? text
+        .split("\n")
+        .map((line) => line.split("\r").findLast(Boolean) ?? "")
+        .join("\n")
+    : text;
+
+/**
  * Shortens `text` to `maxLength` characters, including `suffix`.
  * @param {string} text
  * @param {number} maxLength

@@ -38,6 +38,7 @@ export class NotificationLevel {
     const { items, isLoaded } = delivery.routes;
     const isAvailable = account && isLoaded && current.key && kindOf(current.key) !== "direct";
     $("#notification-level").hidden = !isAvailable;
+    $("#muted-hint").hidden = !current.isMuted;
     if (!isAvailable || this.#pendingChanges) return;
 
     const level = levelOf(personalRoutes(items, nameOf(current.key), account));

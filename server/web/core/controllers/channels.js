@@ -2,6 +2,7 @@
 
 /** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { Connection } from "../connection.js" */
+/** @import { Conversation } from "../conversations.js" */
 /** @import { MembersReply } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
@@ -9,7 +10,9 @@
 import { errorMessage, formatBytes } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
+import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, kindOf, nameOf, showsConversation } from "../names.js";
+import { foldName } from "../people.js";
 
 /**
  * @typedef {object} ChannelData
@@ -42,6 +45,8 @@ export class ChannelController {
   #navigation;
   /** @type {number | undefined} */
   #retainedTimer;
+  /** @type {Conversation | undefined} The open private channel, if the user is a member. */
+  #openAsMember;
 
   /**
    * @param {Store} store
@@ -61,6 +66,9 @@ export class ChannelController {
       if (state.page === "channels") this.#loadBrowser();
     });
     on("conversationSwitched", () => {
+      const previous = this.#openAsMember;
+      this.#openAsMember = undefined;
+      if (previous && !state.conversations.has(previous.key)) this.#explainRemoval(previous.key);
       state.channels.membership = null;
       state.channels.retained = null;
       this.#loadMembership();
@@ -140,12 +148,34 @@ export class ChannelController {
   /** Gives up the membership of the current private channel, and closes it. */
   async leavePrivate() {
     const { current, user } = this.#store.state;
+    this.#openAsMember = undefined;
     await this.#connection.request("private", {
       action: "remove",
       channel: channelArgument(current.key),
       members: [user.account ?? user.name],
     });
     this.#navigation.leave(current.key);
+  }
+
+  /**
+   * Tells the user why a private channel has closed, unless they only took it off their list.
+   * @param {string} key
+   */
+  async #explainRemoval(key) {
+    const isRemoved = await this.#connection
+      .request("members", { channel: channelArgument(key) })
+      .then(
+        (reply) => reply.private && !this.#isMember(reply),
+        (error) => hasCode(error, "not-allowed") || hasCode(error, "not-found"),
+      );
+    if (isRemoved)
+      this.#store.setError(`You were removed from the private channel ${nameOf(key)}.`);
+  }
+
+  /** @param {MembersReply} reply */
+  #isMember({ members }) {
+    const { account = "" } = this.#store.state.user;
+    return members.some((name) => foldName(name) === foldName(account));
   }
 
   #loadBrowser() {
@@ -161,6 +191,7 @@ export class ChannelController {
     const reply = await this.#connection.request("members", { channel }).catch(() => null);
     if (!reply || key !== state.current.key) return;
     state.channels.membership = reply;
+    if (reply.private && this.#isMember(reply)) this.#openAsMember = state.current;
     this.#store.notify();
   }
 

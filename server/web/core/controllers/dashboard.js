@@ -8,6 +8,7 @@
 /** @import { Store } from "../store.js" */
 
 import { createTokenWithPassword } from "../http.js";
+import { invitationUrl } from "../names.js";
 
 /**
  * Rates are in messages per second. Each history has one sample per poll.
@@ -172,7 +173,7 @@ export class DashboardController {
    */
   async createInvite(args) {
     const invite = await this.#execute("invite", { ...args, action: "create" });
-    const url = invite.url ?? `${location.origin}/?invite#${invite.token}`;
+    const url = invitationUrl(invite);
     const code = await this.#connection.request("qr", { text: url }).catch(() => null);
     return { url, qrRows: code?.rows };
   }

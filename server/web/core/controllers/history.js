@@ -4,12 +4,13 @@
 /** @import { Conversation } from "../conversations.js" */
 /** @import { Commands } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
+/** @import { SyncController } from "./sync.js" */
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { FIRST_ID, toHubId } from "../ids.js";
-import { kindOf } from "../names.js";
 import { isInRange } from "../timeline.js";
+import { isPageable } from "../unread.js";
 
 /**
  * Where the message list scrolls to: its end, the "New" divider after `id`, or the message `id`.
@@ -22,12 +23,6 @@ const UNPAGED_LIMIT = 1000;
 /** How many conversations are loaded before the user opens them. */
 const MAX_PRELOADED = 30;
 const RETRY_DELAY_MS = 3000;
-
-/**
- * Whether the hub can list the messages of a conversation.
- * @param {Conversation} conversation
- */
-const isPageable = ({ key, channel, error }) => channel && !error && kindOf(key) !== "pattern";
 
 /**
  * Whether the sidebar needs a conversation's newest messages: for a preview, or to count the unread
@@ -43,6 +38,7 @@ function needsPreload(conversation) {
 export class HistoryController {
   #store;
   #connection;
+  #sync;
   /** @type {ScrollTarget | undefined} The target that waits for the hub, if the user chose one. */
   #requested;
   /** Identifies the latest call of `open`. */
@@ -55,10 +51,12 @@ export class HistoryController {
   /**
    * @param {Store} store
    * @param {Connection} connection
+   * @param {SyncController} sync
    */
-  constructor(store, connection) {
+  constructor(store, connection, sync) {
     this.#store = store;
     this.#connection = connection;
+    this.#sync = sync;
     store.on("joined", (conversation) => {
       if (conversation === store.state.current) this.open(this.#requested);
       else if (needsPreload(conversation)) this.#loadAround(conversation);
@@ -116,8 +114,13 @@ export class HistoryController {
     this.#store.notify();
   }
 
-  showLatest() {
-    return this.open({ to: "end" });
+  /** Scrolls to the end and marks everything as read, unless the end cannot be loaded. */
+  async showLatest() {
+    const { state } = this.#store;
+    const conversation = state.current;
+    await this.open({ to: "end" });
+    const hasEnd = !isPageable(conversation) || (conversation.hasHistory && !conversation.newer);
+    if (hasEnd && conversation === state.current) this.#sync.markRead(conversation);
   }
 
   /**
@@ -193,8 +196,9 @@ export class HistoryController {
       if (hasCode(error, DISCONNECTED)) return false;
       this.#retryAt = Date.now() + RETRY_DELAY_MS;
       conversation.isLoaded = true;
-      // Other errors mean that the channel has no history, as an inbox has none.
-      if (hasCode(error, "storage") && !conversation.hasStorageNotice) {
+      // Some channels have no history, as an inbox has none.
+      const hasMessages = hasCode(error, "storage") || Boolean(conversation.countedId);
+      if (hasMessages && !conversation.hasStorageNotice) {
         conversation.hasStorageNotice = true;
         const notice = `Could not load earlier messages: ${errorMessage(error)}`;
         this.#store.conversations.addNotice(conversation, notice, Date.now());

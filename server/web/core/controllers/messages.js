@@ -1,7 +1,7 @@
 // Incoming messages, drafts, and the sending, editing and deleting of messages.
 
 /** @import { Connection, UnsentMessage } from "../connection.js" */
-/** @import { Conversation, Message } from "../conversations.js" */
+/** @import { Arrival, Conversation, Message } from "../conversations.js" */
 /** @import { AmendedEvent, Content, HubEvent } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { Loaders, NavigationController } from "./navigation.js" */
@@ -15,7 +15,7 @@ import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { isSilent } from "../notifications.js";
 import { findPerson } from "../people.js";
 import { messagesOf } from "../timeline.js";
-import { recount } from "../unread.js";
+import { recount, skipsUnread } from "../unread.js";
 
 /** How many characters of a service request's payload are displayed. */
 const MAX_REQUEST_LENGTH = 4000;
@@ -50,8 +50,8 @@ export class MessageController {
   handleEvent(event, size) {
     const { conversations, state } = this.#store;
     if (event.event === "message" || event.event === "direct") {
-      const received = conversations.receive(event, size, Date.now());
-      if (received) this.#onReceived(received.conversation, received.message);
+      const arrivals = conversations.receive(event, size, Date.now());
+      for (const arrival of arrivals) this.#onReceived(arrival);
     } else if (event.event === "amended") {
       this.#onAmended(event);
     } else if (event.event === "notice") {
@@ -214,7 +214,7 @@ export class MessageController {
       const id = await this.#transmit(conversation, content, retry);
       conversations.confirmPending(conversation, echo, id);
       // The hub counts the user's own messages in a channel as unread.
-      if (this.#navigation.isViewing(conversation)) {
+      if (this.#navigation.isViewing(conversation) && !skipsUnread(conversation)) {
         this.#sync.markRead(conversation);
       } else if (id && wasRead) {
         const unread = messagesOf(conversation, conversation.lastReadId);
@@ -253,6 +253,7 @@ export class MessageController {
     if (!id && isBetweenAccounts) {
       this.#store.setError("Sent, but not saved: your other devices will not show this message.");
     }
+    if (channel) this.#store.conversations.setDirectChannel(channel);
     conversation.channel ??= channel;
     return id;
   }
@@ -267,15 +268,12 @@ export class MessageController {
     this.#store.setError(`Not sent: ${errorMessage(error)}`);
   }
 
-  /**
-   * @param {Conversation} conversation
-   * @param {Message} message
-   */
-  #onReceived(conversation, message) {
+  /** @param {Arrival} arrival */
+  #onReceived({ conversation, message, isCopy }) {
     const store = this.#store;
     const { key, channel, notify, isListed, unreadCount, lastReadId } = conversation;
     const isViewing = this.#navigation.isViewing(conversation);
-    if (isViewing) this.#sync.markRead(conversation);
+    if (isViewing && !skipsUnread(conversation)) this.#sync.markRead(conversation);
     else if (unreadCount === 1 && message.id > lastReadId)
       conversation.unreadDividerId = lastReadId;
     // The first message of a direct conversation adds it to the account's list.
@@ -283,7 +281,8 @@ export class MessageController {
     if (message.isOwn || message.headers.deletedBy) return;
 
     if (conversation === store.state.current) store.emit("message", message);
-    if (isViewing || notify === "muted" || message.id <= lastReadId || isSilent(message)) return;
+    if (isCopy || isViewing || notify === "muted") return;
+    if (message.id <= lastReadId || isSilent(message)) return;
     const { alert, priority } = message.headers;
     if (notify === "all" || message.isMention || alert || priority >= Priority.HIGH) {
       store.emit("alert", key, message);

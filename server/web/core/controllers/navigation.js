@@ -12,7 +12,7 @@ import { DISCONNECTED, hasCode } from "../connection.js";
 import { createConversation, sortConversations } from "../conversations.js";
 import { keyFromUrl, pageFromQuery, showsConversation, urlOf } from "../names.js";
 import { findPerson } from "../people.js";
-import { isInRange } from "../timeline.js";
+import { skipsUnread } from "../unread.js";
 
 /**
  * The controllers that load a conversation.
@@ -160,10 +160,13 @@ export class NavigationController {
    */
   markSeen(id) {
     const { current } = this.#store.state;
-    if (!current.unreadCount || !this.#isReading()) return;
-    if (this.#isScrolledToEnd()) this.#sync.markRead(current);
-    // The user has not read the messages that a search result skipped.
-    else if (isInRange(current, current.lastReadId)) this.#sync.markRead(current, id);
+    if (!current.unreadCount || !this.#isReading() || skipsUnread(current)) return;
+    this.#sync.markRead(current, this.#isScrolledToEnd() ? undefined : id);
+  }
+
+  /** Marks the current conversation as read, including the messages that were never loaded. */
+  markAllRead() {
+    this.#sync.markRead(this.#store.state.current);
   }
 
   /** Scrolls to the first message that arrived while the user was in another window. */

@@ -38,6 +38,9 @@ export class PeopleController {
       return;
     }
     state.people = new Map(reply.people.map((person) => [foldName(person.name), person]));
+    for (const { channel } of reply.people) {
+      if (channel) this.#store.conversations.setDirectChannel(channel);
+    }
     this.#store.notify();
   }
 

@@ -2,6 +2,7 @@
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Message } from "../conversations.js" */
+/** @import { StoredMessage } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
 import { errorMessage } from "../../lib/format.js";
@@ -32,10 +33,17 @@ import { messagesOf } from "../timeline.js";
 const PAGE_SIZE = 50;
 /** Beyond this number of results, the user has to narrow the search. */
 const MAX_RESULTS = 1000;
+/** The hub announces edits and deletions only to subscribers, so the client polls. */
+const REFRESH_INTERVAL_MS = 15_000;
+const MAX_REFRESH_PAGES = (2 * MAX_RESULTS) / PAGE_SIZE;
+
+/** @param {Message} message */
+const contentOf = ({ data, headers }) => JSON.stringify([data, headers]);
 
 export class SearchController {
   #store;
   #connection;
+  #isRefreshing = false;
 
   /**
    * @param {Store} store
@@ -52,6 +60,13 @@ export class SearchController {
         return message.headers.deletedBy ? [] : { ...message, key: result.key };
       });
     });
+  }
+
+  start() {
+    addEventListener("focus", () => this.#refresh());
+    setInterval(() => {
+      if (!document.hidden) this.#refresh();
+    }, REFRESH_INTERVAL_MS);
   }
 
   /**
@@ -84,21 +99,65 @@ export class SearchController {
     return !search.error && search === this.#store.state.search;
   }
 
+  /**
+   * Repeats the search, and applies edits and deletions to its results. It adds none and keeps the
+   * identity of the unchanged ones, so that the list keeps its position and focus.
+   */
+  async #refresh() {
+    const { conversations, state } = this.#store;
+    const { search } = state;
+    const shown = search?.items.filter(({ isStored }) => isStored) ?? [];
+    if (!search || !shown[0] || this.#isRefreshing) return;
+
+    /** @type {Map<string, StoredMessage>} */
+    const found = new Map();
+    /** @type {string | undefined} The results before this ID have not been checked. */
+    let next;
+    this.#isRefreshing = true;
+    try {
+      for (let page = 0; page < MAX_REFRESH_PAGES && search === state.search; page++) {
+        const reply = await this.#request(search.query, next);
+        for (const message of reply.messages) found.set(message.id, message);
+        next = reply.next;
+        if (!next || next <= shown[0].id) break;
+      }
+    } catch {
+      // The pages that did arrive still apply, and the next refresh tries again.
+      if (!next) return;
+    } finally {
+      this.#isRefreshing = false;
+    }
+
+    const checked = new Set(shown.filter(({ id }) => id >= (next ?? "")));
+    search.items = search.items.flatMap((result) => {
+      if (!checked.has(result)) return result;
+      const stored = found.get(result.id);
+      const message = stored && conversations.toMessage(stored);
+      if (!message || message.headers.deletedBy) return [];
+      return contentOf(message) === contentOf(result) ? result : { ...message, key: result.key };
+    });
+    this.#store.notify();
+  }
+
+  /**
+   * @param {SearchQuery} query
+   * @param {string} [cursor]
+   */
+  #request({ text, key, from, since, before }, cursor) {
+    const channel = key && `#${this.#store.conversations.get(key)?.channel}`;
+    const args = { text, channel, from, since, before: cursor ?? before, limit: PAGE_SIZE };
+    return this.#connection.request("search", args);
+  }
+
   /** @param {Search} search */
   async #fetchPage(search) {
     const { conversations, state } = this.#store;
-    const { text, key, from, since, before } = search.query;
-    const channel = key && `#${conversations.get(key)?.channel}`;
-    const args = { text, channel, from, since, limit: PAGE_SIZE };
     search.isLoading = true;
     try {
       // The hub limits its work for each request, so a page can be empty and still not the last.
       let found;
       do {
-        const reply = await this.#connection.request("search", {
-          ...args,
-          before: search.older ?? before,
-        });
+        const reply = await this.#request(search.query, search.older);
         found = reply.messages.map((message) => ({
           ...conversations.toMessage(message),
           key: conversations.keyOf(message.channel),

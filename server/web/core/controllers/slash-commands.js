@@ -11,7 +11,7 @@
 import { errorMessage } from "../../lib/format.js";
 import { describeMissingArgument, parseCommand, unquote } from "../command-parser.js";
 import { hasCode } from "../connection.js";
-import { channelArgument, channelKey, kindOf } from "../names.js";
+import { channelArgument, channelKey, invitationUrl, kindOf } from "../names.js";
 
 /**
  * @typedef {Loaders & {
@@ -24,6 +24,40 @@ import { channelArgument, channelKey, kindOf } from "../names.js";
  * @param {string} text
  */
 const toKey = (text) => text.replace(/^#(?!@)/, "");
+
+/** @param {{ channel?: string }} record */
+const withoutChannel = ({ channel: _, ...rest }) => rest;
+
+/**
+ * Removes the internal names of channels from a reply, and turns an invitation into its link.
+ * @param {string} op
+ * @param {CommandOutput["result"]} result
+ */
+function forDisplay(op, result) {
+  switch (op) {
+    case "msg":
+      return withoutChannel(/** @type {Commands["msg"]["result"]} */ (result));
+    case "people":
+    case "profile": {
+      const reply = /** @type {Commands["people"]["result"]} */ (result);
+      return { ...reply, people: reply.people.map(withoutChannel) };
+    }
+    case "conversation":
+    case "conversations": {
+      const { conversations } = /** @type {Commands["conversations"]["result"]} */ (result);
+      const rows = conversations?.map(({ with: peer, ...info }) =>
+        peer ? { ...info, channel: `@${peer}` } : info,
+      );
+      return rows ? { conversations: rows } : result;
+    }
+    case "invite": {
+      const reply = /** @type {Commands["invite"]["result"]} */ (result);
+      return reply.token ? { link: invitationUrl(reply), ...reply.invite } : result;
+    }
+    default:
+      return result;
+  }
+}
 
 export class SlashCommandController {
   #store;
@@ -106,12 +140,8 @@ export class SlashCommandController {
     });
     if (op === "name" && args.name) {
       session.setName(/** @type {Commands["name"]["result"]} */ (result).name);
-    } else if (op === "msg") {
-      // The channel of a direct conversation is internal.
-      const { channel: _, ...rest } = /** @type {Commands["msg"]["result"]} */ (result);
-      this.#addOutput({ command: op, result: rest });
     } else {
-      this.#addOutput({ command: op, result });
+      this.#addOutput({ command: op, result: forDisplay(op, result) });
     }
     subscriptions.refreshDetails();
   }

@@ -47,11 +47,12 @@ export class SubscriptionController {
     const { key, lastId, lastReadId, unreadCount, group } = conversation;
     if (kindOf(key) === "direct") return "skipped";
 
-    const replaysUnread =
-      kindOf(key) === "pattern" && unreadCount > 0 && unreadCount <= MAX_PATTERN_REPLAY;
+    conversation.isSubscribed = false;
+    const needsUnread = kindOf(key) === "pattern" && unreadCount > 0 && !group;
     let since;
     if (lastId && !group) since = [lastId, conversation.lastDurableId].filter(Boolean).join(".");
-    else if (replaysUnread && !group) since = toHubId(lastReadId);
+    else if (needsUnread && unreadCount <= MAX_PATTERN_REPLAY) since = toHubId(lastReadId);
+    else if (needsUnread) conversations.skipUnread(conversation);
     const { lostAt } = state.connection;
     const offlineSeconds = lastId && lostAt ? (Date.now() - lostAt) / 1000 : 0;
     if (since) conversations.beginReplay(conversation, offlineSeconds);

@@ -14,7 +14,14 @@
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { maxId, toHubId } from "../ids.js";
-import { channelKey, isAnonymous, isDirectChannel, kindOf, nameOf } from "../names.js";
+import {
+  directPeer,
+  isAnonymous,
+  isDeletedPeer,
+  isDirectChannel,
+  kindOf,
+  nameOf,
+} from "../names.js";
 import { discardStored, latestMessage } from "../timeline.js";
 import { advanceMarker, recount } from "../unread.js";
 
@@ -46,6 +53,12 @@ export class SyncController {
   #joins = new WeakMap();
   /** @type {Set<Conversation>} The conversations whose marker the hub has yet to receive. */
   #unsentMarkers = new Set();
+  /**
+   * Each conversation's `newestId` when the connection was lost, until a handshake succeeds. Live
+   * messages raise the current value past the missed ones.
+   * @type {Map<Conversation, string> | undefined}
+   */
+  #newestAtDisconnect;
   /** @type {Set<string>} The channels to fetch again. */
   #staleChannels = new Set();
   /** @type {number | undefined} */
@@ -71,6 +84,12 @@ export class SyncController {
     return this.#changes !== undefined;
   }
 
+  /** Must be called before a new connection delivers any event. */
+  handleOpen() {
+    const all = [...this.#store.state.conversations.values()];
+    this.#newestAtDisconnect ??= new Map(all.map((entry) => [entry, entry.newestId]));
+  }
+
   /**
    * Merges the device's conversations with the hub's, and subscribes to all of them. Throws only if
    * the connection is lost.
@@ -81,6 +100,7 @@ export class SyncController {
     this.#joins = new WeakMap();
     this.#forgetOtherAccount();
 
+    if (this.#store.state.user.account) await this.#fetchDirectChannels(request);
     const reply = await this.#fetchAll(request);
     if (reply?.changes) {
       const channels = [reply.changes, ...(reply.direct ?? [])];
@@ -90,16 +110,19 @@ export class SyncController {
         return unlessDisconnected(error);
       });
     }
-    const results = await Promise.all(
-      [...this.#store.state.conversations.values()].map((entry) => this.#join(entry, request)),
-    );
+    const all = [...this.#store.state.conversations.values()];
+    const results = await Promise.all(all.map((entry) => this.#join(entry, request)));
     // Counts are exact only if the hub computes them after the subscriptions have started.
     if (reply) await this.#fetchAll(request);
+    // A pattern whose messages have just been discarded needs another replay.
+    const remaining = all.filter((entry) => this.#store.conversations.get(entry.key) === entry);
+    await Promise.all(remaining.map((entry) => this.#join(entry, request)));
     return results;
   }
 
   /** Sends and fetches what was deferred while the client was offline. */
   handleReady() {
+    this.#newestAtDisconnect = undefined;
     for (const conversation of this.#store.state.conversations.values()) {
       if (this.#joins.has(conversation)) conversation.isJoined = true;
       else this.join(conversation).catch(() => {});
@@ -257,7 +280,7 @@ export class SyncController {
     this.#staleChannels.clear();
   }
 
-  /** Deletes the conversations if another account has left them in this browser. */
+  /** Deletes the conversations and unsent input that another account has left in this browser. */
   #forgetOtherAccount() {
     const { savedSession, state } = this.#store;
     const account = state.user.account?.toLowerCase();
@@ -265,7 +288,11 @@ export class SyncController {
     const isOther = savedSession.owner !== undefined && savedSession.owner !== account;
     savedSession.owner = account;
     if (!isOther) return;
-    state.conversations.clear();
+    this.#connection.discardQueued();
+    this.#unsentMarkers.clear();
+    this.#staleChannels.clear();
+    this.#store.conversations.clear();
+    this.#store.emit("accountChanged");
     this.#store.emit("conversationRemoved", state.current);
   }
 
@@ -344,9 +371,11 @@ export class SyncController {
       const conversation = conversations.getOrCreate(this.#keyOf(info));
       unlisted.delete(conversation);
       // Direct conversations share their subscriptions, which replay nothing.
-      const hasMissed = info.with !== undefined && (info.last ?? "") > conversation.newestId;
+      const newestId = this.#newestAtDisconnect?.get(conversation) ?? "";
+      const hasMissed = info.with !== undefined && (info.last ?? "") > newestId;
       const { revision = info.revision } = conversation;
-      if (hasMissed || revision !== info.revision) discardStored(conversation);
+      if (revision !== info.revision) this.#discardAmended(conversation);
+      else if (hasMissed) discardStored(conversation, info.last);
       this.#update(conversation, info, reply.changes !== undefined);
       if (conversation.isListed && toHubId(conversation.lastReadId) > info.read) {
         this.#unsentMarkers.add(conversation);
@@ -359,11 +388,40 @@ export class SyncController {
   }
 
   /**
+   * Discards a conversation's messages, because some were edited or deleted.
+   * @param {Conversation} conversation
+   */
+  #discardAmended(conversation) {
+    discardStored(conversation);
+    this.#store.conversations.removeListings();
+    if (kindOf(conversation.key) !== "pattern") return;
+    // A pattern has no history to page. Without a cursor, its subscription replays from the marker.
+    conversation.lastId = "";
+    conversation.lastDurableId = undefined;
+    this.#joins.delete(conversation);
+  }
+
+  /**
+   * Learns which direct channels are with existing accounts, since a name can be reused.
+   * @param {Request} request
+   * @param {string} [name] By default, all accounts.
+   */
+  async #fetchDirectChannels(request, name) {
+    const reply = await request("people", { name }).catch(unlessDisconnected);
+    for (const { channel } of reply?.people ?? []) {
+      if (channel) this.#store.conversations.setDirectChannel(channel);
+    }
+  }
+
+  /**
    * @param {string} channel
    * @param {Request} request
    */
   async #fetchOne(channel, request) {
-    const { conversations } = this.#store;
+    const { conversations, state } = this.#store;
+    if (isDeletedPeer(conversations.keyOf(channel))) {
+      await this.#fetchDirectChannels(request, directPeer(channel, state.user.account ?? ""));
+    }
     const known = conversations.get(conversations.keyOf(channel));
     const markers = this.#markers(known ? [known] : []);
     const reply = await request("conversations", { channel: `#${channel}`, markers }).catch(
@@ -384,7 +442,8 @@ export class SyncController {
 
   /** @param {ConversationInfo} info */
   #keyOf(info) {
-    return info.with === undefined ? channelKey(info.channel) : `@${info.with}`;
+    const key = this.#store.conversations.keyOf(info.channel);
+    return info.with === undefined || isDeletedPeer(key) ? key : `@${info.with}`;
   }
 
   /**

@@ -4,7 +4,7 @@
 /** @import { Suggestion } from "./completion.js" */
 
 import { containsSecret, escapeCommand } from "../../core/command-parser.js";
-import { isAnonymous, kindOf, nameOf } from "../../core/names.js";
+import { isAnonymous, isDeletedPeer, kindOf, nameOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { $, $$, el, onEscape, onSubmit, query } from "../../lib/dom.js";
 import { formatDateTime } from "../../lib/format.js";
@@ -18,6 +18,9 @@ import { MessageOptions } from "./options.js";
 const COMMAND = /^\/(?!\/|me )/;
 /** The input grows to at most eight lines of text. */
 const MAX_HEIGHT_PX = 176;
+
+/** @param {string} key */
+const isReadOnly = (key) => kindOf(key) === "pattern" || isDeletedPeer(key);
 
 export class Composer {
   #state;
@@ -47,6 +50,12 @@ export class Composer {
     this.#state = state;
     this.#actions = actions;
     on("conversationSwitched", () => this.#showConversation());
+    on("accountChanged", () => {
+      this.#history = [];
+      this.#historyIndex = null;
+      this.#files.clear();
+      this.#clear();
+    });
     on("draftRestored", () => this.#setText(state.current.draft));
     on("amended", ({ headers }, previous) => {
       if (!headers.deletedBy || typeof previous !== "string") return;
@@ -92,6 +101,7 @@ export class Composer {
     label.hidden = !hasName;
     $("#rename").hidden = hasName;
     $("#rename").title = `Your current name is ${name}`;
+    if (this.#input.value && !this.#input.style.height) this.#resize();
   }
 
   /**
@@ -111,9 +121,11 @@ export class Composer {
     this.#form.hidden = !key;
     // The stylesheet hides the options in direct conversations, which support only plain text.
     this.#form.dataset.kind = kindOf(key);
-    $(".input-box").hidden = isPattern;
-    $(".read-only-hint").hidden = !isPattern;
-    $(".read-only-hint").textContent = `${nameOf(key)} is a pattern and is read-only.`;
+    $(".input-box").hidden = isReadOnly(key);
+    $(".read-only-hint").hidden = !isReadOnly(key);
+    $(".read-only-hint").textContent = isPattern
+      ? `${nameOf(key)} is a pattern and is read-only.`
+      : "This account has been deleted.";
     this.#input.setAttribute("aria-label", `Message to ${nameOf(key)}`);
     this.#setText(draft);
     this.#files.show(key);
@@ -139,7 +151,9 @@ export class Composer {
 
   #resize() {
     this.#input.style.height = "";
-    this.#input.style.height = `${Math.min(this.#input.scrollHeight, MAX_HEIGHT_PX)}px`;
+    // A hidden input has no height. `render` measures it once it is visible.
+    const { scrollHeight } = this.#input;
+    if (scrollHeight) this.#input.style.height = `${Math.min(scrollHeight, MAX_HEIGHT_PX)}px`;
   }
 
   /** @param {{ isExplicit: boolean }} options `isExplicit` means that the user pressed Tab. */
@@ -285,7 +299,7 @@ export class Composer {
   /** @param {File[]} files */
   #attach(files) {
     const { key } = this.#state.current;
-    if (!key || kindOf(key) === "pattern" || !files.length) return;
+    if (!key || isReadOnly(key) || !files.length) return;
     this.#files.add(files);
     this.focus();
   }

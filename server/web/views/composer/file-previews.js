@@ -44,6 +44,15 @@ export class FilePreviews {
     announce(`Attached ${files.map(({ name }) => name).join(", ")}. Press Enter to send.`);
   }
 
+  /** Removes the files of all conversations. */
+  clear() {
+    for (const { thumbnailUrl } of [...this.#pending.values()].flat()) {
+      if (thumbnailUrl) URL.revokeObjectURL(thumbnailUrl);
+    }
+    this.#pending.clear();
+    this.#set([]);
+  }
+
   /** Removes and returns the files of the current conversation. */
   take() {
     const files = this.#entries.map(({ file }) => file);

@@ -6,6 +6,7 @@ import { el } from "../../lib/dom.js";
 import { formatDateTime, formatInterval } from "../../lib/format.js";
 import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
+import { renderCopyable } from "../delivery/parts.js";
 
 const MAX_ROWS = 100;
 const MAX_COLUMNS = 16;
@@ -104,6 +105,10 @@ export function renderCommandOutput({ result, error }) {
   for (const [key, value] of entries) {
     if (key === "warning") {
       tables.push(el("p", { class: "warning" }, `Warning: ${formatValue(value)}`));
+      continue;
+    }
+    if (key === "link") {
+      tables.push(renderCopyable(formatValue(value)));
       continue;
     }
     if (!isRecordList(value)) {

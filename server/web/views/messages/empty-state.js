@@ -160,6 +160,15 @@ export function renderEmptyState(state) {
         const text = `Only the members of ${name} and the hub's admins can read this channel.`;
         return [renderIntro("No messages yet", text)];
       }
+      if (user.account && !state.isAdmin) {
+        const examples = el(
+          "details",
+          {},
+          el("summary", {}, "Publish from a script"),
+          el("ul", {}, ...renderExamples(name, port, user.account)),
+        );
+        return [renderIntro("No messages yet", "Type below to send the first one.", examples)];
+      }
       return [
         renderIntro(
           "Send your first message",

@@ -15,6 +15,7 @@ import { kindOf, nameOf } from "../../core/names.js";
 import { currentAlertState } from "../../core/notifications.js";
 import { displayName, isAutomated } from "../../core/people.js";
 import { isInRange, upperBound } from "../../core/timeline.js";
+import { skipsUnread } from "../../core/unread.js";
 import { $, $$, el, setChildren } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
 import { renderEmptyState } from "./empty-state.js";
@@ -82,7 +83,10 @@ export class MessageList {
 
     this.#container.onscroll = () => this.#onScroll();
     this.#container.onkeydown = (event) => this.#onKeyDown(event);
-    this.#jumpButton.onclick = () => context.actions.history.showLatest();
+    this.#jumpButton.onclick = () => {
+      if (this.#isFollowing) context.actions.navigation.markAllRead();
+      else context.actions.history.showLatest();
+    };
     context.on("conversationSwitched", () => {
       this.#container.setAttribute("aria-label", `Messages in ${nameOf(this.#state.current.key)}`);
       this.#target = undefined;
@@ -176,8 +180,11 @@ export class MessageList {
     }
 
     const unread = current.unreadCount ? ` (${formatNumber(current.unreadCount)} unread)` : "";
-    this.#jumpButton.hidden = this.#isFollowing;
-    this.#jumpButton.textContent = `Jump to latest${unread}`;
+    const isSettled = !search && !this.#state.isPositioning;
+    const hasSkipped = isSettled && current.unreadCount > 0 && skipsUnread(current);
+    const label = this.#isFollowing ? "Mark all as read" : "Jump to latest";
+    this.#jumpButton.hidden = this.#isFollowing && !hasSkipped;
+    this.#jumpButton.textContent = label + unread;
   }
 
   /** Returns the ID that the "New" divider follows, if that place is in memory. */

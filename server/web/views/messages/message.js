@@ -9,6 +9,7 @@
 
 import { isAnonymous, nameOf } from "../../core/names.js";
 import { displayName, fullName, isAutomated } from "../../core/people.js";
+import { mentions } from "../../core/unread.js";
 import { classNames, el, icon, linkButton } from "../../lib/dom.js";
 import { parseTags } from "../../lib/emoji.js";
 import { formatDateTime, formatTime } from "../../lib/format.js";
@@ -16,12 +17,12 @@ import {
   highlight,
   link,
   linkify,
+  mentionPattern,
   parseMarkdown,
   substringPattern,
-  wordPattern,
 } from "../../lib/markdown.js";
 import { MAX_PAYLOAD_LENGTH, Priority } from "../../lib/sanitize.js";
-import { singleLine, truncate } from "../../lib/text.js";
+import { applyCarriageReturns, singleLine, truncate } from "../../lib/text.js";
 import { renderActionButtons } from "./action-buttons.js";
 import { renderAlertControls } from "./alert-controls.js";
 import { renderAttachment, renderPayloadImage } from "./attachment.js";
@@ -85,12 +86,13 @@ function renderJson(data, isExpanded) {
 function renderBody({ data, headers }, isExpanded, highlightPattern) {
   if (typeof data !== "string") return renderJson(data, isExpanded);
 
+  const full = applyCarriageReturns(data);
   const isExpandable =
-    data.length > collapsedLength() || data.split("\n", MAX_LINES + 1).length > MAX_LINES;
+    full.length > collapsedLength() || full.split("\n", MAX_LINES + 1).length > MAX_LINES;
   const text =
     isExpandable && !isExpanded
-      ? `${data.slice(0, collapsedLength()).split("\n", COLLAPSED_LINES).join("\n")}…`
-      : data;
+      ? `${full.slice(0, collapsedLength()).split("\n", COLLAPSED_LINES).join("\n")}…`
+      : full;
   if (text.startsWith("/me ")) {
     const action = linkify(text.slice("/me ".length), highlightPattern);
     return { blocks: [el("p", { class: "remark" }, ...action)], isExpandable };
@@ -119,9 +121,12 @@ function renderContent(message, { current, search, user }, options) {
     return [el("p", { class: "deleted" }, text)];
   }
 
-  const highlightPattern = search
-    ? substringPattern(search.query.text)
-    : wordPattern(message.isMention ? user.name : "");
+  const { name, account = name } = user;
+  const searchPattern = search ? substringPattern(search.query.text) : undefined;
+  const highlightPattern =
+    !search && message.isMention && mentions(message.data, account)
+      ? mentionPattern(account, String(message.data))
+      : searchPattern;
   const { blocks, isExpandable } = renderBody(message, isExpanded, highlightPattern);
   if (headers.image) {
     blocks[0] = renderPayloadImage(headers.image, String(message.data), options.preserveScroll);
@@ -136,7 +141,7 @@ function renderContent(message, { current, search, user }, options) {
   /** @type {Child[]} */
   const heading = [];
   if (title) {
-    const label = [emoji, ...highlight(title, highlightPattern)];
+    const label = [emoji, ...highlight(title, searchPattern)];
     const props = { class: "title" };
     heading.push(click ? link(click, props, ...label) : el("span", props, ...label));
   } else if (emoji && blocks[0] instanceof HTMLParagraphElement) {
