@@ -25,7 +25,7 @@ pub(crate) fn push_incoming(
             let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
             push_notice("error", &message, format, style, out);
         }
-        Incoming::Change(_) | Incoming::Closed => {}
+        Incoming::Change(_) | Incoming::Replayed(..) | Incoming::Closed => {}
     }
 }
 

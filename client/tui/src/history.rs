@@ -1,9 +1,12 @@
-//! The input history, persisted in a file that only its owner can read. Lines that contain a secret
-//! are never saved.
+//! The input history, persisted in a file that only its owner can read. Only commands are saved,
+//! and only those without a secret or the text of a message, which may later be deleted.
 
+use crate::local_commands::{LocalCommand, LocalOp};
+use crate::upload::split_path;
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, replace};
-use hubbub_shared::protocol::command::{CommandSpec, Op};
+use hubbub_shared::encoding::text::split_command;
+use hubbub_shared::protocol::command::{ArgKind, CommandSpec, Op};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -28,9 +31,9 @@ impl History {
         }
     }
 
-    /// Appends `line`, unless it is blank or contains a secret.
+    /// Appends `line`, if it is of a kind that is saved.
     pub(crate) fn add(&mut self, line: &str) {
-        if line.trim().is_empty() || contains_secret(line) {
+        if !is_saved(line) {
             return;
         }
 
@@ -43,34 +46,31 @@ impl History {
             self.file = None;
         }
     }
-
-    /// Removes the lines that sent the message `text`.
-    pub(crate) fn forget(&mut self, text: &str) {
-        let (Some(file), Some(dir)) = (&mut self.file, state_dir()) else {
-            return;
-        };
-        let lines = read_lines(&dir.join("history"));
-        let kept = lines.iter().filter(|line| !sends_text(line, text));
-        let kept: Vec<String> = kept.map(|line| format!("{line}\n")).collect();
-        if kept.len() == lines.len() {
-            return;
-        }
-
-        // Rewrite the file in place, because other clients may have it open for appending.
-        let written = file
-            .set_len(0)
-            .and_then(|()| file.write_all(kept.concat().as_bytes()));
-        if written.is_err() {
-            self.file = None;
-        }
-    }
 }
 
-/// Returns `true` if the input line `line` is `text`, or a command whose last words are `text`.
-pub(crate) fn sends_text(line: &str, text: &str) -> bool {
-    line.strip_suffix(text).is_some_and(|start| {
-        matches!(start, "" | "/") || (start.starts_with('/') && start.ends_with(' '))
-    })
+/// Returns `true` if `line` belongs in the file. An unknown command does not, because it may be a
+/// mistyped message.
+fn is_saved(line: &str) -> bool {
+    let Some(command) = line.strip_prefix('/').filter(|_| !contains_secret(line)) else {
+        return false;
+    };
+    let (word, rest) = command
+        .split_once(char::is_whitespace)
+        .unwrap_or((command, ""));
+    let rest = rest.trim();
+    match LocalCommand::find(word).map(|local| local.op) {
+        Some(LocalOp::Me | LocalOp::Edit | LocalOp::Find) => rest.is_empty(),
+        Some(LocalOp::Query) => !rest.contains(char::is_whitespace),
+        Some(LocalOp::Upload) => split_path(rest).1.is_empty(),
+        Some(_) => true,
+        None => split_command(line).0.is_some_and(|spec| {
+            !matches!(spec.op, Op::Alert | Op::Search | Op::Invite | Op::Qr)
+                && spec
+                    .args
+                    .iter()
+                    .all(|arg| !matches!(arg.kind, ArgKind::Data))
+        }),
+    }
 }
 
 /// Returns `true` if `line` is a command that may contain a password, a token or a route's target.
@@ -91,9 +91,11 @@ fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
     create_private_dir(dir)?;
     let path = dir.join("history");
     let mut lines = read_lines(&path);
-    let excess = lines.len().saturating_sub(MAX_LINES);
-    lines.drain(..excess);
-    if excess > 0 {
+    let count = lines.len();
+    // Earlier versions also saved messages.
+    lines.retain(|line| is_saved(line));
+    lines.drain(..lines.len().saturating_sub(MAX_LINES));
+    if lines.len() < count {
         replace(&path, (lines.join("\n") + "\n").as_bytes())?;
     }
 
@@ -129,17 +131,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_without_secrets_are_persisted() {
+    fn only_commands_without_secrets_or_messages_are_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("state/hubbub");
         let (file, lines) = open_in(&dir).unwrap();
         assert!(lines.is_empty());
         let mut history = History { file: Some(file) };
-        for line in ["/join ops", "hello", "", " /OPERATOR s3cret", "operator x"] {
+        let saved = ["/join ops", "/query ann", "/upload a.txt", "/list clients"];
+        let others = "hello||//join x|/OPERATOR s3cret|operator x|/msg ann x|/pub ops x|/me x|\
+                      /dm ann x|/edit x|/upload a.txt x|/schedule ops 1h x|/search x|/find x|\
+                      /mgs ann x|/qr x|/invite create";
+        for line in others.split('|').chain(saved) {
             history.add(line);
         }
-        let (_, lines) = open_in(&dir).unwrap();
-        assert_eq!(lines, ["/join ops", "hello"]);
+        assert_eq!(read_lines(&dir.join("history")), saved);
         let mode = std::fs::metadata(dir.join("history"))
             .unwrap()
             .permissions()
@@ -157,12 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn oldest_lines_are_dropped() {
+    fn oldest_lines_and_saved_messages_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let text: String = (0..MAX_LINES + 5).map(|n| format!("{n}\n")).collect();
+        let text: String = (0..MAX_LINES + 5)
+            .map(|n| format!("/go {n}\nhi\n"))
+            .collect();
         std::fs::write(dir.path().join("history"), text).unwrap();
         let (_, lines) = open_in(dir.path()).unwrap();
-        assert_eq!((lines.len(), lines[0].as_str()), (MAX_LINES, "5"));
+        assert_eq!((lines.len(), lines[0].as_str()), (MAX_LINES, "/go 5"));
         assert_eq!(read_lines(&dir.path().join("history")).len(), MAX_LINES);
     }
 }

@@ -1,12 +1,14 @@
 //! Merges a session's subscriptions, service requests and connection events into one stream.
 
 use crate::account::AccountFeeds;
-use futures::StreamExt;
+use crate::replay::{Replayed, replay};
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt, StreamExt};
 use hubbub_client::conversation::ConversationChange;
 use hubbub_client::direct::is_direct_channel;
 use hubbub_client::{
-    Client, Delivery, Event, Events, Gap, IncomingRequest, Message, MessageId, Notice, Requests,
-    Subscription,
+    Client, Delivery, Error, Event, Events, Gap, IncomingRequest, Message, MessageId, Notice,
+    Requests, Subscription,
 };
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::encoding::escape::escape_text;
@@ -38,6 +40,8 @@ pub(crate) enum Incoming {
     Event(Event),
     /// A change to the conversations that the hub stores for the account.
     Change(ConversationChange),
+    /// The result of the [`Inbox::replay`] with this serial number.
+    Replayed(u64, Result<Vec<Message>, String>),
     /// A request to a service that this session provides.
     Request(ServiceRequest),
     /// The subscription to this pattern has ended, because the hub rejected it after a reconnect.
@@ -83,9 +87,30 @@ pub(crate) struct Inbox {
 
 struct JoinedPattern {
     pattern: Pattern,
-    subscription: Subscription,
+    source: Source,
     /// Whether this is one of the account's channels, rather than one that the user has joined.
     is_feed: bool,
+    /// Whether the subscription is a member of a consumer group.
+    is_group: bool,
+}
+
+/// Where the messages of a joined pattern come from.
+pub(crate) enum Source {
+    Live(Subscription),
+    /// A replay in progress, with its serial number.
+    Replay(u64, LocalBoxFuture<'static, Replayed>),
+    /// The hub has rejected the subscription after a replay.
+    Ended,
+}
+
+impl Source {
+    /// Unsubscribes and, unless a replay is in progress, waits for the hub to confirm.
+    pub(crate) async fn unsubscribe(self) -> Result<(), Error> {
+        match self {
+            Source::Live(subscription) => subscription.unsubscribe().await,
+            Source::Replay(..) | Source::Ended => Ok(()),
+        }
+    }
 }
 
 impl Inbox {
@@ -131,14 +156,38 @@ impl Inbox {
     }
 
     /// Adds a subscription, unless there already is one for `pattern`.
-    pub(crate) fn join(&mut self, pattern: Pattern, subscription: Subscription) {
+    pub(crate) fn join(&mut self, pattern: Pattern, subscription: Subscription, is_group: bool) {
         if !self.is_joined(pattern.as_str()) {
             self.subscriptions.push(JoinedPattern {
                 pattern,
-                subscription,
+                source: Source::Live(subscription),
                 is_feed: false,
+                is_group,
             });
         }
+    }
+
+    /// Starts fetching the messages of a joined `pattern` after `since`, replacing any replay of it
+    /// in progress. The result is yielded as [`Incoming::Replayed`] with `serial`.
+    ///
+    /// # Errors
+    /// Returns the reason if `pattern` is not joined, or was joined with a consumer group.
+    pub(crate) fn replay(
+        &mut self,
+        client: &Client,
+        pattern: Pattern,
+        since: MessageId,
+        serial: u64,
+    ) -> Result<(), &'static str> {
+        let mut all = self.subscriptions.iter_mut();
+        let joined = all.find(|joined| !joined.is_feed && joined.pattern == pattern);
+        let joined = joined.ok_or("not subscribed")?;
+        if joined.is_group {
+            return Err("the pattern was joined with a group");
+        }
+        let replayed = replay(client.clone(), pattern, since);
+        joined.source = Source::Replay(serial, replayed.boxed_local());
+        Ok(())
     }
 
     /// Replaces the subscriptions to the account's channels.
@@ -148,8 +197,9 @@ impl Inbox {
             .into_iter()
             .map(|(pattern, subscription)| JoinedPattern {
                 pattern,
-                subscription,
+                source: Source::Live(subscription),
                 is_feed: true,
+                is_group: false,
             });
         self.subscriptions.splice(..0, feeds);
     }
@@ -160,12 +210,12 @@ impl Inbox {
     }
 
     /// Removes a subscription.
-    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
+    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<Source> {
         let index = self
             .subscriptions
             .iter()
             .position(|joined| !joined.is_feed && joined.pattern == *pattern)?;
-        Some(self.subscriptions.remove(index).subscription)
+        Some(self.subscriptions.remove(index).source)
     }
 
     /// Adds a service.
@@ -324,7 +374,21 @@ impl Inbox {
                 self.round_robin.0 % self.subscriptions.len(),
                 self.round_robin.1,
             );
-            match self.subscriptions[index].subscription.poll_next_unpin(cx) {
+            let source = &mut self.subscriptions[index].source;
+            let polled = match source {
+                Source::Live(subscription) => subscription.poll_next_unpin(cx),
+                Source::Replay(serial, replay) => match replay.poll_unpin(cx) {
+                    Poll::Ready(replayed) => {
+                        let (serial, messages) = (*serial, replayed.messages);
+                        *source = replayed.subscription.map_or(Source::Ended, Source::Live);
+                        let messages = messages.map_err(|error| error.to_string());
+                        return Poll::Ready(Incoming::Replayed(serial, messages));
+                    }
+                    Poll::Pending => Poll::Pending,
+                },
+                Source::Ended => Poll::Ready(None),
+            };
+            match polled {
                 Poll::Ready(Some(delivery)) => {
                     empty_polls = 0;
                     self.round_robin = if burst + 1 < MAX_BURST {
@@ -352,12 +416,14 @@ impl Inbox {
         Poll::Pending
     }
 
-    /// Returns `true` if the subscription at `index` is the first that matches `channel`, or if
-    /// none matches.
+    /// Returns `true` if the subscription at `index` is the first live one that matches `channel`,
+    /// or if none matches.
     fn is_first_match(&self, index: usize, channel: &str) -> bool {
         self.subscriptions
             .iter()
-            .position(|joined| joined.pattern.matches(channel))
+            .position(|joined| {
+                matches!(joined.source, Source::Live(_)) && joined.pattern.matches(channel)
+            })
             .is_none_or(|first| first == index)
     }
 

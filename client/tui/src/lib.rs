@@ -13,6 +13,7 @@ mod local_commands;
 mod parser;
 mod piped;
 mod plain;
+mod replay;
 mod reply;
 mod session;
 #[cfg(test)]

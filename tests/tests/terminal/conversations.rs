@@ -96,6 +96,27 @@ fn device_keeps_exact_counts_and_pages_through_history() {
 }
 
 #[test]
+fn pattern_replays_its_unread_messages_and_stays_subscribed() {
+    let hub = Hub::start();
+    let (mut phone, token) = add_account(&hub, "bob", "admin");
+    phone.call("conversation add builds.>").ok();
+    phone.call("publish builds.web first").ok();
+    phone.call("publish builds.db second").ok();
+
+    let bob = terminal_of(&hub, &token).start();
+    bob.wait_for_text("2 builds.>");
+    bob.press("alt-2");
+    bob.wait_for_text("first");
+    bob.wait_for_text("second");
+    phone.call("publish builds.db third").ok();
+    bob.wait_for_text("third");
+    wait::until("the pattern to be read", || {
+        (phone.call("conversations").json()["conversations"][0]["unread"] == 0).then_some(())
+    });
+    assert_eq!(bob.screen().matches("third").count(), 1);
+}
+
+#[test]
 fn account_shares_list_markers_and_levels_with_other_devices() {
     let (hub, home) = (Hub::start(), home_with_config(""));
     let anonymous = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();

@@ -79,6 +79,7 @@ fn input_history_persists_without_secrets() {
     let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     bob.type_line("the first line");
     bob.wait_for_text("bob │ the first line");
+    bob.type_line("/topic the first topic");
     bob.type_line(&format!("/operator {}", hub.token()));
     bob.wait_for_text("logged in as operator");
     bob.type_line("/nick robert");
@@ -87,14 +88,14 @@ fn input_history_persists_without_secrets() {
     assert_eq!(bob.exit_code(), 0);
 
     let saved = std::fs::read_to_string(home.path().join("state/hubbub/history")).unwrap();
-    assert_eq!(saved, "the first line\n/nick robert\n/quit\n");
+    assert_eq!(saved, "/topic the first topic\n/nick robert\n/quit\n");
     let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     bob.type_text("begun");
     for (key, expected) in [
         ("up", "› /quit"),
         ("up", "› /nick robert"),
-        ("up", "› the first line"),
-        ("up", "› the first line"),
+        ("up", "› /topic the first topic"),
+        ("up", "› /topic the first topic"),
         ("down", "› /nick robert"),
         ("down", "› /quit"),
         ("down", "› begun"),
@@ -108,7 +109,7 @@ fn input_history_persists_without_secrets() {
     bob.type_text("first");
     bob.wait_for_text("history: first  1");
     bob.press("enter");
-    bob.wait_for_input("› the first line");
+    bob.wait_for_input("› /topic the first topic");
     assert!(!bob.screen().contains(&hub.token()));
 }
 

@@ -543,10 +543,21 @@ impl EventLoop {
                     Effect::Unsubscribe(pattern) => {
                         self.session.inbox.leave(&pattern);
                     }
+                    Effect::Replay {
+                        pattern,
+                        since,
+                        serial,
+                    } => {
+                        let client = self.session.client().clone();
+                        if let Err(reason) =
+                            self.session.inbox.replay(&client, pattern, since, serial)
+                        {
+                            self.app.handle_replayed(serial, Err(reason.to_owned()));
+                        }
+                    }
                     Effect::Bell => self.screen.ring_bell()?,
                     Effect::Copy(text) => self.screen.copy(&text)?,
                     Effect::SaveHistory(line) => self.history.add(&line),
-                    Effect::ForgetHistory(text) => self.history.forget(&text),
                     Effect::CaptureMouse(on) => self.screen.set_mouse_capture(on)?,
                     Effect::Redraw => self.screen.invalidate(),
                     Effect::Suspend => self.screen.suspend()?,

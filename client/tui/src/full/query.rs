@@ -107,10 +107,10 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
             client.mark_read(channel, Some(*id)).await?;
             QueryResult::Done
         }
-        Query::Search(args) => {
+        Query::Search(serial, args) => {
             let mut resolved = args.clone();
             resolve_channel_argument(client, &mut resolved).await?;
-            QueryResult::Search(args.clone(), client.command("search", resolved).await?)
+            QueryResult::Search(*serial, client.command("search", resolved).await?)
         }
         Query::Person(name) => QueryResult::Person(name.clone(), find_person(client, name).await?),
         Query::People => QueryResult::People(client.people(None).await?.people),

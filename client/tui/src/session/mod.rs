@@ -102,7 +102,11 @@ pub(crate) struct Outcome {
 /// A state change that [`Session::apply`] performs once a command has completed.
 enum Change {
     Denied(Pattern),
-    Joined(Pattern, Subscription),
+    Joined {
+        pattern: Pattern,
+        subscription: Subscription,
+        is_group: bool,
+    },
     Feeds(AccountFeeds),
     Serving(String, Requests),
     Draining,
@@ -384,7 +388,11 @@ impl Session {
                     None => client.subscribe(single).await,
                 };
                 match subscribed {
-                    Ok(subscription) => outcome.changes.push(Change::Joined(pattern, subscription)),
+                    Ok(subscription) => outcome.changes.push(Change::Joined {
+                        pattern,
+                        subscription,
+                        is_group: group.is_some(),
+                    }),
                     Err(e) => {
                         joined.retain(|p| *p != pattern.as_str());
                         let is_denied =
@@ -533,9 +541,13 @@ impl Session {
     pub(crate) fn apply(&mut self, outcome: &mut Outcome) {
         for change in outcome.changes.drain(..) {
             match change {
-                Change::Joined(pattern, subscription) => {
+                Change::Joined {
+                    pattern,
+                    subscription,
+                    is_group,
+                } => {
                     self.denied.retain(|denied| *denied != pattern);
-                    self.inbox.join(pattern, subscription);
+                    self.inbox.join(pattern, subscription, is_group);
                 }
                 Change::Denied(pattern) if self.denied.contains(&pattern) => {}
                 Change::Denied(pattern) => self.denied.push(pattern),

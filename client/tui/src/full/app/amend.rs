@@ -1,8 +1,7 @@
 //! Edits and deletes the user's messages, and applies the amendments that the hub announces.
 
-use super::{App, Confirmation, Confirmed, Effect, Mode};
+use super::{App, Confirmation, Confirmed, Mode};
 use crate::full::model::entry::{ChatMessage, Entry};
-use crate::history::sends_text;
 use hubbub_client::{Message, MessageId};
 use hubbub_console::render::channel_label;
 use hubbub_shared::encoding::text::{quoted, split_arguments};
@@ -146,15 +145,22 @@ impl App {
             c.scrollback.amend(amended);
             c.sync.stale = c.synced_channel().is_some();
 
-            // A page in flight may still have the original.
+            // A page in flight may still have the original. A canceled replay starts again when
+            // its conversation is shown.
             if let Some((page, _)) = c.paging.loading {
                 c.paging.cancel();
                 self.request_page(index, page);
             }
             if let Some(text) = replaced {
                 self.input_history.retain(|line| !sends_text(line, &text));
-                self.emit(Effect::ForgetHistory(text));
             }
         }
     }
+}
+
+/// Returns `true` if the input line `line` is `text`, or a command whose last words are `text`.
+fn sends_text(line: &str, text: &str) -> bool {
+    line.strip_suffix(text).is_some_and(|start| {
+        matches!(start, "" | "/") || (start.starts_with('/') && start.ends_with(' '))
+    })
 }

@@ -280,10 +280,11 @@ impl App {
             self.active_mut().scroll_to_newest();
         }
         if !rows.is_empty() {
-            let text = format!("{summary}\n{rows}");
-            self.conversations[index]
-                .scrollback
-                .push(now, EntryKind::Reply(text.into()));
+            let reply = EntryKind::Reply {
+                text: format!("{summary}\n{rows}").into(),
+                lists_messages: matches!(hub_op(line), Some(Op::History | Op::Search)),
+            };
+            self.conversations[index].scrollback.push(now, reply);
         } else if !summary.is_empty() {
             self.conversations[index].push_notice(now, summary);
         }

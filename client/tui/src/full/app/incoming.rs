@@ -37,6 +37,7 @@ impl App {
             Incoming::Gap(gap) => self.handle_gap(&gap),
             Incoming::Event(event) => self.handle_event(event),
             Incoming::Change(change) => self.handle_change(change),
+            Incoming::Replayed(serial, result) => self.handle_replayed(serial, result),
             Incoming::Request(request) => self.handle_request(&request),
             Incoming::Unsubscribed(pattern) => {
                 let text = format!(
@@ -65,11 +66,11 @@ impl App {
         self.last_channel_index = index;
 
         // The hub counts a message in every conversation that matches it, and so must the client.
-        for other in 0..self.conversations.len() {
-            let kind = &self.conversations[other].kind;
-            if other != index
-                && matches!(kind, ConversationKind::Channel(pattern) if pattern.has_wildcards() && pattern.matches(&message.channel))
-            {
+        // Wildcards never match a private channel.
+        let is_public = !self.conversations[index].private;
+        for other in (0..self.conversations.len()).filter(|other| is_public && *other != index) {
+            let pattern = self.conversations[other].wildcard();
+            if pattern.is_some_and(|pattern| pattern.matches(&message.channel)) {
                 self.push_live(other, message.clone());
             }
         }
@@ -319,7 +320,6 @@ impl App {
         }
 
         self.resync();
-        self.refresh_results();
         self.invalidate_topics();
         self.poll_times = super::queries::PollTimes::default();
         if let Some(away) = &self.away {

@@ -8,6 +8,7 @@ mod commands;
 mod conversations;
 mod incoming;
 mod input;
+mod patterns;
 mod queries;
 mod reading;
 mod results;
@@ -64,14 +65,18 @@ pub(super) enum Effect {
     Unsubscribe(Pattern),
     /// Subscribes to the account's direct conversations and to the changes of its list.
     SubscribeFeeds(Vec<Pattern>),
+    /// Fetches the messages of a subscribed pattern after `since`.
+    Replay {
+        pattern: Pattern,
+        since: MessageId,
+        serial: u64,
+    },
     /// Rings the terminal bell.
     Bell,
     /// Copies text to the clipboard.
     Copy(String),
-    /// Appends a line to the history file.
+    /// Appends a line to the history file, if it is of a kind that is saved.
     SaveHistory(String),
-    /// Removes the lines that sent this text from the history file.
-    ForgetHistory(String),
     /// Enables or disables mouse capture.
     CaptureMouse(bool),
     /// Forces a full redraw.
@@ -254,7 +259,7 @@ pub(super) struct App {
     seen_while_opening: u64,
     /// The search result to show when its conversation opens.
     jump: Option<reading::Jump>,
-    /// The serial number of the last request for a page of history.
+    /// The serial number of the last request for a page of history or of search results.
     page_serial: u64,
     /// The message whose text is in the draft.
     editing: Option<MessageId>,

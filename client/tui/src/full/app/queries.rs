@@ -3,6 +3,7 @@
 //! The queries measure latency, set the away status, keep the conversations in step with the hub,
 //! and fetch the server list, members, topics, history, search results and names.
 
+use super::sync::COUNT_RETRY_MS;
 use super::{App, Away, CountRequest, PageRequest};
 use crate::full::input::completion::ArgType;
 use crate::full::model::conversation::{ConversationKind, Member};
@@ -60,8 +61,8 @@ pub(crate) enum Query {
     Remove(String),
     /// Advances the account's read marker in a conversation.
     MarkRead(String, MessageId),
-    /// Runs `search` with these arguments.
-    Search(Map<String, Value>),
+    /// Runs `search` with these arguments. The serial number identifies the reply.
+    Search(u64, Map<String, Value>),
     /// Looks up one account.
     Person(String),
     /// Lists the accounts.
@@ -118,7 +119,7 @@ pub(crate) enum QueryResult {
     History(PageRequest, Vec<Message>, PageBounds),
     Counts(CountRequest, ConversationsReply),
     Added(String, ConversationsReply),
-    Search(Map<String, Value>, SearchReply),
+    Search(u64, SearchReply),
     Person(String, Option<PersonInfo>),
     People(Vec<PersonInfo>),
     FilePreview {
@@ -287,7 +288,7 @@ impl App {
             }
             QueryResult::Counts(request, reply) => self.apply_counts(&request, &reply),
             QueryResult::Added(channel, reply) => self.handle_added(&channel, Ok(reply)),
-            QueryResult::Search(args, page) => self.handle_results(&args, Ok(page)),
+            QueryResult::Search(serial, page) => self.handle_results(serial, Ok(page)),
             QueryResult::Person(name, person) => self.handle_person(&name, person),
             QueryResult::People(people) => self.name_cache.people = truncate_names(people),
             QueryResult::FilePreview { args, label, file } => {
@@ -326,12 +327,12 @@ impl App {
     fn handle_failure(&mut self, query: Query, reason: Option<String>) {
         match (query, reason) {
             (Query::History(request), reason) => {
-                self.handle_page_failed(&request, reason.as_deref())
+                self.handle_page_failed(request.serial, reason.as_deref())
             }
             (Query::Counts(_), _) => self.handle_counts_failed(),
-            (Query::Search(args), reason) => {
+            (Query::Search(serial, _), reason) => {
                 let reason = reason.unwrap_or_else(|| "no reply from the hub".to_owned());
-                self.handle_results(&args, Err(reason));
+                self.handle_results(serial, Err(reason));
             }
             (Query::Add { channel, .. }, Some(reason)) => self.handle_added(&channel, Err(reason)),
             (Query::Add { channel, .. }, None) => {
@@ -342,7 +343,8 @@ impl App {
             // The reply to the next count has the hub's marker, so this one is then sent again.
             (Query::MarkRead(channel, _), _) => {
                 if let Some(index) = self.find_synced(&channel) {
-                    self.conversations[index].sync.stale = true;
+                    let sync = &mut self.conversations[index].sync;
+                    (sync.stale, sync.retry_marker_at) = (true, self.now + COUNT_RETRY_MS);
                 }
             }
             (Query::Remove(_), _) => {

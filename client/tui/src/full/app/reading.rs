@@ -33,7 +33,7 @@ impl App {
     /// Positions the active conversation once its counts are known, loading messages if necessary.
     pub(super) fn open_active(&mut self) {
         let c = self.active();
-        let is_stored = c.history_channel().is_some();
+        let is_stored = c.history_channel().is_some() || c.wildcard().is_some();
         let needs_page = is_stored && !c.paging.loaded;
         // Without an account or a marker, there are no earlier messages to count.
         let is_new = self.identity.account.is_none() && c.read.marker.is_none();
@@ -46,6 +46,17 @@ impl App {
         let unread = c.unread;
         if (1..=std::mem::take(&mut self.seen_while_opening)).contains(&unread) {
             self.active_mut().mark_read();
+        }
+
+        if needs_page && self.active().wildcard().is_some() {
+            if self.connection.lost_at.is_none() {
+                self.opening = false;
+                self.replay_active();
+                if self.active().paging.loaded {
+                    self.show_first_unread();
+                }
+            }
+            return;
         }
 
         let jump = self
@@ -124,7 +135,8 @@ impl App {
         self.conversations[index].scroll = position;
     }
 
-    /// Requests `page` for the conversation at `index`, replacing any request in flight.
+    /// Requests `page` for the conversation at `index`, replacing any request in flight. Has no
+    /// effect if its history cannot be paged through.
     pub(super) fn request_page(&mut self, index: usize, page: Page) {
         let limit = match page {
             Page::Latest => self.config.history_limit as usize,
@@ -176,12 +188,16 @@ impl App {
         }
     }
 
-    /// Returns the index of the conversation that is waiting for `request`.
-    fn find_loading(&self, request: &PageRequest) -> Option<usize> {
-        let loading = Some((request.page, request.serial));
+    /// Returns the index of the conversation that is waiting for the request with this `serial`,
+    /// and the page that it has requested.
+    pub(super) fn find_loading(&self, serial: u64) -> Option<(usize, Page)> {
         self.conversations
             .iter()
-            .position(|c| c.paging.loading == loading)
+            .enumerate()
+            .find_map(|(index, c)| {
+                let (page, loading) = c.paging.loading?;
+                (loading == serial).then_some((index, page))
+            })
     }
 
     pub(super) fn handle_page(
@@ -190,9 +206,19 @@ impl App {
         messages: Vec<Message>,
         bounds: PageBounds,
     ) {
-        let Some(index) = self.find_loading(request) else {
-            return;
-        };
+        if let Some((index, page)) = self.find_loading(request.serial) {
+            self.apply_page(index, page, messages, bounds);
+        }
+    }
+
+    /// Merges the `messages` of `page` into the conversation at `index`, and positions its view.
+    pub(super) fn apply_page(
+        &mut self,
+        index: usize,
+        page: Page,
+        messages: Vec<Message>,
+        bounds: PageBounds,
+    ) {
         let prepare = |message: Message| {
             (
                 parse_timestamp(&message.at),
@@ -200,12 +226,12 @@ impl App {
             )
         };
         let messages = messages.into_iter().map(prepare).collect();
-        self.conversations[index].merge_page(request.page, messages, bounds);
+        self.conversations[index].merge_page(page, messages, bounds);
         if bounds.expired {
             self.conversations[index].scrollback.mark_expired(self.now);
         }
 
-        if let Page::Around(after) = request.page {
+        if let Page::Around(after) = page {
             self.place_unread_separator(index);
             self.scroll_to(index, |entry| entry.message_id() > Some(after));
             self.conversations[index].undrawn = 0;
@@ -213,8 +239,8 @@ impl App {
     }
 
     /// Handles a page that the hub did not provide, for the given `reason` if it stated one.
-    pub(super) fn handle_page_failed(&mut self, request: &PageRequest, reason: Option<&str>) {
-        let Some(index) = self.find_loading(request) else {
+    pub(super) fn handle_page_failed(&mut self, serial: u64, reason: Option<&str>) {
+        let Some((index, page)) = self.find_loading(serial) else {
             return;
         };
         let c = &mut self.conversations[index];
@@ -223,7 +249,7 @@ impl App {
             "history unavailable: {}",
             reason.unwrap_or("no reply from the hub")
         );
-        match request.page {
+        match page {
             Page::Latest | Page::Around(_) => c.push_gap(self.now, text),
             Page::Before(_) | Page::After(_) => self.flash(text),
         }

@@ -25,6 +25,10 @@ const SNIPPET_LEAD_BYTES: usize = 24;
 pub(crate) struct SearchResults {
     /// The arguments of the `search` command for the page that was requested last.
     args: Map<String, Value>,
+    /// The serial number of that request.
+    serial: u64,
+    /// Whether a message was amended after that request, whose reply may have the original.
+    outdated: bool,
     pub hits: Vec<Hit>,
     pub selected: usize,
     /// The id before which the search continues.
@@ -75,15 +79,29 @@ impl App {
         };
 
         self.last_search = Some(line);
-        self.send_query(Query::Search(command.args.clone()));
         self.mode = Mode::Results(SearchResults {
             args: command.args,
+            serial: 0,
+            outdated: false,
             hits: Vec::new(),
             selected: 0,
             next: None,
             loading: true,
             error: None,
         });
+        self.request_results();
+    }
+
+    /// Requests the page that [`SearchResults::args`] describes.
+    fn request_results(&mut self) {
+        let Mode::Results(results) = &mut self.mode else {
+            return;
+        };
+        self.page_serial += 1;
+        (results.serial, results.outdated) = (self.page_serial, false);
+        (results.loading, results.error) = (true, None);
+        let query = Query::Search(results.serial, results.args.clone());
+        self.send_query(query);
     }
 
     /// Runs the search again if its results are shown, because amendments may have been lost.
@@ -93,19 +111,16 @@ impl App {
         }
     }
 
-    /// Adds the page that was requested with `args` to the results.
-    pub(super) fn handle_results(
-        &mut self,
-        args: &Map<String, Value>,
-        page: Result<SearchReply, String>,
-    ) {
+    /// Adds the page that was requested with `serial` to the results.
+    pub(super) fn handle_results(&mut self, serial: u64, page: Result<SearchReply, String>) {
         let Mode::Results(results) = &mut self.mode else {
             return;
         };
-        if results.args != *args || !std::mem::take(&mut results.loading) {
+        if results.serial != serial || !std::mem::take(&mut results.loading) {
             return;
         }
         match page {
+            Ok(_) if results.outdated => self.request_results(),
             Ok(page) => {
                 let (words, account) =
                     (results.words().to_owned(), self.identity.account.as_deref());
@@ -130,9 +145,7 @@ impl App {
             results
                 .args
                 .insert("before".to_owned(), next.to_string().into());
-            (results.loading, results.error) = (true, None);
-            let query = Query::Search(results.args.clone());
-            self.send_query(query);
+            self.request_results();
         }
     }
 
@@ -159,7 +172,12 @@ impl App {
         let index = if is_direct_channel(&channel) {
             self.open_stored_direct(&channel, None)
         } else {
-            self.find_channel(&channel)
+            // A wildcard conversation cannot load an earlier message.
+            self.find_channel(&channel).filter(|index| {
+                let c = &self.conversations[*index];
+                c.wildcard().is_none()
+                    || (c.paging.loaded && c.scrollback.find_message(id).is_some())
+            })
         };
         self.jump = Some(Jump {
             channel: channel.clone(),
@@ -177,6 +195,7 @@ impl App {
         let Mode::Results(results) = &mut self.mode else {
             return;
         };
+        results.outdated = true;
         let Some(index) = results
             .hits
             .iter()

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 
 /// Minimum interval between two requests for counts.
 const COUNT_INTERVAL_MS: i64 = 250;
-/// Delay before counts are requested again after the hub could not provide them.
-const COUNT_RETRY_MS: i64 = 10_000;
+/// Delay before counts are requested, or a read marker is sent, again after a failure.
+pub(super) const COUNT_RETRY_MS: i64 = 10_000;
 /// Minimum interval at which read markers are sent to the hub.
 const REPORT_INTERVAL_MS: i64 = 1_000;
 /// Minimum interval at which read markers change the state file. Each change is written to disk.
@@ -192,7 +192,11 @@ impl App {
 
         let previous = c.sync.revision.replace(info.revision);
         if std::mem::take(&mut c.sync.may_have_missed) && previous != Some(info.revision) {
-            c.unload();
+            self.reload(index);
+            // A command can list the messages of a channel in any conversation.
+            for conversation in &mut self.conversations {
+                conversation.scrollback.drop_message_lists();
+            }
         }
     }
 
@@ -300,6 +304,9 @@ impl App {
             let (Some(marker), Some(channel)) = (marker, c.synced_channel()) else {
                 continue;
             };
+            if !force && self.now < c.sync.retry_marker_at {
+                continue;
+            }
             if has_feeds {
                 let query = Query::MarkRead(channel.to_owned(), marker);
                 self.effects.push(Effect::Query(query));
@@ -372,6 +379,7 @@ impl App {
     /// Requests all counts again, and reloads the conversations that were amended meanwhile. Call
     /// this after events may have been lost.
     pub(super) fn resync(&mut self) {
+        self.refresh_results();
         self.mark_all_stale();
         self.sync.next_count_at = 0;
         for conversation in &mut self.conversations {

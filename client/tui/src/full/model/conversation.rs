@@ -71,6 +71,8 @@ pub(crate) struct SyncState {
     pub unsaved: bool,
     /// The read marker as last sent to the hub or, without an account, to the state file.
     pub saved_marker: Option<MessageId>,
+    /// The time before which a marker is not sent again after a failure, in Unix milliseconds.
+    pub retry_marker_at: i64,
     /// The hub's counter of edits and deletions, when the counts were last received.
     pub revision: Option<u64>,
     /// Whether amendments may have been lost since `revision` was received.
@@ -189,19 +191,33 @@ impl Conversation {
         self.scroll.is_following() && self.scrollback.newer.is_none()
     }
 
-    /// Returns the channel or pattern under which the hub stores the messages, if it does.
+    /// Returns the pattern if the conversation is for one with wildcards.
+    pub(crate) fn wildcard(&self) -> Option<&Pattern> {
+        match &self.kind {
+            ConversationKind::Channel(pattern) if pattern.has_wildcards() => Some(pattern),
+            _ => None,
+        }
+    }
+
+    /// Returns the channel whose history can be paged through, if any. A pattern has none.
     pub(crate) fn history_channel(&self) -> Option<&str> {
         match &self.kind {
-            ConversationKind::Channel(pattern) => Some(pattern.as_str()),
+            ConversationKind::Channel(pattern) if !pattern.has_wildcards() => {
+                Some(pattern.as_str())
+            }
             _ => self.direct_channel.as_deref(),
         }
     }
 
-    /// Like [`Self::history_channel`], but returns `None` for the hub's own event channels, whose
-    /// unread messages only this client counts.
+    /// Returns the channel or pattern under which the hub counts the unread messages, if it does.
+    /// Only this client counts those of the hub's own event channels.
     pub(crate) fn synced_channel(&self) -> Option<&str> {
-        self.history_channel()
-            .filter(|name| self.direct_channel.is_some() || !is_system_channel(name))
+        match &self.kind {
+            ConversationKind::Channel(pattern) => {
+                Some(pattern.as_str()).filter(|name| !is_system_channel(name))
+            }
+            _ => self.direct_channel.as_deref(),
+        }
     }
 
     /// Returns `true` if the messages of `channel` belong in this conversation.

@@ -47,7 +47,11 @@ pub(crate) enum EntryKind {
     Notice(Box<str>),
     Error(Box<str>),
     /// Multi-line command output.
-    Reply(Box<str>),
+    Reply {
+        text: Box<str>,
+        /// Whether it contains the text of stored messages.
+        lists_messages: bool,
+    },
     /// A marker that describes missed messages.
     Gap(Box<str>),
 }
@@ -124,7 +128,7 @@ impl Entry {
                 }
                 EntryKind::Notice(text)
                 | EntryKind::Error(text)
-                | EntryKind::Reply(text)
+                | EntryKind::Reply { text, .. }
                 | EntryKind::Gap(text) => text.len(),
             }
     }
@@ -144,7 +148,7 @@ impl Entry {
             }
             EntryKind::Notice(text) | EntryKind::Gap(text) => Cow::Owned(format!("* {text}")),
             EntryKind::Error(text) => Cow::Owned(format!("! {text}")),
-            EntryKind::Reply(text) => Cow::Borrowed(text),
+            EntryKind::Reply { text, .. } => Cow::Borrowed(text),
         }
     }
 }

@@ -40,6 +40,8 @@ pub(crate) struct Paging {
     pub loaded: bool,
     /// The page that is being loaded, and the serial number of its request.
     pub loading: Option<(Page, u64)>,
+    /// For a pattern that was unloaded, the id after which it had messages.
+    pub replay_from: Option<MessageId>,
     /// The live messages received while a [`Page::After`] is being loaded. If that page turns out
     /// to be the last, they follow it.
     held: Option<Scrollback>,

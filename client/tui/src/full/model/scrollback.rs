@@ -171,8 +171,13 @@ impl Scrollback {
         if self.older.is_some() || first.is_some_and(|e| e.plain_text().ends_with(EXPIRED_LABEL)) {
             return;
         }
-        let timestamp = first.map_or(now, |entry| entry.timestamp);
-        let entry = self.new_entry(timestamp, EntryKind::Gap(EXPIRED_LABEL.into()));
+        self.push_front_gap(now, EXPIRED_LABEL);
+    }
+
+    /// Adds a marker for missing messages above all entries. `now` dates it if there is no entry.
+    pub(crate) fn push_front_gap(&mut self, now: i64, text: &str) {
+        let timestamp = self.entries.front().map_or(now, |entry| entry.timestamp);
+        let entry = self.new_entry(timestamp, EntryKind::Gap(text.into()));
         self.entries.push_front(entry);
     }
 
@@ -197,7 +202,7 @@ impl Scrollback {
     /// Removes the rows of command output for which `is_obsolete` returns `true`.
     pub(crate) fn remove_reply_rows(&mut self, is_obsolete: impl Fn(&str) -> bool) {
         for entry in &mut self.entries {
-            if let EntryKind::Reply(text) = &mut entry.kind
+            if let EntryKind::Reply { text, .. } = &mut entry.kind
                 && text.lines().any(&is_obsolete)
             {
                 let kept: Vec<&str> = text.lines().filter(|row| !is_obsolete(row)).collect();
@@ -206,6 +211,15 @@ impl Scrollback {
                 *text = kept.into();
             }
         }
+    }
+
+    /// Removes the command output that contains the text of stored messages.
+    pub(crate) fn drop_message_lists(&mut self) {
+        self.entries.retain(|entry| match entry.kind {
+            EntryKind::Reply { lists_messages, .. } => !lists_messages,
+            _ => true,
+        });
+        self.bytes = self.entries.iter().map(Entry::size).sum();
     }
 
     /// Removes the messages that can be fetched again, and the markers between them.

@@ -107,9 +107,10 @@ impl Conversation {
         }
     }
 
-    /// Returns `true` if the scrollback has the messages that directly follow the read marker.
+    /// Returns `true` if the scrollback has the messages that directly follow the read marker, or
+    /// if scrolling cannot load them.
     pub(crate) fn has_first_unread(&self) -> bool {
-        let Some(marker) = self.read.marker else {
+        let Some(marker) = self.read.marker.filter(|_| self.wildcard().is_none()) else {
             return true;
         };
         let (older, newer) = (self.scrollback.older, self.scrollback.newer);

@@ -100,7 +100,7 @@ pub(crate) fn layout_entry(
             options,
             &mut rows,
         ),
-        EntryKind::Reply(text) => push_block(
+        EntryKind::Reply { text, .. } => push_block(
             ("", options.theme.dim),
             text,
             options.theme.text,

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod direct;
+mod patterns;
 mod sync;
 mod typing;
 

@@ -8,11 +8,11 @@ use hubbub_client::conversation::ConversationChange;
 use hubbub_client::{Message, MessageId};
 use serde_json::{Value, from_value};
 
-fn id(seq: u64) -> MessageId {
+pub(super) fn id(seq: u64) -> MessageId {
     MessageId::durable(10 * seq)
 }
 
-fn message(seq: u64, text: &str) -> Message {
+pub(super) fn message(seq: u64, text: &str) -> Message {
     let message = json!({
         "channel": "ops", "from": "eve", "seq": seq, "origin": "db", "at": "", "id": id(seq),
         "data": text,
@@ -20,7 +20,7 @@ fn message(seq: u64, text: &str) -> Message {
     from_value(message).unwrap()
 }
 
-fn take_queries(app: &mut App) -> Vec<Query> {
+pub(super) fn take_queries(app: &mut App) -> Vec<Query> {
     let query = |effect| match effect {
         Effect::Query(query) => Some(query),
         _ => None,
@@ -29,7 +29,11 @@ fn take_queries(app: &mut App) -> Vec<Query> {
 }
 
 /// Lets a second pass, and answers the request for counts that is then due.
-fn answer_counts(app: &mut App, conversations: Value, before_reply: impl FnOnce(&mut App)) {
+pub(super) fn answer_counts(
+    app: &mut App,
+    conversations: Value,
+    before_reply: impl FnOnce(&mut App),
+) {
     app.set_now(app.now() + 1_000);
     let request = take_queries(app).into_iter().find_map(|query| match query {
         Query::Counts(request) => Some(request),
@@ -151,6 +155,72 @@ fn deleted_text_survives_neither_in_a_late_page_nor_a_reconnect() {
         assert_eq!(entry_texts(&app).len() == 2, is_kept);
     }
     assert_eq!(page_request(&mut app).page, Page::Latest);
+}
+
+#[test]
+fn only_a_real_tombstone_counts_as_deleted() {
+    let mut app = app_in_ops();
+    receive_notification(&mut app, json!({ "deleted-by": "admin" }));
+    assert_eq!(unread_counts(&app, "dev"), (1, 0));
+    app.activate(2);
+    assert_eq!(entry_texts(&app), ["eve: disk full"]);
+}
+
+#[test]
+fn deleted_text_survives_neither_in_search_results_nor_in_command_output() {
+    let mut app = app_with_account();
+    answer_counts(&mut app, ops(2, 2, 0), |_| {});
+    let take_search = |app: &mut App| {
+        let serial = take_queries(app).into_iter().find_map(|query| match query {
+            Query::Search(serial, _) => Some(serial),
+            _ => None,
+        });
+        serial.unwrap()
+    };
+    let answer = |app: &mut App, serial| {
+        let page = from_value(json!({ "messages": [message(2, "s3cret")] })).unwrap();
+        app.handle_query_result(QueryResult::Search(serial, page));
+        matches!(&app.mode, Mode::Results(results) if results.hits.len() == 1)
+    };
+    app.send("/search s3cret".into());
+    let closed = take_search(&mut app);
+    press(&mut app, "esc");
+    app.send("/search".into());
+    let outdated = take_search(&mut app);
+    assert!(!answer(&mut app, closed));
+    let elsewhere = Message {
+        channel: "dev".into(),
+        ..message(2, "")
+    };
+    app.handle_incoming(Incoming::Event(Event::Amended(elsewhere)));
+    assert!(!answer(&mut app, outdated));
+    let current = take_search(&mut app);
+    assert!(answer(&mut app, current));
+
+    for line in ["/history ops", "/who ops"] {
+        let result = LineResult {
+            output: format!("row\nok {line}"),
+            ..LineResult::default()
+        };
+        app.handle_line_result(&ConversationKind::Hub, line, result);
+    }
+    app.resync();
+    answer_counts(&mut app, ops(2, 2, 1), |_| {});
+    assert_eq!(entry_texts(&app), ["/who ops\nrow"]);
+}
+
+#[test]
+fn rejected_read_marker_is_sent_again_only_after_a_delay() {
+    let mut app = app_with_account();
+    answer_counts(&mut app, ops(2, 3, 0), |_| {});
+    app.conversations[1].mark_read();
+    let query = Query::MarkRead("ops".into(), id(3));
+    app.handle_query_result(QueryResult::Failed(query.clone(), Some("no".into())));
+    answer_counts(&mut app, ops(2, 3, 0), |_| {});
+    for (ms, is_sent) in [(8_000, false), (1_000, true)] {
+        advance_clock(&mut app, ms);
+        assert_eq!(take_queries(&mut app).contains(&query), is_sent);
+    }
 }
 
 #[test]
