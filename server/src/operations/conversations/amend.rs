@@ -247,7 +247,7 @@ impl Amendment {
 
         let mut headers = Headers::trusted(old.headers).into_owned();
         let is_alert = AlertState::from_headers(old.headers).is_some();
-        if headers.get(DELETED_BY).is_some() {
+        if headers.get(DELETED_BY).is_some() && old.payload.is_empty() {
             return Err(ProtocolError::bad_argument(
                 "a deleted message cannot be edited",
             ));

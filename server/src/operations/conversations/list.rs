@@ -18,8 +18,8 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::conversations::{self, Conversation};
-use hubbub_store::repository::search;
 use hubbub_store::repository::unread::{self, Staged};
+use hubbub_store::repository::{amendments, search};
 use hubbub_store::{Error, Sql};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -162,7 +162,7 @@ impl Counter {
 
         for conversation in patterns {
             let (this, pattern) = (self.clone(), conversation.clone());
-            let mut names = store
+            let (mut names, revision) = store
                 .query(tenant, move |sql| this.channels_of(sql, &pattern))
                 .await?;
             let mut total: Option<ConversationInfo> = None;
@@ -175,7 +175,7 @@ impl Counter {
                     total = Some(total.map_or(row.clone(), |total| sum(total, &row)));
                 }
             }
-            rows.extend(total);
+            rows.extend(total.map(|total| ConversationInfo { revision, ..total }));
         }
         rows.sort_by(|a, b| a.channel.cmp(&b.channel));
         Ok(rows)
@@ -247,19 +247,21 @@ impl Counter {
         Ok(rows)
     }
 
-    /// Returns the channels in which a pattern may have unread messages.
+    /// Returns the channels in which a pattern may have unread messages, and the revision of all
+    /// the channels that it matches.
     fn channels_of(
         &self,
         sql: &mut dyn Sql,
         Conversation { channel, read, .. }: &Conversation,
-    ) -> std::result::Result<Vec<String>, Error> {
+    ) -> std::result::Result<(Vec<String>, u64), Error> {
         let Ok(pattern) = Pattern::parse(channel) else {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         };
         let matcher = &self.hub.channels.matcher;
         let accept = |name: &str| pattern.matches(name) && !matcher.is_private(name);
         let prefix = literal_prefix(&pattern);
-        unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)
+        let names = unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)?;
+        Ok((names, amendments::latest_version(sql, prefix, accept)?))
     }
 
     /// Restores the capitalization of a case-folded account name.
@@ -276,7 +278,6 @@ fn sum(a: ConversationInfo, b: &ConversationInfo) -> ConversationInfo {
         last: a.last.max(b.last),
         unread: a.unread + b.unread,
         mentions: a.mentions + b.mentions,
-        revision: a.revision.max(b.revision),
         ..a
     }
 }

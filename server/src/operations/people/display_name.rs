@@ -40,6 +40,10 @@ pub(super) fn parse(text: &str) -> Result<Option<String>> {
         );
         return Err(ProtocolError::new(Code::BadName, message));
     }
+    if name.starts_with('$') {
+        let message = "a display name cannot start with $, which marks the hub's own messages";
+        return Err(ProtocolError::new(Code::BadName, message));
+    }
     Ok(Some(name))
 }
 

@@ -130,6 +130,25 @@ pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendm
     amendments.collect()
 }
 
+/// Returns the version of the latest amendment in the channels that start with `prefix` and pass
+/// `accept`, or 0.
+pub fn latest_version(
+    sql: &mut dyn Sql,
+    prefix: &str,
+    accept: impl Fn(&str) -> bool,
+) -> Result<u64, Error> {
+    let select = r#"SELECT channel, max(version) FROM amendment
+        WHERE channel COLLATE "C" >= $1 AND channel COLLATE "C" < $2 GROUP BY channel"#;
+    // `char::MAX` is a noncharacter, which no name contains.
+    let mut latest = 0;
+    for row in sql.query(select, &[&prefix, &format!("{prefix}{}", char::MAX)])? {
+        if accept(row.get(0)?) {
+            latest = latest.max(row.get(1)?);
+        }
+    }
+    Ok(latest)
+}
+
 /// Deletes the amendments of the messages up to `hlc` in the channel with this row id.
 pub(super) fn prune(sql: &mut dyn Sql, channel: i64, hlc: i64) -> Result<(), Error> {
     let delete = "DELETE FROM amendment
