@@ -31,7 +31,7 @@ pub(crate) struct SearchArgs {
     /// Search only a channel, a pattern, or your direct messages with a person
     #[arg(long, value_name = "PATTERN|@NAME")]
     channel: Option<String>,
-    /// Find only the messages of this sender
+    /// Find only the messages of this sender, by account name rather than display name
     #[arg(long, value_name = "NAME")]
     from: Option<String>,
     /// Find only messages after a time such as 2026-05-01T09:30:00Z, or an age such as 7d

@@ -63,19 +63,19 @@ fn print_people(list: &PeopleReply, out: &mut Output) -> Result<(), Failure> {
     let mut table = Table::new(&[
         ("NAME", Align::Left),
         ("STATUS", Align::Left),
-        ("ROLE", Align::Left),
+        ("KIND", Align::Left),
         ("DISPLAY NAME", Align::Left),
     ]);
     for person in &list.people {
-        let role = match (person.admin, person.bot) {
+        let kind = match (person.admin, person.bot) {
             (true, _) => "admin",
             (false, true) => "bot",
-            (false, false) => "user",
+            (false, false) => "person",
         };
         table.add_row([
             format!("@{}", person.name),
             if person.online { "online" } else { "offline" }.to_owned(),
-            role.to_owned(),
+            kind.to_owned(),
             person.display_name.clone().unwrap_or_default(),
         ]);
     }

@@ -115,8 +115,8 @@ async fn create(globals: &Globals, client: Client, args: &InviteArgs) -> Result<
 
     if is_loopback(&link) {
         print_notice(
-            "the link works only on this machine; replace its address with one that others can \
-             reach, or start the server with --base-url",
+            "the link works only on this machine; start the server with --base-url, or replace the \
+             link's address with one that others can reach, and use https:// if the server has --tls",
         );
     }
     let _ = client.close().await;
