@@ -82,6 +82,13 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
         report.add(title, mebibytes(table_bytes(&storage, prefix)?), "MiB");
     }
 
+    if storage.postgres_url().is_some() {
+        // A year's messages have arrived within minutes, so autovacuum and the checkpointer would
+        // otherwise run during the measurements.
+        storage.sql("VACUUM ANALYZE");
+        storage.sql("CHECKPOINT");
+    }
+
     let mut operator = hub.operator();
     operator.call("account add root role=admin").ok();
     let mut reader = add_account(&hub, READER, ">");
