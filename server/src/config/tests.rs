@@ -226,7 +226,7 @@ fn invalid_value_error_names_its_source() {
         ("mqtt", "nowhere"),
         ("nats", "nowhere"),
         ("base-url", "hub"),
-        ("default-channels", "general,$sys.>"),
+        ("default-channels", "$sys.>"),
         ("allow-origin", "status"),
         ("trusted-proxy", "nginx"),
         ("smtp", "mail.example.org"),
