@@ -1,7 +1,7 @@
 //! Full-text search, and the index of mentions.
 //!
 //! The index only finds candidates. Each is checked against the stored message, so both backends
-//! return the same results. An entry of the index holds hashes of words (see [`terms`]), and is
+//! return the same results. An entry of the index holds hashes of words (see `terms`), and is
 //! keyed by a hybrid logical clock (HLC) value, the column `place`. It covers all messages with
 //! that value, of which there is usually one.
 //!
