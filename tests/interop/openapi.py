@@ -94,9 +94,9 @@ def command(verb, /, via=ADMIN, **arguments):
     return call(verb, via, json=arguments)
 
 
-def query(verb, /, **arguments):
-    call(f"{verb}_get", params=arguments)
-    return command(verb, **arguments)
+def query(verb, /, via=ADMIN, **arguments):
+    call(f"{verb}_get", via, params=arguments)
+    return command(verb, via, **arguments)
 
 
 def wait_until(condition):
@@ -245,7 +245,19 @@ def people():
     assert query("members", channel="leads")["members"] == ["bob"]
 
 
-for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts, people):
+def conversations():
+    bob = client(ADDRESS, command("token", action="create", of="bob")["token"])
+    command("conversation", bob, action="add", channel="leads", notify="mentions")
+    sent = {"channel": "leads", "message_id": command("publish", bob, channel="leads", data="cert expird")["id"]}
+    command("edit", bob, data="cert expired", **sent)
+    assert query("search", bob, text="expired cert")["messages"]
+    command("read", bob, **sent)
+    command("msg", bob, to="ann", data="hi")
+    assert query("conversations", bob)["conversations"]
+    command("redact", bob, **sent)
+
+
+for scenario in (ntfy_api, channels, mqtt, server, alerting, inbound_webhooks, accounts, people, conversations):
     scenario()
 command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))
