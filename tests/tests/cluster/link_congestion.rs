@@ -6,8 +6,11 @@ use hubbub_tests::{Client, Cluster, Encoding};
 #[test]
 fn concurrent_history_requests_do_not_displace_messages() {
     // The test reads from the requesters one at a time, so the later ones look like stalled
-    // consumers. Raise the stall timeout to keep them connected.
-    let cluster = Cluster::with(2, |_, builder| builder.args(["--stall-timeout", "5m"]));
+    // consumers. Raise the stall timeout to keep them connected. With a shared database, history
+    // would not cross the link at all.
+    let cluster = Cluster::with(2, |_, builder| {
+        builder.in_memory().args(["--stall-timeout", "5m"])
+    });
     cluster.wait_joined();
     let mut writer = cluster.client(1, Encoding::Json);
     let payload = "x".repeat(2_500);
