@@ -14,6 +14,7 @@ mod report;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, value_parser};
 use history::{CHANNELS, History, QUIET_CHANNEL, QUIET_SENDER, READER, channel};
+use hubbub_tests::environment::postgres;
 use hubbub_tests::{Backend, Client, Encoding, Hub, Storage, wait};
 use report::{Report, Target, mebibytes, quantile};
 use serde_json::{Map, Value, json};
@@ -82,11 +83,12 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
         report.add(title, mebibytes(table_bytes(&storage, prefix)?), "MiB");
     }
 
-    if storage.postgres_url().is_some() {
+    if let Some(url) = storage.postgres_url() {
         // A year's messages have arrived within minutes, so autovacuum and the checkpointer would
         // otherwise run during the measurements.
-        storage.sql("VACUUM ANALYZE");
-        storage.sql("CHECKPOINT");
+        let server = postgres::shared().context("PostgreSQL is not installed")?;
+        server.sql(url, "VACUUM ANALYZE");
+        server.sql(url, "CHECKPOINT");
     }
 
     let mut operator = hub.operator();
