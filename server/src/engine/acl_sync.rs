@@ -1,7 +1,7 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
 use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Hint, RefreshTrigger};
+use super::{Barrier, Engine, Hint, POLL_INTERVAL, RefreshTrigger};
 use crate::auth::AccessControl;
 use crate::auth::records::Changes;
 use crate::cluster::ClusterView;
@@ -20,6 +20,9 @@ use std::time::{Duration, Instant};
 /// How long a change waits for this server's earlier changes to commit. After that, the database is
 /// presumed unavailable.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the input gate stays open after each renewal. This is less than [`SYNC_TIMEOUT`], so a
+/// server that was suspended while a commit waited for it finds its gate closed.
+const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
 /// Minimum time between two writes of the same token's last-used time, in milliseconds.
 const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 
@@ -119,10 +122,7 @@ impl AclSync {
             .barrier
             .get()
             .expect("AclSync::start was called at startup");
-        futures::join!(
-            barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)),
-            self.await_local_enforcement()
-        );
+        futures::join!(barrier.wait(SYNC_TIMEOUT), self.await_local_enforcement());
         Ok(())
     }
 
@@ -151,6 +151,7 @@ impl AclSync {
     ///
     /// Must be called before the first peer connects and before the first [`AclSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
+        rt::spawn(self.clone().keep_gate_open(engine.clone(), writer.clone()));
         let (this, engine) = (self.clone(), engine.clone());
         let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
         self.barrier
@@ -213,6 +214,24 @@ impl AclSync {
         self.enforcement_waiters.lock().push(sender);
         self.cluster.access.changed.notify(usize::MAX);
         let _ = receiver.await;
+    }
+
+    /// Renews the input gate periodically. If it has closed, this server may have missed a change,
+    /// and first catches up. If the database does not respond in time, the cached ACLs apply.
+    async fn keep_gate_open(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
+        loop {
+            let mut now = Instant::now();
+            if writer.input_gate.is_closed(now) {
+                let (done, caught_up) = oneshot::channel();
+                let refresh = (self.clone()).handle_refresh(engine.clone(), RefreshTrigger::Hint);
+                // A refresh must not be canceled, so it runs in a task of its own.
+                rt::spawn(async move { drop(done.send(refresh.await)) });
+                rt::timeout_at(now + SYNC_TIMEOUT, caught_up).await;
+                now = Instant::now();
+            }
+            writer.input_gate.open_until(now + GATE_TIMEOUT);
+            rt::sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn handle_refresh(

@@ -176,6 +176,7 @@ impl Conversations {
     }
 
     async fn apply(&self, message: &Message, writer: &Writer) {
+        writer.input_gate.wait().await;
         let (hub, name) = (&self.hub, &message.channel);
         // Only the server that accepted a message caches it.
         if message.origin == hub.origin

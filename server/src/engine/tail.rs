@@ -92,6 +92,7 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 /// Delivers the messages in `page`, which follow position `previous`. `last_position` is the newest
 /// position in the database.
 async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
+    writer.input_gate.wait().await;
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
     let Some(origin) = tail.origin() else {

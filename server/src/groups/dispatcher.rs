@@ -295,6 +295,7 @@ impl Dispatcher {
             .transact_without_fsync(move |sql| round.write(sql))
             .await;
         self.has_failed = result.is_err();
+        self.writer.input_gate.wait().await;
         let mut turn = TurnContext::new(Now::read());
 
         for (index, completion) in completions.iter_mut().enumerate() {

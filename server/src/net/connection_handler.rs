@@ -319,6 +319,9 @@ impl ConnectionHandler {
                     WakeReason::Deadline
                 }
             };
+            if self.writer.input_gate.is_closed(Instant::now()) {
+                Box::pin(self.writer.input_gate.wait()).await;
+            }
             if !self.client.outbox.is_open() {
                 break;
             }

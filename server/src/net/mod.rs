@@ -3,6 +3,7 @@
 //! Individual protocols plug in through [`connection_handler::Protocol`].
 
 pub mod connection_handler;
+pub mod input_gate;
 pub mod listener;
 pub(crate) mod request_line;
 pub(crate) mod tcp;

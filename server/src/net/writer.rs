@@ -9,6 +9,7 @@
 //! where they cannot delay short replies. If a stream would block, a dedicated task drains that
 //! recipient's outbox.
 
+use super::input_gate::InputGate;
 use super::tcp::SocketCounter;
 use crate::rt;
 use futures::task::AtomicWaker;
@@ -57,6 +58,8 @@ pub struct Writer {
     pub hub: Arc<Hub>,
     /// The number of open client sockets.
     pub sockets: Arc<SocketCounter>,
+    /// Must be open before a task processes what a client, a peer or the database has sent.
+    pub input_gate: InputGate,
     /// The priority queue and the bulk queue, in that order.
     queues: [FlushQueue; 2],
     /// Work performed by all turns in the current cycle.
@@ -101,6 +104,7 @@ impl Writer {
         let writer = Arc::new(Writer {
             hub,
             sockets: Arc::default(),
+            input_gate: InputGate::new(),
             queues: Default::default(),
             cycle_work: AtomicUsize::new(0),
             cycle_start_ms: AtomicI64::new(0),

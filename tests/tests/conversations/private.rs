@@ -188,3 +188,28 @@ fn wildcards_never_match_private_channel() {
     publish(&mut ann, "team.leads", "public");
     assert_eq!(listeners[1].message().get("data"), "public");
 }
+
+#[test]
+fn frozen_server_does_not_serve_removed_member() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut team = Team::start(&storage, 2);
+    let [mut ann, _] = ["ann", "bob"].map(|name| team.add(name));
+    ann.call("private create leads bob").ok();
+    let [mut subscriber, mut reader] = [(); 2].map(|()| team.login("bob", 1));
+    subscriber.call("subscribe leads").ok();
+
+    team.servers[1].pause();
+    ann.call("private remove leads bob").ok();
+    publish(&mut ann, "leads", "secret");
+    reader.send("history leads");
+    team.servers[1].process().resume();
+
+    assert_eq!(reader.reply("history leads").code(), "not-allowed");
+    loop {
+        let line = subscriber.line();
+        assert!(!line.contains("secret"), "{line}");
+        if line.contains("subscription to leads was revoked") {
+            break;
+        }
+    }
+}

@@ -371,6 +371,7 @@ impl LinkReader {
         let (hub, peers) = (&self.driver.hub, &self.driver.view.peers);
         let mut consumed = 0;
         loop {
+            self.driver.writer.input_gate.wait().await;
             let mut turn = TurnContext::new(Now::read());
             let (start, mut adopted) = (consumed, false);
             while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {

@@ -56,6 +56,7 @@ type ErrorFormat = fn(&HttpError) -> Response;
 impl Session {
     /// Handles one request.
     pub(crate) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
+        self.writer.input_gate.wait().await;
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
         let mut body = Body::new(incoming, &self.client, &self.activity);

@@ -71,7 +71,7 @@ pub(super) struct Session {
     pub is_batched: bool,
     /// The remaining work for the current response.
     pub completion: Option<Completion>,
-    writer: Arc<Writer>,
+    pub writer: Arc<Writer>,
     successor: Arc<Mutex<Option<Successor>>>,
     /// The credentials of the last login. A proxy may send requests from many users over one
     /// connection.
