@@ -1,12 +1,14 @@
 //! Editing and deleting messages.
 
 use crate::fixture::{Team, publish, text, texts};
+use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::receiver::{Receiver, Response};
 use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
     deleted_secret_is_gone_everywhere,
+    deletion_reaches_dead_letters_and_mqtt_sessions,
     only_the_sender_edits_and_admins_also_delete,
 );
 
@@ -98,6 +100,61 @@ fn deleted_secret_is_gone_everywhere(storage: &Storage) {
     phone.call(&format!("redact smoke {id}")).ok();
     assert_eq!(texts(ann.call("history smoke").json()), ["", ""]);
     assert!(stream.line().unwrap().contains("message_delete"));
+}
+
+fn deletion_reaches_dead_letters_and_mqtt_sessions(storage: &Storage) {
+    let mut team = Team::start(storage, 1);
+    let (mut ann, mut worker) = (team.add("ann"), team.login("root", 0));
+    team.run("create kept keep=1d");
+    let token = team.token("root");
+    let device = Connect {
+        id: "device",
+        expiry_s: 200,
+        token: &token,
+        ..Connect::default()
+    };
+
+    for channel in ["ops", "kept"] {
+        let mut mqtt = device.connect(&team.servers[0]);
+        mqtt.subscribe(channel, 1);
+        mqtt.disconnect();
+        worker
+            .call(&format!(
+                "subscribe {channel} group={channel} ack=on attempts=1"
+            ))
+            .ok();
+        let [secret, typo, _] = ["swordfish", "teh", "last"].map(|data| {
+            let id = publish(&mut ann, channel, data);
+            let delivery = text(worker.message().get("delivery"));
+            worker.call(&format!("nack {delivery}")).ok();
+            id
+        });
+        let dead_letters = format!("history $dead.{channel}");
+        wait::until("the dead letters and the session's queue", || {
+            let has_failed = texts(&team.run(&dead_letters)).len() == 3;
+            (has_failed && team.run("sessions")["sessions"][0]["queued"] == 3).then_some(())
+        });
+
+        ann.call(&format!("redact {channel} {secret}")).ok();
+        ann.call(&format!("edit {channel} {typo} the")).ok();
+        assert_eq!(texts(&team.run(&dead_letters)), ["", "the", "last"]);
+        assert_eq!(team.run("sessions")["sessions"][0]["queued"], 2);
+        let mut mqtt = device.connect(&team.servers[0]);
+        for data in ["teh", "last"] {
+            assert_eq!(mqtt.receive_and_ack(), format!("{channel} {data}"));
+        }
+        mqtt.disconnect();
+
+        assert_eq!(worker.drain_events().len(), 2);
+        team.run(&format!("group retry {channel} {channel}"));
+        for data in ["the", "last"] {
+            let job = worker.message();
+            assert_eq!(job.get("data"), data);
+            worker
+                .call(&format!("ack {}", text(job.get("delivery"))))
+                .ok();
+        }
+    }
 }
 
 fn only_the_sender_edits_and_admins_also_delete(storage: &Storage) {

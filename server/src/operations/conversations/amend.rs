@@ -9,19 +9,21 @@ use crate::auth::AccessControl;
 use crate::engine::{Hint, attachments};
 use crate::logging::audit;
 use crate::operations::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
-use hubbub_hub::{Login, Principal, Timestamp, check_size};
+use hubbub_hub::{Hub, Login, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::other_participant;
-use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
+use hubbub_shared::names::{ClientName, is_dead_letter_channel, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::repository::{amendments, channels};
-use hubbub_store::{Error, Record, Transaction};
+use hubbub_store::{Error, Record, Sql, Transaction};
+use serde_json::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A request to change one message, with the state that its transaction needs.
@@ -30,6 +32,8 @@ struct Amendment {
     id: MessageId,
     /// The new payload, or `None` to delete the message.
     payload: Option<PayloadBuf<'static>>,
+    /// The channels that may hold dead letters of the message.
+    dead_letter_channels: BTreeSet<String>,
     access: Arc<AccessControl>,
     login: Option<Arc<Login>>,
     name: ClientName,
@@ -74,10 +78,11 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
     }
 
     let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
-    let amendment = Amendment {
+    let mut amendment = Amendment {
         channel: channel.clone(),
         id,
         payload,
+        dead_letter_channels: dead_letter_channels(&server.hub, &channel),
         access: server.access.clone(),
         login: caller.login.clone(),
         name: caller.name.clone(),
@@ -92,19 +97,21 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
     let committed = async move {
         sync.flush_channels(&engine, vec![channel.clone()]).await;
         // On PostgreSQL, locking a channel creates its row.
-        let name = channel.clone();
-        let stored = engine
+        let mut names = amendment.dead_letter_channels.clone();
+        names.insert(channel.clone());
+        let used = engine
             .store
-            .query(tenant, move |sql| channels::get(sql, &name));
-        if !stored.await?.has_messages {
+            .query(tenant, move |sql| with_messages(sql, &names));
+        let used = used.await?;
+        if !used.contains(&channel) {
             return Err(no_such_message(id));
         }
+        amendment
+            .dead_letter_channels
+            .retain(|name| used.contains(name));
 
         let write = move |sql: &mut dyn Transaction| amendment.write(sql);
-        engine
-            .store
-            .transact_channels(vec![channel], write)
-            .await??;
+        engine.store.transact_channels(used, write).await??;
         engine.hints.broadcast(Hint::Retained);
         sync.propagate(&engine).await;
         Ok(())
@@ -117,6 +124,32 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         let verb = if is_deletion { "deleted" } else { "edited" };
         reply_done(format!("{verb} message {id}"))
     })
+}
+
+/// Returns the dead-letter channels of the consumer groups that a message of `channel` can reach.
+fn dead_letter_channels(hub: &Hub, channel: &str) -> BTreeSet<String> {
+    let groups = hub.groups.all();
+    let reachable = groups.iter().filter(|group| {
+        let (pattern, _) = &group.key;
+        pattern.matches(channel) || is_dead_letter_channel(pattern.as_str())
+    });
+    reachable
+        .map(|group| format!("$dead.{}", group.key.1))
+        .collect()
+}
+
+/// Returns those of the channels that have stored messages.
+fn with_messages(
+    sql: &mut dyn Sql,
+    names: &BTreeSet<String>,
+) -> std::result::Result<Vec<String>, Error> {
+    let mut used = Vec::new();
+    for name in names {
+        if channels::get(sql, name)?.has_messages {
+            used.push(name.clone());
+        }
+    }
+    Ok(used)
 }
 
 impl Amendment {
@@ -153,7 +186,37 @@ impl Amendment {
         } else {
             original.edit_copies(sql, new.payload)?;
         }
-        Ok(Ok(()))
+        self.amend_dead_letters(sql, &old).map(Ok)
+    }
+
+    /// Applies the change to the dead letters of `old`. These have ids of their own, so they are
+    /// recognized by their `channel` header, sender and payload.
+    fn amend_dead_letters(
+        &self,
+        sql: &mut dyn Transaction,
+        old: &Record<'_>,
+    ) -> std::result::Result<(), Error> {
+        // This also matches `original-channel`, in the dead letter of a dead letter.
+        let header = format!(r#"channel":{}"#, Value::from(&*self.channel));
+        for channel in &self.dead_letter_channels {
+            sql.flush_channel(channel)?;
+            let payload = Some(old.payload);
+            for id in amendments::later_with_header(sql, channel, self.id, &header, payload)? {
+                let page = amendments::get(sql, channel, id)?;
+                for (_, copy) in page.iter().filter(|(_, copy)| copy.from == old.from) {
+                    let headers = self.tombstone_headers(id, &copy);
+                    let new = match &self.payload {
+                        Some(payload) => Record {
+                            payload: payload.get(),
+                            ..copy
+                        },
+                        None => tombstone(&copy, &headers),
+                    };
+                    amendments::rewrite(sql, channel, id, [&copy, &new], self.payload.is_none())?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// If `old` has opened an alert, deletes the acknowledgments and the resolution, in which the
@@ -170,7 +233,7 @@ impl Amendment {
         };
 
         let header = format!(r#""{}":"{alert_id}""#, alert::ID);
-        for id in amendments::later_with_header(sql, &self.channel, self.id, &header)? {
+        for id in amendments::later_with_header(sql, &self.channel, self.id, &header, None)? {
             let page = amendments::get(sql, &self.channel, id)?;
             for (_, later) in page.iter() {
                 let text = later.payload.to_text();

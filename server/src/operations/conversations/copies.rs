@@ -10,6 +10,7 @@ use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::repository::mqtt::retained::{self, Retained};
+use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::repository::{self, alerts, attachment, envelope};
 use hubbub_store::{Error, Sql};
@@ -81,6 +82,7 @@ impl Original<'_> {
                 queue::ack(sql, &[job.lease])?;
             }
         }
+        session_queue::remove_message(sql, self.channel, &format!("{}/", self.id))?;
         self.clear_alert(sql)?;
         if self.retained_copy(sql)?.is_some() {
             retained::delete(sql, self.channel)?;

@@ -6,7 +6,7 @@
 
 use super::{FeedCursor, feed, search};
 use crate::page::{is_live, select_messages, to_columns};
-use crate::{Error, Expiry, Page, Reader, Record, Sql, Transaction};
+use crate::{Error, Expiry, Page, Payload, Reader, Record, Sql, Transaction};
 use hubbub_shared::message::id::MessageId;
 
 const FEED: &str = "amendments";
@@ -41,19 +41,25 @@ pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Erro
 }
 
 /// Returns the ids of up to 100 messages whose headers contain `text`, among the 10,000 that follow
-/// the message `after`.
+/// the message `after`. If `payload` is given, they must also have that payload.
 pub fn later_with_header(
     sql: &mut dyn Sql,
     channel: &str,
     after: MessageId,
     text: &str,
+    payload: Option<Payload<'_>>,
 ) -> Result<Vec<MessageId>, Error> {
     let select = "SELECT place, server FROM (
-            SELECT place, server, headers FROM message
+            SELECT place, server, headers, payload, payload_bytes FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place > $2
             ORDER BY place LIMIT 10000) AS later
-        WHERE strpos(headers, $3) > 0 LIMIT 100";
-    let rows = sql.query(select, &[&channel, &after.hlc, &text])?;
+        WHERE strpos(headers, $3) > 0 AND payload = coalesce($4, payload)
+            AND (payload_bytes = $5 OR $5 IS NULL)
+        LIMIT 100";
+    let columns = payload.map(to_columns);
+    let payload = columns.map(|(_, text, _)| text);
+    let bytes = columns.and_then(|(.., bytes)| bytes);
+    let rows = sql.query(select, &[&channel, &after.hlc, &text, &payload, &bytes])?;
     let ids = rows.iter().map(|row| {
         Ok(MessageId {
             hlc: row.get(0)?,

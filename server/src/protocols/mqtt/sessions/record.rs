@@ -195,7 +195,7 @@ impl<'a> EncodedJob<'a> {
     }
 }
 
-/// Returns the key of an entry's job.
+/// Returns the key of an entry's job. The `redact` command finds the job by the message ID.
 pub(crate) fn job_key((message, subscription): EntryId) -> String {
     format!("{message}/{subscription}")
 }

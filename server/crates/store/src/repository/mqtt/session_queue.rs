@@ -157,6 +157,19 @@ pub fn write(
     Ok(missing)
 }
 
+/// Removes a message of `channel` from the queues of all sessions. The keys of its jobs start with
+/// `key_prefix`.
+pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Result<(), Error> {
+    let select = "SELECT queue, job.key FROM job JOIN mqtt_session ON mqtt_session.id = job.queue
+        WHERE channel = $1 AND strpos(job.key, $2) = 1";
+    let mut writes = BTreeMap::<SessionId, Writes<'_>>::new();
+    for row in sql.query(select, &[&channel, &key_prefix])? {
+        let removed = &mut writes.entry(row.get(0)?).or_default().remove;
+        removed.push(row.get(1)?);
+    }
+    write(sql, &writes, |_, _, _| false).map(drop)
+}
+
 /// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
 pub fn read(sql: &mut dyn Sql, session: SessionId, after: i64) -> Result<Vec<Job>, Error> {
     queue::list(sql, session, (after, i64::MAX), usize::MAX)
