@@ -63,6 +63,12 @@ impl SeqTracker {
         }
     }
 
+    /// Returns `true` if `seq` directly follows the last message recorded from `origin`.
+    pub(crate) fn is_next(&self, origin: &str, seq: u64) -> bool {
+        let mut origins = self.0.iter();
+        origins.any(|(known, (last, _))| **known == *origin && seq.checked_sub(1) == Some(*last))
+    }
+
     /// Returns the number of tracked origins.
     pub(crate) fn len(&self) -> usize {
         self.0.len()

@@ -346,7 +346,9 @@ impl Router {
         let (mut first_gap, mut last) = (None, None);
         for target in &mut channel.targets {
             let is_recipient = match replay_target {
-                Some(id) => target.id == id,
+                // The hub switches to live delivery before it confirms the replay, so this may be
+                // the only copy of a live message.
+                Some(id) => target.id == id || target.is_waiting_for(&message),
                 None if target.is_replaying => false,
                 None if self.is_restoring => {
                     target.accepts_replayed(&message, self.resume_cursor, &self.subscriptions)
@@ -525,6 +527,13 @@ impl ChannelRoute {
 }
 
 impl Target {
+    /// Returns `true` if the subscription is live, and `message` directly follows the last one that
+    /// it has received from the same origin.
+    fn is_waiting_for(&self, message: &Message) -> bool {
+        let tracker = self.tracker.as_ref().filter(|_| !self.is_replaying);
+        tracker.is_some_and(|tracker| tracker.is_next(&message.origin, message.seq))
+    }
+
     /// Returns `true` if a message that arrives during a restore should be delivered to this
     /// subscription.
     ///
@@ -1021,6 +1030,21 @@ mod tests {
             received(&mut sub),
             ["ops 1", "$dm.a~1.b~2 1", "$account.a~1 0", "$account.a~1 0"]
         );
+    }
+
+    #[test]
+    fn live_message_at_end_of_replay_reaches_other_subscriptions() {
+        let mut router = Router::new(true);
+        let mut live = subscribe(&mut router, 1, &["*"], None);
+        router.deliver(message_with_id(2, 1, "*", 2));
+        let (sender, _replaying) = queue(9, 1 << 20);
+        let hour = Since::from(std::time::Duration::from_secs(3600));
+        let patterns = vec![Pattern::parse(">").unwrap()];
+        router.add(2, patterns, None, Some(hour), sender);
+        for (via, seq) in [(">", 1), (">", 2), (">", 3), ("*", 3), (">", 4)] {
+            router.deliver(message_with_id(seq, 1, via, seq));
+        }
+        assert_eq!(received(&mut live), ["ops 2", "ops 3", "ops 4"]);
     }
 
     #[test]
