@@ -1,5 +1,7 @@
 //! Links to a hub's web client.
 
+use std::net::IpAddr;
+
 /// The part of an invitation link between the hub's URL and the token.
 pub const INVITE_INFIX: &str = "/?invite#";
 
@@ -18,4 +20,41 @@ pub fn base_url(addr: &str) -> String {
     };
     let authority = authority.strip_suffix(default_port).unwrap_or(authority);
     format!("{scheme}://{authority}")
+}
+
+/// Returns a warning for the sender of the link `url`, if other machines cannot open it.
+pub fn loopback_warning(url: &str) -> Option<&'static str> {
+    is_loopback(url).then_some(
+        "the link works only on this machine; start the server with --base-url, or replace the \
+         link's address with one that others can reach, and use https:// if the server has --tls",
+    )
+}
+
+/// Returns `true` if the host of `url` is the machine on which it is opened.
+fn is_loopback(url: &str) -> bool {
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    let host = match authority.strip_prefix('[') {
+        Some(ipv6) => ipv6.split(']').next(),
+        None => authority.split(':').next(),
+    };
+    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+    host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(is_local))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_is_derived_from_server_address() {
+        for (addr, url, is_local) in [
+            ("127.0.0.1:7411", "http://127.0.0.1:7411", true),
+            ("tls://[::1]:7411", "https://[::1]:7411", true),
+            ("http://localhost:80", "http://localhost", true),
+            ("https://hub.example:443", "https://hub.example", false),
+            ("10.0.0.7:8080", "http://10.0.0.7:8080", false),
+        ] {
+            assert_eq!((base_url(addr).as_str(), is_loopback(url)), (url, is_local));
+        }
+    }
 }

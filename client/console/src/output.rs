@@ -1,6 +1,6 @@
 //! Writes results to buffered standard output, and notices and errors to standard error.
 
-use crate::ansi::strip_colors;
+use crate::ansi::plain_text;
 use crate::exit::Failure;
 use crate::style::Style;
 use hubbub_shared::encoding::escape::{
@@ -75,12 +75,12 @@ impl Output {
     }
 }
 
-/// Appends a payload in `format`, without a trailing newline. The format for people omits ANSI
-/// colors, and escapes all other control sequences.
+/// Appends a payload in `format`, without a trailing newline. The format for people shows the
+/// [plain text](plain_text), and escapes all other control sequences.
 pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
     match format {
         OutputFormat::Human => match json::parse_string(data.get()) {
-            Some(text) => push_escaped(&strip_colors(&text), out),
+            Some(text) => push_escaped(&plain_text(&text), out),
             None => push_escaped(&json::compact(data.get()), out),
         },
         OutputFormat::Json => push_json(data.get(), out),

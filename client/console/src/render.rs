@@ -1,6 +1,6 @@
 //! Formatting of messages, events and replies for display. Text from other clients is escaped.
 
-use crate::ansi::strip_colors;
+use crate::ansi::plain_text;
 use crate::output::{OutputFormat, push_json, push_payload};
 use crate::style::Style;
 use crate::table::{Align, Table, format_seconds};
@@ -95,7 +95,7 @@ fn push_content(message: &Message, style: Style, out: &mut Vec<u8>) {
         push_escaped(&label, out);
     }
     if let Some(title) = notification.title {
-        push_escaped(&strip_colors(&title), out);
+        push_escaped(&plain_text(&title), out);
         out.extend_from_slice(b": ");
     }
     match binary_summary(message) {

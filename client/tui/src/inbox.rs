@@ -16,7 +16,7 @@ use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 /// Maximum number of requests awaiting `/respond`. Beyond it, the oldest is dropped and its caller
 /// receives an error.
@@ -69,6 +69,8 @@ pub(crate) struct Inbox {
     /// The index of the subscription being read, and the number of consecutive messages read from
     /// it.
     round_robin: (usize, usize),
+    /// The items that were taken from the subscriptions' queues before a replay, oldest first.
+    backlog: VecDeque<Incoming>,
     services: Vec<(String, Requests)>,
     /// The requests that are awaiting `/respond`, oldest first.
     requests: VecDeque<IncomingRequest>,
@@ -119,6 +121,7 @@ impl Inbox {
             events: client.events(),
             subscriptions: Vec::new(),
             round_robin: (0, 0),
+            backlog: VecDeque::new(),
             services: Vec::new(),
             requests: VecDeque::new(),
             pending_reconnect: None,
@@ -179,14 +182,25 @@ impl Inbox {
         since: MessageId,
         serial: u64,
     ) -> Result<(), &'static str> {
-        let mut all = self.subscriptions.iter_mut();
-        let joined = all.find(|joined| !joined.is_feed && joined.pattern == pattern);
-        let joined = joined.ok_or("not subscribed")?;
-        if joined.is_group {
+        // The subscription may hold the only copy of a message that other patterns match too, or
+        // have yielded one that they still hold. Empty all queues before it is replaced.
+        let mut cx = Context::from_waker(Waker::noop());
+        while let Poll::Ready(incoming) = self.poll_subscriptions(&mut cx, false) {
+            self.backlog.push_back(incoming);
+        }
+
+        let mut all = self.subscriptions.iter();
+        let index = all.position(|joined| !joined.is_feed && joined.pattern == pattern);
+        let index = index.ok_or("not subscribed")?;
+        if self.subscriptions[index].is_group {
             return Err("the pattern was joined with a group");
         }
+
+        // The new subscription goes last, because only the older ones have every message.
+        let mut joined = self.subscriptions.remove(index);
         let replayed = replay(client.clone(), pattern, since);
         joined.source = Source::Replay(serial, replayed.boxed_local());
+        self.subscriptions.push(joined);
         Ok(())
     }
 
@@ -247,6 +261,9 @@ impl Inbox {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
         if self.closed {
             return Poll::Pending;
+        }
+        if let Some(incoming) = self.backlog.pop_front() {
+            return Poll::Ready(incoming);
         }
 
         // Do not read further events while `Reconnected` is held back. If the event stream has

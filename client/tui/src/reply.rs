@@ -5,12 +5,12 @@ use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
 use hubbub_client::people::RuleReply;
 use hubbub_client::reply::SearchReply;
 use hubbub_client::reply::{Done, HelpReply, HistoryReply, PublishedReply, Reply};
-use hubbub_console::ansi::strip_colors;
-use hubbub_console::qr;
+use hubbub_console::ansi::{plain_text, strip_colors};
 use hubbub_console::render::channel_label;
-use hubbub_shared::encoding::text;
+use hubbub_console::{link, qr};
+use hubbub_shared::encoding::{json, text};
 use hubbub_shared::protocol::command::{CommandSpec, Encodings, Op};
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
 /// Appends the text form of `raw`, the reply to `command`.
 pub(crate) fn push_reply(
@@ -28,6 +28,11 @@ pub(crate) fn push_reply(
     } else {
         let mut reply = parse_reply(command, raw)?;
         make_readable(&mut reply);
+        if let Reply::Invite(invite) = &reply
+            && let Some(warning) = invite.url.as_deref().and_then(link::loopback_warning)
+        {
+            out.extend_from_slice(format!("  warning: {warning}\n").as_bytes());
+        }
         text::push_ok(&reply, out);
     }
     Ok(())
@@ -44,7 +49,7 @@ pub(crate) fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
 }
 
 /// Replaces the parts of `reply` that only programs can use: the channel names of direct
-/// conversations, and the digits of a QR code.
+/// conversations, the colors and carriage returns in messages, and the digits of a QR code.
 fn make_readable(reply: &mut Reply) {
     let is_joined = |name: &String| !is_direct_channel(name) && !name.starts_with(ACCOUNT_PREFIX);
     match reply {
@@ -52,6 +57,10 @@ fn make_readable(reply: &mut Reply) {
         | Reply::Search(SearchReply { messages, .. }) => {
             for message in messages {
                 message.channel = channel_label(&message.channel).into_owned();
+                let text = json::parse_string(message.data.get());
+                if let Some(Ok(data)) = text.map(|text| to_raw_value(&plain_text(&text))) {
+                    message.data = data;
+                }
             }
         }
         Reply::Conversations(list) => {
@@ -299,6 +308,14 @@ mod tests {
             render("/unread", direct),
             "  @ann: 2 unread\nok 1 conversation\n"
         );
+    }
+
+    #[test]
+    fn history_shows_job_output_as_plain_text() {
+        let history = r#"{"messages":[{"channel":"ops","from":"ci","seq":1,"origin":"a","at":"T",
+            "data":"1%\r\u001b[32m99%\r\nok\u001b[A"}]}"#;
+        let rows = render("/history ops", history);
+        assert!(rows.starts_with("  T [ops] ci: 99%⏎ok\\x1b[A\n"), "{rows}");
     }
 
     #[test]

@@ -32,7 +32,11 @@ fn amendments_are_shown_to_people_but_never_run_scripts() {
         finished.ok().to_owned()
     };
     bob(&["create", "ops", "--keep", "1d"]);
-    for text in ["cert \x1b[31mexpired\x1b[0m", "cert hunter2", "cert typo"] {
+    for text in [
+        "1%\rcert \x1b[31mexpired\x1b[0m",
+        "cert hunter2",
+        "cert typo",
+    ] {
         bob(&["pub", "ops", text]);
     }
     let history = bob(&["history", "ops", "--ids"]);
@@ -119,6 +123,10 @@ fn invited_person_signs_up_and_converses() {
     );
     assert_eq!(zoe(&["members", "leads"]), "@ann (owner)\n@zoe\n");
     assert!(zoe(&["channels"]).contains("leads (private)"));
+    run(0, &[], "/conversation add builds notify=muted\n").ok();
+    assert!(ann(&["unread", "--all"]).contains("muted"));
+    run(0, &[], "/conversation remove builds\n").ok();
+    assert!(!ann(&["unread", "--all"]).contains("builds"));
     let ineffective = run(0, &["deny", "ann", "ops"], "");
     assert!(ineffective.stderr.contains("warning: "), "{ineffective:?}");
 

@@ -108,12 +108,16 @@ fn pattern_replays_its_unread_messages_and_stays_subscribed() {
     bob.press("alt-2");
     bob.wait_for_text("first");
     bob.wait_for_text("second");
-    phone.call("publish builds.db third").ok();
-    bob.wait_for_text("third");
+    let progress = json!({"op": "publish", "channel": "builds.db", "data": "10%\rthird\r"});
+    phone.call_json(progress).ok();
+    bob.wait_for_text("[builds.db] third ");
     wait::until("the pattern to be read", || {
         (phone.call("conversations").json()["conversations"][0]["unread"] == 0).then_some(())
     });
     assert_eq!(bob.screen().matches("third").count(), 1);
+
+    bob.type_line("/invite create");
+    bob.wait_for_text("warning: the link works only on this");
 }
 
 #[test]

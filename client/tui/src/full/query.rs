@@ -14,7 +14,7 @@ use hubbub_client::reply::{
     ServersReply, ServicesReply, TextReply, TopicReply,
 };
 use hubbub_client::{Client, Code, Error, Message, Since};
-use hubbub_console::ansi::strip_colors;
+use hubbub_console::ansi::plain_text;
 use hubbub_console::render::label_direct_channels;
 use hubbub_console::units::format_bytes;
 use hubbub_shared::encoding::json as wire;
@@ -198,7 +198,7 @@ fn retained_text(retained: &RetainedInfo) -> String {
         return format!("(binary, {})", format_bytes(retained.bytes));
     };
     let text = wire::parse_string(data.get()).unwrap_or(data.get().into());
-    strip_colors(&text[..text.floor_char_boundary(MAX_RETAINED_BYTES)]).into_owned()
+    plain_text(&text[..text.floor_char_boundary(MAX_RETAINED_BYTES)]).into_owned()
 }
 
 async fn counts(client: &Client, request: &CountRequest) -> Result<ConversationsReply, Error> {

@@ -4,7 +4,7 @@ use crate::commands::lists::print_list;
 use clap::{Args, Subcommand};
 use hubbub_client::Client;
 use hubbub_client::reply::{RetainedReply, SessionsReply};
-use hubbub_console::ansi::strip_colors;
+use hubbub_console::ansi::plain_text;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::raw_payload;
@@ -101,7 +101,7 @@ async fn list_retained(
                 let value = match &message.data {
                     None => "(not shown)".to_owned(),
                     Some(_) if message.headers.is_base64() => "(binary)".to_owned(),
-                    Some(data) => strip_colors(&raw_payload(data)).into_owned(),
+                    Some(data) => plain_text(&raw_payload(data)).into_owned(),
                 };
                 table.add_row([
                     message.channel.clone(),

@@ -25,9 +25,11 @@ Examples:
   hubbub unread
   hubbub unread --all
   hubbub unread --json | jq '[.conversations[].mentions] | add'
+  echo '/conversation add ops notify=muted' | hubbub
+  echo '/conversation remove ops' | hubbub
 
-Your conversations are the channels that you have joined in the terminal or web client, and your \
-direct messages. They belong to your account, so you must be logged in.")]
+Your conversations are the channels that you have joined in the terminal or web client, or added \
+as above, and your direct messages. They belong to your account, so you must be logged in.")]
 pub(crate) struct UnreadArgs {
     /// Include the conversations without unread messages
     #[arg(long)]

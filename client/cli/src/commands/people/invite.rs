@@ -6,14 +6,13 @@ use hubbub_client::Client;
 use hubbub_client::people::{InviteReply, InvitesReply, QrReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::link::invitation;
+use hubbub_console::link::{invitation, loopback_warning};
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::qr;
 use hubbub_console::table::{Align, Table};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
-use std::net::IpAddr;
 
 /// Create a link with which one person can sign up
 #[derive(Debug, Args)]
@@ -113,11 +112,8 @@ async fn create(globals: &Globals, client: Client, args: &InviteArgs) -> Result<
     }
     out.flush()?;
 
-    if is_loopback(&link) {
-        print_notice(
-            "the link works only on this machine; start the server with --base-url, or replace the \
-             link's address with one that others can reach, and use https:// if the server has --tls",
-        );
+    if let Some(warning) = loopback_warning(&link) {
+        print_notice(warning);
     }
     let _ = client.close().await;
     Ok(())
@@ -142,34 +138,4 @@ fn print_invitations(list: &InvitesReply, out: &mut Output) -> Result<(), Failur
     }
     let table = table.render(out.style);
     print_list(out, &table, "no unused invitations", false, &[])
-}
-
-/// Returns `true` if the host of `url` is the machine on which it is opened.
-fn is_loopback(url: &str) -> bool {
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    let host = match authority.strip_prefix('[') {
-        Some(ipv6) => ipv6.split(']').next(),
-        None => authority.split(':').next(),
-    };
-    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(is_local))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use hubbub_console::link::base_url;
-
-    #[test]
-    fn link_is_derived_from_server_address() {
-        for (addr, url, is_local) in [
-            ("127.0.0.1:7411", "http://127.0.0.1:7411", true),
-            ("tls://[::1]:7411", "https://[::1]:7411", true),
-            ("http://localhost:80", "http://localhost", true),
-            ("https://hub.example:443", "https://hub.example", false),
-            ("10.0.0.7:8080", "http://10.0.0.7:8080", false),
-        ] {
-            assert_eq!((base_url(addr).as_str(), is_loopback(url)), (url, is_local));
-        }
-    }
 }

@@ -2,10 +2,12 @@
 //! they are replayed all at once.
 
 use super::{App, Effect};
+use crate::full::model::conversation::Conversation;
 use crate::full::model::entry::id_before;
 use crate::full::model::paging::{Page, PageBounds};
-use hubbub_client::Message;
+use hubbub_client::{Message, MessageId};
 use hubbub_console::render::pluralize;
+use std::collections::HashSet;
 
 /// Maximum number of unread messages that are replayed.
 const MAX_REPLAY: usize = 2_000;
@@ -22,8 +24,7 @@ impl App {
             return;
         };
 
-        let loaded = c.scrollback.messages_mut().filter(|m| m.unread).count();
-        let missing = c.unread.saturating_sub(loaded as u64);
+        let missing = c.unloaded_unread();
         let marker = c.read.marker.filter(|_| c.unread > 0);
         // A conversation that was unloaded long ago may have received any number of messages since.
         let is_recent = c.scrollback.older.is_none() && c.scrollback.len() <= limit;
@@ -32,6 +33,7 @@ impl App {
 
         match since.min().filter(|_| c.unread <= limit as u64) {
             Some(since) => {
+                (c.paging.loaded, c.paging.replay_from) = (false, Some(since));
                 c.paging.loading = Some((marker.map_or(Page::Latest, Page::Around), serial));
                 self.emit(Effect::Replay {
                     pattern,
@@ -41,19 +43,19 @@ impl App {
             }
             None => {
                 c.paging.loaded = true;
-                if missing > 0 {
-                    let text = format!(
-                        "{} not shown; /join a single channel to read its history",
-                        pluralize(missing, "earlier unread message")
-                    );
-                    c.scrollback.push_front_gap(now, &text);
-                }
+                report_omitted(c, now);
             }
         }
     }
 
     /// Applies the result of the [`Effect::Replay`] with this `serial`.
     pub(crate) fn handle_replayed(&mut self, serial: u64, result: Result<Vec<Message>, String>) {
+        // New messages were not counted while the subscription was being replaced, even if the
+        // replay has failed or was canceled.
+        for c in &mut self.conversations {
+            c.sync.stale |= c.wildcard().is_some() && c.synced_channel().is_some();
+        }
+
         let Some((index, page)) = self.find_loading(serial) else {
             return;
         };
@@ -63,12 +65,15 @@ impl App {
         };
         messages.retain(|message| !self.is_private(&message.channel));
 
+        // Amendments were not received either, so only the replayed copies are current. The replay
+        // lacks transient messages, and those that another subscription has received meanwhile.
         let c = &mut self.conversations[index];
-        // While the subscription was being replaced, amendments were not received and new messages
-        // were not counted.
-        c.scrollback.drop_stored();
-        c.sync.stale = c.synced_channel().is_some();
+        let since = c.paging.replay_from.take();
+        let ids: HashSet<MessageId> = messages.iter().filter_map(|message| message.id).collect();
+        c.scrollback
+            .drop_messages(|id| Some(id) <= since || ids.contains(&id));
         self.apply_page(index, page, messages, PageBounds::default());
+        report_omitted(&mut self.conversations[index], self.now);
     }
 
     /// Drops the stored messages of the conversation at `index`, so that they are fetched again
@@ -92,5 +97,18 @@ impl App {
 
     fn replay_limit(&self) -> usize {
         MAX_REPLAY.min(self.config.scrollback / 2)
+    }
+}
+
+/// Adds a marker for the unread messages that are not loaded, which lets the read marker pass them.
+fn report_omitted(conversation: &mut Conversation, now: i64) {
+    let omitted = conversation.unloaded_unread();
+    conversation.read.omitted = omitted;
+    if omitted > 0 {
+        let text = format!(
+            "{} not shown; /join a single channel to read its history",
+            pluralize(omitted, "earlier unread message")
+        );
+        conversation.scrollback.push_front_gap(now, &text);
     }
 }

@@ -48,7 +48,9 @@ impl App {
             self.active_mut().mark_read();
         }
 
-        if needs_page && self.active().wildcard().is_some() {
+        let c = self.active();
+        let has_jump = matches!(&self.jump, Some(jump) if c.includes(&jump.channel));
+        if c.wildcard().is_some() && (needs_page || !(has_jump || c.has_first_unread())) {
             if self.connection.lost_at.is_none() {
                 self.opening = false;
                 self.replay_active();

@@ -3,8 +3,7 @@
 use crate::alerts;
 use crate::full::text::json::{self, HighlightedText};
 use hubbub_client::{Message, MessageId};
-use hubbub_console::ansi::strip_colors;
-use hubbub_console::render;
+use hubbub_console::{ansi, render};
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::message::TRANSIENT_SEQ;
@@ -185,7 +184,7 @@ impl ChatMessage {
         let label = alert_label(&message.headers).unwrap_or_default();
         let mut prefix = truncate_affix(&label).to_owned();
         if let Some(title) = &notification.title {
-            prefix += &format!("{}: ", truncate_affix(&strip_colors(title)));
+            prefix += &format!("{}: ", truncate_affix(&ansi::plain_text(title)));
         }
         let tags = notification.tags.iter().map(|tag| format!(" #{tag}"));
         let file = notification
@@ -240,11 +239,13 @@ impl ChatMessage {
         highlighted
     }
 
-    /// Returns the payload as text: the value of a JSON string without color codes, or any other
-    /// JSON verbatim.
+    /// Returns the payload as text: the [plain text](ansi::plain_text) of a JSON string, or any
+    /// other JSON verbatim.
     pub(crate) fn text(&self) -> Cow<'_, str> {
         match wire::parse_string(self.data.get()) {
-            Some(text) if text.contains('\x1b') => Cow::Owned(strip_colors(&text).into_owned()),
+            Some(text) if text.contains(['\x1b', '\r']) => {
+                Cow::Owned(ansi::plain_text(&text).into_owned())
+            }
             Some(text) => text,
             None => Cow::Borrowed(self.data.get()),
         }

@@ -224,8 +224,16 @@ impl Scrollback {
 
     /// Removes the messages that can be fetched again, and the markers between them.
     pub(crate) fn drop_stored(&mut self) {
-        let is_local = |e: &Entry| e.message_id().is_none() && !matches!(e.kind, EntryKind::Gap(_));
-        self.entries.retain(is_local);
+        self.drop_messages(|_| true);
+    }
+
+    /// Like [`Self::drop_stored`], but removes only the messages whose id `is_dropped` accepts.
+    pub(crate) fn drop_messages(&mut self, is_dropped: impl Fn(MessageId) -> bool) {
+        self.entries.retain(|entry| match &entry.kind {
+            EntryKind::Message(message) => !message.id.is_some_and(&is_dropped),
+            EntryKind::Gap(_) => false,
+            _ => true,
+        });
         self.bytes = self.entries.iter().map(Entry::size).sum();
         (self.older, self.newer, self.max_fetched) = (None, None, None);
     }

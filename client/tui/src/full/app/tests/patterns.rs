@@ -78,17 +78,41 @@ fn pattern_is_replayed_without_private_channels_and_again_after_amendments() {
 }
 
 #[test]
-fn pattern_that_cannot_be_replayed_shows_a_gap_and_becomes_read() {
+fn pattern_with_too_many_unread_messages_shows_a_gap_and_becomes_read() {
     let mut app = open_pattern(2_003);
     press(&mut app, "ctrl-home page-up");
     assert_eq!(take_replay(&mut app), None);
     assert!(entry_texts(&app)[0].starts_with("* 2001 earlier unread messages not shown"));
     assert_eq!(unread_counts(&app, "ops.>"), (0, 0));
+}
 
-    let mut app = open_pattern(4);
-    let (_, serial) = take_replay(&mut app).unwrap();
+#[test]
+fn pattern_stays_unread_until_its_messages_are_replayed() {
+    let reopen = |app: &mut App| {
+        app.activate(0);
+        app.activate(1);
+        take_replay(app).unwrap()
+    };
+
+    // The counts arrive only after the conversation was opened, as they do after a failure.
+    let mut app = open_pattern(2);
+    app.resync();
+    count(&mut app, 2, 4, 0);
+    assert!(!app.mark_frame_read());
+
+    let (_, serial) = reopen(&mut app);
     app.handle_replayed(serial, Err("database error".into()));
     assert_eq!(entry_texts(&app), ["* history unavailable: database error"]);
+    assert!(!app.mark_frame_read() && app.active().sync.stale);
+    assert_eq!((take_replay(&mut app), app.active().unread), (None, 2));
+
+    // Message 3 has expired, and only another subscription receives message 5.
+    let (since, serial) = reopen(&mut app);
+    assert_eq!(since, id(2));
+    app.handle_incoming(Incoming::Message(message_in("ops.db", 5)));
+    app.handle_replayed(serial, Ok(vec![message_in("ops.db", 4)]));
+    let texts = entry_texts(&app);
+    assert!(texts[0].starts_with("* 1 earlier unread message not shown"));
+    assert_eq!(texts[1..], ["eve: 4", "eve: 5"]);
     assert!(app.mark_frame_read());
-    assert_eq!((take_replay(&mut app), app.active().unread), (None, 0));
 }
