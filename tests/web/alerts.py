@@ -12,6 +12,7 @@ import re
 import shutil
 import sys
 import threading
+import time
 import urllib.request
 
 from playwright.sync_api import expect, sync_playwright
@@ -50,8 +51,8 @@ class Receiver(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def command(op, **args):
-    request = urllib.request.Request(f"{HUB}/v1/{op}", json.dumps(args).encode(), {"Authorization": f"Bearer {OPERATOR_TOKEN}"})
+def command(op, token=OPERATOR_TOKEN, **args):
+    request = urllib.request.Request(f"{HUB}/v1/{op}", json.dumps(args).encode(), {"Authorization": f"Bearer {token}"})
     with urllib.request.urlopen(request) as response:
         return json.load(response)
 
@@ -146,7 +147,7 @@ def device_stays_registered_until_its_route_is_deleted(page):
     assert "webpush" not in [route["kind"] for route in command("routes")["routes"]]
 
 
-def worker_shows_push(page):
+def worker_shows_push_until_it_is_read(page):
     devtools = page.context.new_cdp_session(page)
     registrations = []
     devtools.on("ServiceWorker.workerRegistrationUpdated", lambda event: registrations.extend(event["registrations"]))
@@ -154,17 +155,34 @@ def worker_shows_push(page):
     while not registrations:
         page.evaluate("navigator.serviceWorker.ready.then(() => {})")
 
-    notification = {"title": "disk full", "tag": "alert-1", "data": {"ack_url": f"{HUB}/v1/ack/x"}}
-    devtools.send("ServiceWorker.deliverPushMessage", {
-        "origin": HUB,
-        "registrationId": registrations[0]["registrationId"],
-        "data": json.dumps({"web_push": 8030, "notification": notification}),
-    })
-    shown = []
-    while not shown:
-        shown = page.evaluate("""navigator.serviceWorker.ready.then((worker) => worker.getNotifications())
-            .then((all) => all.map(({ title, actions }) => [title, actions[0]?.title]))""")
-    assert shown == [["disk full", "Acknowledge"]], shown
+    def push(**notification):
+        devtools.send("ServiceWorker.deliverPushMessage", {
+            "origin": HUB,
+            "registrationId": registrations[0]["registrationId"],
+            "data": json.dumps({"web_push": 8030, "notification": notification}),
+        })
+
+    def expect_shown(*expected):
+        deadline, shown = time.monotonic() + 30, None
+        while shown != list(expected):
+            assert time.monotonic() < deadline, shown
+            shown = page.evaluate("""navigator.serviceWorker.ready.then((worker) => worker.getNotifications())
+                .then((all) => all.map(({ title, actions }) => [title, ...actions.map(({ title }) => title)].join()).sort())""")
+
+    push(title="disk full", tag="alert-1", data={"ack_url": f"{HUB}/v1/ack/x"})
+    expect_shown("disk full,Acknowledge")
+
+    # Another device reads the first of two messages.
+    token = command("token", action="create", of="ann")["token"]
+    command("conversation", token, action="add", channel="dev")
+    first, second = (command("publish", channel="dev", data="@ann")["id"] for _ in range(2))
+    push(title="first", tag=first, navigate=f"{HUB}/dev")
+    expect_shown("disk full,Acknowledge", "first")
+    push(title="second", tag=second, navigate=f"{HUB}/dev")
+    expect_shown("disk full,Acknowledge", "first", "second")
+    expect(page.locator(".navigation a", has_text="dev")).to_contain_text("2 unread")
+    command("read", token, channel="dev", message_id=first)
+    expect_shown("disk full,Acknowledge", "second")
 
 
 receiver = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
@@ -184,7 +202,7 @@ with sync_playwright() as playwright:
         alert_is_resolved_and_shows_timeline,
         monitor_is_added_pinged_and_deleted,
         device_stays_registered_until_its_route_is_deleted,
-        worker_shows_push,
+        worker_shows_push_until_it_is_read,
     ):
         step(page)
         assert not errors, errors

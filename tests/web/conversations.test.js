@@ -1,6 +1,7 @@
 // Tests for the conversation model and the layout of its rows.
 
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { SyncController } from "../../server/web/core/controllers/sync.js";
 import {
@@ -240,7 +241,7 @@ test("conversation with a recreated account is separate from the old one", () =>
   assert.equal(model.get(model.keyOf(before)).channel, before);
 });
 
-test("handshake discards what changed offline, and another account's queue", async () => {
+test("handshake discards what changed offline, and what another login has left", async () => {
   const { model, conversation: pattern, receive } = setUp("*", "@ann");
   const channel = "$dm.ann~1.bob~2";
   const direct = model.get("@ann");
@@ -249,7 +250,8 @@ test("handshake discards what changed offline, and another account's queue", asy
   pattern.revision = 1;
 
   const state = { user: USER, conversations: model.byKey, connection: {} };
-  const store = { state, conversations: model, savedSession: {}, emit() {}, notify() {} };
+  const store = { state, conversations: model, identity: "bob", savedSession: {} };
+  Object.assign(store, { emit() {}, notify() {} });
   const calls = [];
   const connection = { discardQueued: () => calls.push("discard") };
   const subscribe = async ({ key, lastId }) => key === "*" && calls.push(`since ${lastId}`);
@@ -270,6 +272,52 @@ test("handshake discards what changed offline, and another account's queue", asy
   store.savedSession.owner = "carol";
   await sync.handshake(request);
   assert.equal(calls[1], "discard");
+
+  const restored = model.get("@ann");
+  restored.draft = "hi";
+  model.addPage(restored, [message(1, { channel })], {});
+  model.addOutput(restored, { command: "token", result: { token: "tk_1" } }, NOW);
+  const logIn = (identity) => {
+    Object.assign(store, { identity, state: { ...state, user: {} } });
+    return sync.handshake(async () => ({ conversations: [] }));
+  };
+  await logIn("");
+  assert.deepEqual([restored.items, model.get("@ann").draft], [[], "hi"]);
+  await logIn("$operator");
+  assert.deepEqual([model.byKey.size, calls.at(-1)], [0, "discard"]);
+});
+
+test("preview is not saved or added until it ends, and stays out of patterns if private", async () => {
+  const { model, conversation, receive } = setUp("ops", "*");
+  conversation.isPreview = true;
+  model.get("*").isListed = true;
+  const state = { user: USER, conversations: model.byKey, connection: {} };
+  const store = { state, conversations: model, identity: "bob", savedSession: {} };
+  Object.assign(store, { emit() {}, notify() {} });
+  const sent = [];
+  const hub = new EventEmitter();
+  const request = async (op, args) => {
+    sent.push(op);
+    hub.emit(op, args);
+    if (op === "conversation") sync.markRead(conversation, id(2));
+    const conversations = [{ channel: op === "conversation" ? "ops" : "*", read: id(0) }];
+    return { people: [], changes: "$account.bob~2", private: true, conversations };
+  };
+  const subscribe = async (entry) => model.setSubscribed(entry, { id: id(0) });
+  const sync = new SyncController(store, { request }, { subscribe });
+
+  receive(message(1));
+  await sync.handshake(request);
+  state.connection.isOnline = true;
+  sync.handleReady();
+  receive(message(2));
+  assert.deepEqual(contents(conversation), ["text 2"], "message 1 may have been deleted");
+  assert.deepEqual([contents(model.get("*")), [...reload(model).byKey.keys()]], [[], ["*"]]);
+  assert.ok(!sent.includes("conversation"));
+
+  sync.endPreview(conversation);
+  const [marker] = await once(hub, "read");
+  assert.equal(marker.message_id, id(2), "read while the hub was adding the conversation");
 });
 
 test("draft with a password is not saved", () => {

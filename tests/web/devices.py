@@ -168,6 +168,24 @@ def search_and_mute(desktop, phone):
     expect(desktop.entry("ops")).to_have_class(re.compile("muted"))
 
 
+def preview_a_search_result(desktop, phone):
+    desktop.page.keyboard.press("Control+f")
+    desktop.page.get_by_role("searchbox").fill("lunch")
+    expect(desktop.texts).to_have_text(["foodlunch is here"])
+    desktop.texts.click()
+    expect(desktop.log.locator(".highlighted")).to_contain_text("lunch is here")
+    expect(desktop.page.get_by_role("button", name="Join", exact=True)).to_be_visible()
+    expect(desktop.entry("food")).to_have_count(0)
+
+
+def join_by_sending(desktop, phone):
+    expect(desktop.texts).to_have_text(["lunch is here", "it is pizza"])
+    desktop.send("coming")
+    expect(desktop.page.get_by_role("button", name="Join", exact=True)).to_be_hidden()
+    for device in (desktop, phone):
+        expect(device.entry("food")).to_have_text("food")
+
+
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])

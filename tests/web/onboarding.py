@@ -224,7 +224,20 @@ def sensor_topics_stay_collapsed(page):
     expect(rows).to_have_count(11)
     audit(page, "channel-browser")
 
-    expect(switcher(page, "probe")).to_have_count(3 + 1 + 2)
+    # Looking at a topic does not join it, even across a reload.
+    sidebar, join = page.locator(".navigation"), page.get_by_role("button", name="Join", exact=True)
+    rows.filter(has_text="77 rpm").first.click()
+    expect(page.locator(".retained")).to_contain_text("77 rpm")
+    page.reload()
+    expect(page.locator(".log")).to_contain_text("77 rpm")
+    audit(page, "preview")
+    expect(sidebar).not_to_contain_text("probe77")
+    assert not command("channels", match="plant.zone0.probe77")["channels"][0].get("followers")
+    join.click()
+    expect(sidebar).to_contain_text("probe77")
+    expect(join).to_be_hidden()
+
+    expect(switcher(page, "probe")).to_have_count(1 + 3 + 1 + 2)
     page.locator("#switcher input").fill("door.camera")
     page.keyboard.press("Enter")
     for place in (".log", ".retained"):

@@ -16,10 +16,27 @@ from playwright.sync_api import expect, sync_playwright
 
 HUB, OPERATOR_TOKEN = sys.argv[1:]
 
+# Injected into each page. After goOffline(), it cannot connect until it is reloaded.
+NETWORK_CONTROL = """
+  let socket, isOffline;
+  window.WebSocket = class extends WebSocket {
+    constructor(url) {
+      super(url);
+      socket = this;
+      if (isOffline) this.close();
+    }
+  };
+  window.goOffline = () => {
+    isOffline = true;
+    socket.close();
+  };
+"""
+
 
 def command(op, token=OPERATOR_TOKEN, **args):
     request = urllib.request.Request(f"{HUB}/v1/{op}", json.dumps(args).encode(), {"Authorization": f"Bearer {token}"})
-    urllib.request.urlopen(request).close()
+    with urllib.request.urlopen(request) as response:
+        return json.load(response)
 
 
 def submit(field, text):
@@ -105,16 +122,46 @@ def token_created_with_password_survives_logout(page, other):
     expect_delivery(other)
 
 
+def queue_is_sent_only_by_its_author(_, page):
+    def queue_and_reload(text, token):
+        page.evaluate("goOffline()")
+        expect(page.locator(".banner")).to_contain_text("Offline since")
+        submit(page.locator("textarea"), text)
+        page.evaluate("token => token ? sessionStorage.token = token : sessionStorage.clear()", token)
+        page.reload()
+
+    queue_and_reload("queued until ann logs in again", None)
+    log_in(page, "battery-stäple")
+
+    command("allow", who="everyone", subject="ops", access="read-write")
+    queue_and_reload("queued before an anonymous session", None)
+    expect(page.locator(".banner")).to_have_text("Not sent: your login has changed")
+    expect(page.locator("textarea")).to_have_value("queued before an anonymous session")
+
+    submit(page.locator("textarea"), "/login ann battery-stäple")
+    page.wait_for_function("sessionStorage.token")
+    expect_delivery(page)
+    queue_and_reload("queued before the operator", OPERATOR_TOKEN)
+    page.get_by_role("link", name="ops").click()
+    expect_delivery(page)
+    expect(page.locator("textarea")).to_be_empty()
+
+    sent = [(row["from"], row["data"]) for row in command("history", channel="ops")["messages"] if "queued" in row["data"]]
+    assert sent == [("ann", "queued until ann logs in again")], sent
+
+
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
     pages = browser.new_page(), browser.new_page()
+    pages[1].add_init_script(NETWORK_CONTROL)
     for step in (
         anonymous_access_works_without_accounts,
         first_account_forces_anonymous_users_to_log_in,
         operator_logs_out,
         password_change_revokes_only_other_sessions,
         token_created_with_password_survives_logout,
+        queue_is_sent_only_by_its_author,
     ):
         step(*pages)
         print("ok", step.__name__)

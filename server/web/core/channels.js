@@ -4,6 +4,7 @@
 /** @import { ReadonlyState } from "./app.js" */
 /** @import { ChannelInfo } from "./protocol.js" */
 
+import { hasJoined } from "./conversations.js";
 import { channelKey } from "./names.js";
 
 /** @typedef {Pick<ReadonlyState, "availableChannels" | "conversations" | "people">} ChannelState */
@@ -29,7 +30,7 @@ export function partitionChannels({ availableChannels, conversations, people }) 
     const { name, topic, followers } = channel;
     // Without accounts, the hub does not know who follows a channel.
     const isPlainName = people.size === 0 && /^[^.$]+$/.test(name);
-    const isJoined = conversations.has(channelKey(name));
+    const isJoined = hasJoined(conversations, channelKey(name));
     const isTeam = channel.private || followers || topic || isJoined || isPlainName;
     groups[isTeam ? "team" : "machine"].push(channel);
   }

@@ -184,6 +184,16 @@ export class Connection {
     }
   }
 
+  /**
+   * Fails the queued messages.
+   * @param {string} message The reason.
+   */
+  rejectQueued(message) {
+    for (const [id, command] of this.#pending) {
+      if (command.isQueued) this.#settle({ re: id, error: { code: "not-allowed", message } });
+    }
+  }
+
   /** @param {string} destination */
   #nextKey(destination) {
     const counter = (this.#keyCounters.get(destination) ?? 0) + 1;

@@ -90,6 +90,8 @@ import { countMessage, mentions, notePriority, recount } from "./unread.js";
  * @property {string} [error] Why the hub rejected the subscription.
  * @property {boolean} [isPrivate] Whether only the channel's members can read it.
  * @property {boolean} [isListed] Whether the hub stores the conversation for the account.
+ * @property {boolean} [isPreview] Whether the user is reading a channel without having joined it.
+ *   A preview is not listed or saved, and causes no notifications.
  * @property {boolean} [isSubscribed] Whether the hub has accepted the latest `subscribe`.
  * @property {boolean} [isJoined] Whether subscribing and counting have finished at least once.
  * @property {boolean} [isLoaded] Whether an empty `items` means that there are no messages.
@@ -149,16 +151,26 @@ export const createConversation = (key) => ({
 
 /**
  * Returns conversations in sidebar order: channels and patterns, then direct ones, each by name.
+ * Previews are omitted.
  * @template {DeepReadonly<Conversation>} T
  * @param {ReadonlyMap<string, T>} conversations
  */
 export function sortConversations(conversations) {
-  return [...conversations.values()].sort(
+  const listed = [...conversations.values()].filter(({ isPreview }) => !isPreview);
+  return listed.sort(
     (a, b) =>
       Number(kindOf(a.key) === "direct") - Number(kindOf(b.key) === "direct") ||
       nameOf(a.key).localeCompare(nameOf(b.key)),
   );
 }
+
+/**
+ * Whether a conversation is in the user's list.
+ * @param {ReadonlyMap<string, { readonly isPreview?: boolean }>} conversations
+ * @param {string} key
+ */
+export const hasJoined = (conversations, key) =>
+  conversations.has(key) && !conversations.get(key)?.isPreview;
 
 /** @param {Conversation} conversation */
 const maxSizeOf = ({ channel }) => (channel ? MAX_CHANNEL_SIZE : MAX_UNSTORED_SIZE);
@@ -330,12 +342,20 @@ export class Conversations {
    * @param {string} [id] Removes only the output that lists this message.
    */
   removeListings(id) {
+    this.removeOutput(({ result }) => {
+      const listed = isObject(result) && result.messages;
+      return Array.isArray(listed) && listed.some((row) => !id || row.id === id);
+    });
+  }
+
+  /**
+   * Removes the output of commands from all conversations.
+   * @param {(output: CommandOutput) => boolean} predicate
+   */
+  removeOutput(predicate) {
     for (const conversation of this.byKey.values()) {
       for (const item of [...conversation.items, ...conversation.parked]) {
-        const listed = item.type === "output" && isObject(item.result) && item.result.messages;
-        if (Array.isArray(listed) && listed.some((row) => !id || row.id === id)) {
-          remove(conversation, item.id);
-        }
+        if (item.type === "output" && predicate(item)) remove(conversation, item.id);
       }
     }
   }

@@ -5,7 +5,7 @@
 
 import { hasOnlyNameCharacters, matchRank, Rank, searchForm } from "../lib/text.js";
 import { partitionChannels } from "./channels.js";
-import { sortConversations } from "./conversations.js";
+import { hasJoined, sortConversations } from "./conversations.js";
 import { channelKey, kindOf, nameOf } from "./names.js";
 import { displayName, findPerson, foldName } from "./people.js";
 
@@ -106,7 +106,7 @@ export function findDestinations(state, input, pages) {
   /** @param {typeof team} channels */
   const unjoined = (channels) =>
     channels
-      .filter(({ name }) => !state.conversations.has(channelKey(name)))
+      .filter(({ name }) => !hasJoined(state.conversations, channelKey(name)))
       .map((channel) => toCandidate(state, channelKey(channel.name), channel.private));
   /** @param {Candidate[]} candidates */
   const best = (candidates) =>

@@ -99,6 +99,15 @@ export function urlOf(key) {
   return isSafePath ? `/${key}` : `/#${encodeURIComponent(key)}`;
 }
 
+/** The query of a URL that opens a channel without joining it. */
+export const PREVIEW_QUERY = "?preview";
+
+/**
+ * Returns the URL that opens a channel without joining it.
+ * @param {string} key
+ */
+export const previewUrl = (key) => `/${PREVIEW_QUERY}#${encodeURIComponent(key)}`;
+
 /**
  * Returns the key in a URL, or the empty key if the URL is malformed.
  * @param {{ hash: string, pathname: string }} url

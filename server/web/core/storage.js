@@ -20,6 +20,7 @@
  * @property {number} [expiresAt] When the token of a password login expires, in Unix milliseconds.
  * @property {string} [currentKey] The key of the open conversation.
  * @property {string} [owner] The account that the saved conversations belong to, in lowercase.
+ * @property {string} [author] The identity that was last online, and so wrote the queued messages.
  */
 /**
  * @typedef {object} Snapshot
@@ -41,6 +42,7 @@
  * @property {number} [expires]
  * @property {string} [current]
  * @property {string} [owner]
+ * @property {string} [author]
  * @property {SavedConversation[]} [talks]
  * @property {UnsentMessage[]} [unsent]
  */
@@ -72,6 +74,7 @@ export function loadSnapshot() {
       expiresAt: stored.expires,
       currentKey: stored.current,
       owner: stored.owner,
+      author: stored.author,
     },
     conversations: stored.talks ?? [],
     unsent: stored.unsent ?? [],
@@ -92,6 +95,7 @@ export function saveSnapshot({ preferences, session, conversations, unsent }) {
     expires: session.expiresAt,
     current: session.currentKey,
     owner: session.owner,
+    author: session.author,
     talks: conversations,
     unsent,
   };

@@ -155,6 +155,15 @@ export class Store {
     this.state.hasToken = Boolean(credentials.token);
   }
 
+  /**
+   * Who is logged in, once the hub has answered `hello`: an account's name in lowercase,
+   * `$operator`, or "" for an anonymous session.
+   */
+  get identity() {
+    const { user, hasToken } = this.state;
+    return user.account?.toLowerCase() ?? (hasToken ? "$operator" : "");
+  }
+
   /** @type {On} */
   on = (event, listener) => {
     this.#listeners[event] ??= [];

@@ -62,7 +62,7 @@ export class MemberList {
     const { key } = current;
     this.#pane.classList.toggle("with-members", preferences.showMembers);
     $("#toggle-members").setAttribute("aria-pressed", String($(".members").checkVisibility()));
-    $("#member-actions").hidden = !key;
+    $("#member-actions").hidden = !key || Boolean(current.isPreview);
     $("#leave").textContent =
       kindOf(key) === "direct" ? "Close conversation" : `Leave ${nameOf(key)}`;
 

@@ -31,7 +31,7 @@ export class NotificationLevel {
 
   render() {
     const { current, user, delivery } = this.#state;
-    $("#conversation-level").hidden = !current.key;
+    $("#conversation-level").hidden = !current.key || Boolean(current.isPreview);
     if (this.#level.value !== current.notify) this.#level.value = current.notify;
 
     const { account = "" } = user;

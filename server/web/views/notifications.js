@@ -58,8 +58,11 @@ function isRead({ conversations }, { tag, data }) {
   if (!data?.url) return false;
   const key = keyFromUrl(new URL(data.url));
   const conversation = conversations.get(key) ?? conversations.get(key.toLowerCase());
-  if (!conversation?.isJoined) return false;
-  return toHubId(tag) === tag ? tag <= conversation.lastReadId : !conversation.unreadCount;
+  if (!conversation) return false;
+  const { lastReadId, unreadCount, countedId, isJoined } = conversation;
+  if (toHubId(tag) === tag) return tag <= lastReadId;
+  // The marker and the hub's counts arrive well before the handshake ends.
+  return (isJoined || countedId !== undefined) && !unreadCount;
 }
 
 /** @param {ViewContext} context */

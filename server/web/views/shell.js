@@ -2,7 +2,7 @@
 
 /** @import { ViewContext } from "../core/app.js" */
 
-import { kindOf, nameOf, PAGE_TITLES, showsConversation } from "../core/names.js";
+import { kindOf, nameOf, PAGE_TITLES, PREVIEW_QUERY, showsConversation } from "../core/names.js";
 import { $, el, morph, query, toNodes } from "../lib/dom.js";
 import { formatNumber, formatTime } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
@@ -71,6 +71,7 @@ export class Shell {
     on("change", () => this.#scheduleRender());
     on("route", () => this.#showPage());
     $("#mute").onclick = () => actions.sync.toggleMute();
+    $("#join").onclick = () => actions.navigation.open(state.current.key);
     $("#rename").onclick = () => this.settings.open();
     addEventListener("resize", () => this.#scheduleRender());
     document.addEventListener("visibilitychange", () => {
@@ -88,7 +89,8 @@ export class Shell {
       const hasModifier = event.ctrlKey || event.metaKey || event.shiftKey;
       if (!(link instanceof HTMLAnchorElement) || hasModifier) return;
       event.preventDefault();
-      if (link.hash && link.search) this.dashboard.scrollToSection(link.hash);
+      const isSection = link.hash && link.search && link.search !== PREVIEW_QUERY;
+      if (isSection) this.dashboard.scrollToSection(link.hash);
       else actions.navigation.navigate(link.href);
     });
   }
@@ -130,7 +132,7 @@ export class Shell {
   }
 
   #renderHeader() {
-    const { key, topic, isLoaded, items, isMuted = false } = this.#state.current;
+    const { key, topic, isLoaded, items, isMuted = false, isPreview = false } = this.#state.current;
     const heading = $("#conversation h1");
     const name = conversationName(this.#state, key);
     const kind = key && conversationIcon(this.#state, this.#state.current);
@@ -143,6 +145,8 @@ export class Shell {
     if (kindOf(key) === "direct") hint = `Direct conversation with ${key}`;
     $("#topic").textContent = singleLine(topic ?? "") || hint;
 
+    $(".preview-bar").hidden = !isPreview;
+    $("#mute").hidden = isPreview;
     $("#mute").setAttribute("aria-pressed", String(isMuted));
     $("#mute").title = `${isMuted ? "Unmute" : "Mute"} (Alt M)`;
     query("#mute use", SVGElement).setAttribute("href", isMuted ? "#bell-off" : "#bell");
@@ -153,8 +157,8 @@ export class Shell {
     const { conversations, current, page } = this.#state;
     let mentions = 0;
     let unread = 0;
-    for (const { key, isMuted, mentionCount, unreadCount } of conversations.values()) {
-      if (isMuted || kindOf(key) === "pattern") continue;
+    for (const { key, isMuted, isPreview, mentionCount, unreadCount } of conversations.values()) {
+      if (isMuted || isPreview || kindOf(key) === "pattern") continue;
       mentions += mentionCount;
       unread += unreadCount;
     }

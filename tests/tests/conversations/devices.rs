@@ -83,7 +83,18 @@ fn two_browsers_and_a_terminal_show_the_same_conversations() {
     terminal.wait_for_text("hunter2");
     browsers = browsers.run("edit_and_delete");
     terminal.wait_until_absent("hunter2");
-    browsers.run("search_and_mute").finish();
+    browsers = browsers.run("search_and_mute");
+
+    // A search result does not add its channel to the account's list, but an answer does.
+    publish(&mut bob, "food", "lunch is here");
+    browsers = browsers.run("preview_a_search_result");
+    let mut ann = team.login("ann", 0);
+    assert_eq!(
+        ann.call("conversations food").json()["conversations"],
+        json!([])
+    );
+    publish(&mut bob, "food", "it is pizza");
+    browsers.run("join_by_sending").finish();
 }
 
 /// The script that drives the desktop and the phone.

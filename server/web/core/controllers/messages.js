@@ -105,6 +105,7 @@ export class MessageController {
    * @param {Content} content
    */
   send(content) {
+    this.#sync.endPreview(this.#store.state.current);
     this.#send(this.#store.state.current, content);
     this.#history.showLatest();
   }
@@ -144,6 +145,7 @@ export class MessageController {
   async schedule(content, time) {
     const conversation = this.#store.state.current;
     const channel = channelArgument(conversation.key);
+    this.#sync.endPreview(conversation);
     try {
       await this.#connection.request("schedule", { channel, at: time.toISOString(), ...content });
       this.#subscriptions.refreshDetails();
@@ -173,7 +175,9 @@ export class MessageController {
     const name = nameOf(conversation.key);
     const isDirect = kindOf(conversation.key) === "direct";
     const subject = isDirect ? `person:${name.split("@")[0]}` : name;
+    const { identity, credentials } = store;
 
+    this.#sync.endPreview(conversation);
     this.#history.showLatest();
     for (const [index, file] of files.entries()) {
       const placeholder = store.conversations.addPending(
@@ -183,7 +187,8 @@ export class MessageController {
       );
       store.notify();
       try {
-        const attachment = await uploadFile(file, subject, store.credentials.token);
+        const attachment = await uploadFile(file, subject, credentials.token);
+        if (store.identity !== identity) throw new Error("your login has changed");
         if (!conversation.channel) {
           // Only stored direct messages have headers, so the URL goes into the text.
           this.#send(conversation, { data: `${caption.data} ${attachment.url}`.trim() });
@@ -281,7 +286,7 @@ export class MessageController {
     if (message.isOwn || message.headers.deletedBy) return;
 
     if (conversation === store.state.current) store.emit("message", message);
-    if (isCopy || isViewing || notify === "muted") return;
+    if (isCopy || isViewing || conversation.isPreview || notify === "muted") return;
     if (message.id <= lastReadId || isSilent(message)) return;
     const { alert, priority } = message.headers;
     if (notify === "all" || message.isMention || alert || priority >= Priority.HIGH) {

@@ -9,8 +9,16 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
-import { createConversation, sortConversations } from "../conversations.js";
-import { keyFromUrl, pageFromQuery, showsConversation, urlOf } from "../names.js";
+import { createConversation, hasJoined, sortConversations } from "../conversations.js";
+import {
+  keyFromUrl,
+  kindOf,
+  PREVIEW_QUERY,
+  pageFromQuery,
+  previewUrl,
+  showsConversation,
+  urlOf,
+} from "../names.js";
 import { findPerson } from "../people.js";
 import { skipsUnread } from "../unread.js";
 
@@ -26,6 +34,9 @@ import { skipsUnread } from "../unread.js";
 const DEFAULT_CHANNEL = "hello";
 /** Replaces {@link DEFAULT_CHANNEL} for an account. By default, invited people start here too. */
 const DEFAULT_TEAM_CHANNEL = "general";
+
+/** Whether the URL is that of a conversation, and not of a page that covers the current one. */
+const isConversationUrl = () => !location.search || location.search === PREVIEW_QUERY;
 
 export class NavigationController {
   #store;
@@ -52,24 +63,30 @@ export class NavigationController {
     store.on("conversationRemoved", (conversation) => {
       if (conversation !== store.state.current) return;
       const key = this.#sortedConversations()[0]?.key ?? "";
-      if (!location.search) history.replaceState(null, "", urlOf(key));
+      if (isConversationUrl()) history.replaceState(null, "", urlOf(key));
       this.#switchTo(key);
       this.route();
     });
   }
 
   /**
-   * Displays the page for the current URL: a channel (`/ops`), a direct conversation (`/#@bob`),
-   * the sidebar (`/?list`), or a page such as the dashboard (`/?hub`).
+   * Displays the page for the current URL: a channel (`/ops`), its preview (`/?preview#ops`), a
+   * direct conversation (`/#@bob`), the sidebar (`/?list`), or a page such as the dashboard
+   * (`/?hub`).
    */
   route() {
-    const { state } = this.#store;
+    const { conversations, state } = this.#store;
     const { page: previousPage, current: previous } = state;
     Object.assign(state, pageFromQuery(location.search));
     this.#store.emit("route");
 
     const urlKey = this.#normalize(keyFromUrl(location));
-    this.#switchTo((location.search ? state.current.key : urlKey) || this.#fallbackKey());
+    const isPreview = location.search === PREVIEW_QUERY && kindOf(urlKey) === "channel";
+    if (isPreview && urlKey && !conversations.get(urlKey)) {
+      conversations.getOrCreate(urlKey).isPreview = true;
+    }
+    this.#switchTo((isConversationUrl() ? urlKey : state.current.key) || this.#fallbackKey());
+    if (!location.search) this.#sync.endPreview(state.current);
     const isUncovered = previousPage !== "conversation" && state.page === "conversation";
     if (isUncovered && state.current === previous) {
       this.#history.open();
@@ -89,7 +106,7 @@ export class NavigationController {
   }
 
   /**
-   * Opens a conversation, creating it if necessary.
+   * Opens a conversation, and joins it if necessary.
    * @param {string} key
    */
   open(key) {
@@ -98,13 +115,16 @@ export class NavigationController {
   }
 
   /**
-   * Opens a conversation at one of its messages.
+   * Opens a conversation at one of its messages. A channel that the user has not joined opens as a
+   * preview.
    * @param {string} key
    * @param {string} id
    */
   openMessage(key, id) {
-    this.#store.state.search = null;
-    if (key !== this.#store.state.current.key) this.navigate(urlOf(key));
+    const { state } = this.#store;
+    const isPreview = kindOf(key) === "channel" && !hasJoined(state.conversations, key);
+    state.search = null;
+    if (key !== state.current.key) this.navigate(isPreview ? previewUrl(key) : urlOf(key));
     this.#history.open({ to: "message", id });
   }
 
@@ -231,8 +251,18 @@ export class NavigationController {
    */
   #fallbackKey() {
     const { currentKey = "" } = this.#store.savedSession;
-    if (this.#store.state.conversations.has(currentKey)) return currentKey;
+    if (hasJoined(this.#store.state.conversations, currentKey)) return currentKey;
     return this.#sortedConversations()[0]?.key ?? "";
+  }
+
+  /**
+   * Discards a conversation if it is a preview, unless that would lose a draft.
+   * @param {Conversation} conversation
+   */
+  #closePreview(conversation) {
+    const { key, isPreview, draft } = conversation;
+    const isPresent = this.#store.conversations.get(key) === conversation;
+    if (isPreview && isPresent && !draft) this.#subscriptions.unsubscribe(key);
   }
 
   /** @param {string} key */
@@ -245,13 +275,14 @@ export class NavigationController {
       return;
     }
 
+    this.#closePreview(state.current);
     state.current.unreadDividerId = "";
     state.current = conversation;
     state.search = null;
     state.error = null;
     state.scheduled = [];
     conversation.isUnopened = false;
-    store.savedSession.currentKey = key;
+    if (!conversation.isPreview) store.savedSession.currentKey = key;
     store.emit("conversationSwitched");
     this.#history.open();
     store.notify();

@@ -85,6 +85,7 @@ export class SessionController {
       this.promptLogin();
       throw new Error("login required");
     }
+    this.#claimQueue();
     this.#store.emit("hideLogin");
   }
 
@@ -183,6 +184,17 @@ export class SessionController {
     Object.assign(this.#store.state.preferences, changes);
     this.#store.notify();
     this.#store.save();
+  }
+
+  /**
+   * Returns the queued messages to their drafts if another identity wrote them. Must run only when
+   * the handshake succeeds, so that the queue outlasts a prompt to log in again.
+   */
+  #claimQueue() {
+    const { savedSession, identity } = this.#store;
+    const { author = identity } = savedSession;
+    savedSession.author = identity;
+    if (author !== identity) this.#connection.rejectQueued("your login has changed");
   }
 
   /**

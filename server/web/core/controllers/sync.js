@@ -49,6 +49,8 @@ export class SyncController {
   #subscriptions;
   /** @type {string | undefined} The channel on which the hub announces the account's changes. */
   #changes;
+  /** The identity of the latest handshake, whose permissions the messages in memory reflect. */
+  #identity = "";
   /** @type {WeakMap<Conversation, Promise<SubscribeResult>>} For the current connection. */
   #joins = new WeakMap();
   /** @type {Set<Conversation>} The conversations whose marker the hub has yet to receive. */
@@ -99,6 +101,7 @@ export class SyncController {
     this.#changes = undefined;
     this.#joins = new WeakMap();
     this.#forgetOtherAccount();
+    this.#discardOtherLogin();
 
     if (this.#store.state.user.account) await this.#fetchDirectChannels(request);
     const reply = await this.#fetchAll(request);
@@ -158,7 +161,7 @@ export class SyncController {
 
   /**
    * Subscribes to a conversation and adds it to the account's list, unless that has been done on
-   * this connection. Throws only if the connection is lost.
+   * this connection. A preview is only subscribed. Throws only if the connection is lost.
    * @param {Conversation} conversation
    */
   async join(conversation, request = this.#connection.request) {
@@ -180,6 +183,19 @@ export class SyncController {
   rejoin(conversation) {
     this.#joins.delete(conversation);
     return this.join(conversation);
+  }
+
+  /**
+   * Adds a conversation to the user's list, if it is a preview.
+   * @param {Conversation} conversation
+   */
+  endPreview(conversation) {
+    if (!conversation.isPreview) return;
+    conversation.isPreview = false;
+    this.#joins.delete(conversation);
+    // Otherwise, the next handshake joins it.
+    if (this.#store.state.connection.isOnline) this.join(conversation).catch(() => {});
+    this.#store.notify();
   }
 
   /**
@@ -207,6 +223,7 @@ export class SyncController {
     const conversation = this.#store.state.current;
     const { channel, notify: previous } = conversation;
     conversation.notify = notify;
+    this.endPreview(conversation);
     this.#store.notify();
     if (!this.isStoredOnHub || !channel) return;
     try {
@@ -280,13 +297,15 @@ export class SyncController {
     this.#staleChannels.clear();
   }
 
-  /** Deletes the conversations and unsent input that another account has left in this browser. */
+  /**
+   * Deletes the conversations and unsent input that another account has left in this browser. An
+   * anonymous session keeps them, because it may be the owner's, whose login has expired.
+   */
   #forgetOtherAccount() {
-    const { savedSession, state } = this.#store;
-    const account = state.user.account?.toLowerCase();
-    if (!account) return;
-    const isOther = savedSession.owner !== undefined && savedSession.owner !== account;
-    savedSession.owner = account;
+    const { savedSession, state, identity } = this.#store;
+    if (!identity) return;
+    const isOther = savedSession.owner !== undefined && savedSession.owner !== identity;
+    savedSession.owner = state.user.account && identity;
     if (!isOther) return;
     this.#connection.discardQueued();
     this.#unsentMarkers.clear();
@@ -296,6 +315,16 @@ export class SyncController {
     this.#store.emit("conversationRemoved", state.current);
   }
 
+  /** Discards what the hub has sent to an earlier login, which this one may not be able to read. */
+  #discardOtherLogin() {
+    const { conversations, identity } = this.#store;
+    if (this.#identity && this.#identity !== identity) {
+      for (const conversation of conversations.byKey.values()) this.#discardMessages(conversation);
+      conversations.removeOutput(() => true);
+    }
+    this.#identity = identity;
+  }
+
   /**
    * @param {Conversation} conversation
    * @param {Request} request
@@ -303,8 +332,9 @@ export class SyncController {
   #join(conversation, request) {
     const run = async () => {
       const result = await this.#subscriptions.subscribe(conversation, request);
-      const isAddable = result !== "rejected" && !conversation.isListed;
-      if (isAddable && this.isStoredOnHub) await this.#add(conversation, request);
+      if (result === "rejected" || conversation.isListed) return result;
+      if (conversation.isPreview) await this.#fetchPrivacy(conversation, request);
+      else if (this.isStoredOnHub) await this.#add(conversation, request);
       return result;
     };
     const join = this.#joins.get(conversation) ?? run();
@@ -337,7 +367,25 @@ export class SyncController {
       if (hasCode(error, "too-many")) this.#store.setError(errorMessage(error));
       return unlessDisconnected(error);
     });
-    for (const info of reply?.conversations ?? []) this.#update(conversation, info);
+    const info = reply?.conversations[0];
+    if (!info) return;
+    this.#update(conversation, info);
+    // The user may have read or sent a message during the request.
+    if (toHubId(conversation.lastReadId) > info.read) {
+      this.#unsentMarkers.add(conversation);
+      if (this.#readTimer === undefined) this.sendMarkers();
+    }
+  }
+
+  /**
+   * Learns whether a preview is of a private channel, whose messages must not appear in patterns.
+   * @param {Conversation} conversation
+   * @param {Request} request
+   */
+  async #fetchPrivacy(conversation, request) {
+    const channel = `#${conversation.channel}`;
+    const reply = await request("members", { channel }).catch(unlessDisconnected);
+    if (reply) conversation.isPrivate = reply.private;
   }
 
   /**
@@ -347,6 +395,7 @@ export class SyncController {
   #markers(conversations) {
     if (this.isStoredOnHub) return undefined;
     const entries = conversations
+      .filter(({ isPreview }) => !isPreview)
       .filter(({ key, lastReadId, error }) => kindOf(key) !== "direct" && lastReadId && !error)
       .map(({ key, lastReadId }) => [nameOf(key), toHubId(lastReadId)]);
     return Object.fromEntries(entries.slice(0, MAX_MARKERS));
@@ -374,7 +423,7 @@ export class SyncController {
       const newestId = this.#newestAtDisconnect?.get(conversation) ?? "";
       const hasMissed = info.with !== undefined && (info.last ?? "") > newestId;
       const { revision = info.revision } = conversation;
-      if (revision !== info.revision) this.#discardAmended(conversation);
+      if (revision !== info.revision) this.#discardMessages(conversation);
       else if (hasMissed) discardStored(conversation, info.last);
       this.#update(conversation, info, reply.changes !== undefined);
       if (conversation.isListed && toHubId(conversation.lastReadId) > info.read) {
@@ -383,15 +432,17 @@ export class SyncController {
     }
     for (const conversation of unlisted) {
       if (reply.changes && conversation.isListed) this.#drop(conversation);
+      // A preview has no revision that would reveal an edit or a deletion.
+      else if (conversation.isPreview) this.#discardMessages(conversation);
     }
     return reply;
   }
 
   /**
-   * Discards a conversation's messages, because some were edited or deleted.
+   * Discards a conversation's stored messages, so that they are loaded again.
    * @param {Conversation} conversation
    */
-  #discardAmended(conversation) {
+  #discardMessages(conversation) {
     discardStored(conversation);
     this.#store.conversations.removeListings();
     if (kindOf(conversation.key) !== "pattern") return;
@@ -457,6 +508,7 @@ export class SyncController {
     conversation.revision = info.revision;
     if (isListed) {
       Object.assign(conversation, { isListed, isUnopened: undefined, notify: info.notify });
+      conversation.isPreview = false;
     }
     recount(conversation, info);
     if (conversation.lastReadId !== marker) this.#store.emit("read", conversation);

@@ -8,7 +8,8 @@
 /** @import { ChannelInfo } from "../../core/protocol.js" */
 
 import { partitionChannels, treeLevel } from "../../core/channels.js";
-import { channelKey, urlOf } from "../../core/names.js";
+import { hasJoined } from "../../core/conversations.js";
+import { channelKey, previewUrl } from "../../core/names.js";
 import { $, el, icon, morph, query, toNodes } from "../../lib/dom.js";
 import { formatNumber, pluralize } from "../../lib/format.js";
 import { searchForm, singleLine } from "../../lib/text.js";
@@ -33,7 +34,7 @@ const renderChannel = (channel, label, detail, status) =>
     {},
     el(
       "a",
-      { class: "tree-row", href: urlOf(channelKey(channel.name)), title: channel.name },
+      { class: "tree-row", href: previewUrl(channelKey(channel.name)), title: channel.name },
       el("span", { class: "label" }, channelIcon(channel.private), el("bdi", {}, label)),
       detail,
       status && el("small", {}, status),
@@ -150,7 +151,7 @@ export class ChannelBrowser {
   #renderTeamChannel(channel) {
     const { name, topic, followers } = channel;
     const status = [
-      this.#state.conversations.has(channelKey(name)) && "joined",
+      hasJoined(this.#state.conversations, channelKey(name)) && "joined",
       followers && pluralize(followers, "person", "people"),
     ];
     const detail = topic ? el("span", {}, singleLine(topic)) : this.#renderValue(name);

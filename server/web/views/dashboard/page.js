@@ -3,7 +3,7 @@
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Data, Section } from "./section.js" */
 
-import { urlOf } from "../../core/names.js";
+import { previewUrl, urlOf } from "../../core/names.js";
 import { $, el, icon, morph, toNodes } from "../../lib/dom.js";
 import { formatNumber } from "../../lib/format.js";
 import { accountsSection, bansSection, rulesSection, tokensSection } from "./access-control.js";
@@ -92,7 +92,7 @@ export class DashboardPage {
     );
     const back = el(
       "a",
-      { href: urlOf(current.key) },
+      { href: current.isPreview ? previewUrl(current.key) : urlOf(current.key) },
       icon("back"),
       el("span", {}, "Conversations"),
     );
