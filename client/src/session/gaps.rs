@@ -63,10 +63,10 @@ impl SeqTracker {
         }
     }
 
-    /// Returns `true` if `seq` directly follows the last message recorded from `origin`.
-    pub(crate) fn is_next(&self, origin: &str, seq: u64) -> bool {
-        let mut origins = self.0.iter();
-        origins.any(|(known, (last, _))| **known == *origin && seq.checked_sub(1) == Some(*last))
+    /// Returns the sequence number of the last message recorded from `origin`.
+    pub(crate) fn last_seq(&self, origin: &str) -> Option<u64> {
+        let (_, (seq, _)) = self.0.iter().find(|(known, _)| **known == *origin)?;
+        Some(*seq)
     }
 
     /// Returns the number of tracked origins.

@@ -527,11 +527,16 @@ impl ChannelRoute {
 }
 
 impl Target {
-    /// Returns `true` if the subscription is live, and `message` directly follows the last one that
-    /// it has received from the same origin.
+    /// Returns `true` if the subscription is live, and `message` is the next one that it should
+    /// receive from the message's origin.
     fn is_waiting_for(&self, message: &Message) -> bool {
-        let tracker = self.tracker.as_ref().filter(|_| !self.is_replaying);
-        tracker.is_some_and(|tracker| tracker.is_next(&message.origin, message.seq))
+        let Some(tracker) = self.tracker.as_ref().filter(|_| !self.is_replaying) else {
+            return false;
+        };
+        match tracker.last_seq(&message.origin) {
+            Some(last) => message.seq.checked_sub(1) == Some(last),
+            None => (self.start.zip(message.id)).is_some_and(|(start, id)| start.precedes(id)),
+        }
     }
 
     /// Returns `true` if a message that arrives during a restore should be delivered to this
@@ -1045,6 +1050,27 @@ mod tests {
             router.deliver(message_with_id(seq, 1, via, seq));
         }
         assert_eq!(received(&mut live), ["ops 2", "ops 3", "ops 4"]);
+    }
+
+    #[test]
+    fn first_live_message_at_end_of_replay_reaches_other_subscriptions() {
+        let mut router = Router::new(true);
+        let (sender, mut live) = queue(9, 1 << 20);
+        router.add(1, vec![Pattern::parse("*").unwrap()], None, None, sender);
+        router.confirm(1, Some(MessageId { hlc: 2, server: 1 }.into()));
+        let (sender, _replaying) = queue(9, 1 << 20);
+        let hour = Since::from(std::time::Duration::from_secs(3600));
+        router.add(
+            2,
+            vec![Pattern::parse(">").unwrap()],
+            None,
+            Some(hour),
+            sender,
+        );
+        for seq in 1..=3 {
+            router.deliver(message_with_id(seq, 1, ">", seq));
+        }
+        assert_eq!(received(&mut live), ["ops 3"]);
     }
 
     #[test]
