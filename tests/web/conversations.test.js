@@ -285,6 +285,9 @@ test("handshake discards what changed offline, and what another login has left",
   assert.deepEqual([restored.items, model.get("@ann").draft], [[], "hi"]);
   await logIn("$operator");
   assert.deepEqual([model.byKey.size, calls.at(-1)], [0, "discard"]);
+  model.getOrCreate("ops").draft = "from the operator";
+  await logIn("bob");
+  assert.equal(model.byKey.size, 0);
 });
 
 test("preview is not saved or added until it ends, and stays out of patterns if private", async () => {

@@ -19,7 +19,7 @@
  * @property {string} [token] Present only if the user chose to stay logged in.
  * @property {number} [expiresAt] When the token of a password login expires, in Unix milliseconds.
  * @property {string} [currentKey] The key of the open conversation.
- * @property {string} [owner] The account that the saved conversations belong to, in lowercase.
+ * @property {string} [owner] The identity that the saved conversations belong to.
  * @property {string} [author] The identity that was last online, and so wrote the queued messages.
  */
 /**

@@ -305,7 +305,7 @@ export class SyncController {
     const { savedSession, state, identity } = this.#store;
     if (!identity) return;
     const isOther = savedSession.owner !== undefined && savedSession.owner !== identity;
-    savedSession.owner = state.user.account && identity;
+    savedSession.owner = identity;
     if (!isOther) return;
     this.#connection.discardQueued();
     this.#unsentMarkers.clear();
