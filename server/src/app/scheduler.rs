@@ -85,6 +85,7 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
     };
     let mut due = due.into_iter().filter_map(decode).peekable();
     while due.peek().is_some() {
+        writer.input_gate.wait().await;
         let (mut turn, mut bytes, mut receipts) = (TurnContext::new(Now::read()), 0, Vec::new());
         while let Some((lease, schedule)) =
             due.next_if(|_| bytes <= server.hub.limits.max_queue / 8)

@@ -1,7 +1,7 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
 use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Hint, POLL_INTERVAL, RefreshTrigger};
+use super::{Barrier, Engine, Hint, RefreshTrigger};
 use crate::auth::AccessControl;
 use crate::auth::records::Changes;
 use crate::cluster::ClusterView;
@@ -15,7 +15,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// How long a change waits for this server's earlier changes to commit. After that, the database is
 /// presumed unavailable.
@@ -23,6 +23,9 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the input gate stays open after each renewal. This is less than [`SYNC_TIMEOUT`], so a
 /// server that was suspended while a commit waited for it finds its gate closed.
 const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
+/// Much shorter than [`GATE_TIMEOUT`], so that a busy server does not mistake a delay for a
+/// suspension.
+const GATE_RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 /// Minimum time between two writes of the same token's last-used time, in milliseconds.
 const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 
@@ -220,17 +223,17 @@ impl AclSync {
     /// and first catches up. If the database does not respond in time, the cached ACLs apply.
     async fn keep_gate_open(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
         loop {
-            let mut now = Instant::now();
+            let mut now = SystemTime::now();
             if writer.input_gate.is_closed(now) {
                 let (done, caught_up) = oneshot::channel();
                 let refresh = (self.clone()).handle_refresh(engine.clone(), RefreshTrigger::Hint);
                 // A refresh must not be canceled, so it runs in a task of its own.
                 rt::spawn(async move { drop(done.send(refresh.await)) });
-                rt::timeout_at(now + SYNC_TIMEOUT, caught_up).await;
-                now = Instant::now();
+                rt::timeout_at(Instant::now() + SYNC_TIMEOUT, caught_up).await;
+                now = SystemTime::now();
             }
             writer.input_gate.open_until(now + GATE_TIMEOUT);
-            rt::sleep(POLL_INTERVAL).await;
+            rt::sleep(GATE_RENEWAL_INTERVAL).await;
         }
     }
 

@@ -19,7 +19,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Bytes per read. In measurements, 4 KiB reads made fan-out 3.4 times as expensive.
 const READ_SIZE: usize = 64 << 10;
@@ -319,7 +319,7 @@ impl ConnectionHandler {
                     WakeReason::Deadline
                 }
             };
-            if self.writer.input_gate.is_closed(Instant::now()) {
+            if self.writer.input_gate.is_closed(SystemTime::now()) {
                 Box::pin(self.writer.input_gate.wait()).await;
             }
             if !self.client.outbox.is_open() {
