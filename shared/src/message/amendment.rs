@@ -8,3 +8,7 @@ pub const EDITED: &str = "edited";
 
 /// The header of a tombstone. Its value is the name of whoever deleted the message.
 pub const DELETED_BY: &str = "deleted-by";
+
+/// The header of a dead letter that holds the id of the message that failed. Deleting that message
+/// also deletes the dead letter.
+pub const SOURCE_ID: &str = "source-id";

@@ -114,6 +114,14 @@ fn deletion_reaches_dead_letters_and_mqtt_sessions(storage: &Storage) {
         ..Connect::default()
     };
 
+    // A dead-letter channel does not exist before its first message.
+    let count = |team: &mut Team, command: &str| {
+        let reply = team.operator.call(command);
+        reply.raw_json()["ok"]["messages"]
+            .as_array()
+            .map_or(0, Vec::len)
+    };
+
     for channel in ["ops", "kept"] {
         let mut mqtt = device.connect(&team.servers[0]);
         mqtt.subscribe(channel, 1);
@@ -123,38 +131,61 @@ fn deletion_reaches_dead_letters_and_mqtt_sessions(storage: &Storage) {
                 "subscribe {channel} group={channel} ack=on attempts=1"
             ))
             .ok();
-        let [secret, typo, _] = ["swordfish", "teh", "last"].map(|data| {
+        // The second message differs from the first only in its id.
+        let [secret, _, retried] = ["swordfish", "swordfish", "last"].map(|data| {
             let id = publish(&mut ann, channel, data);
             let delivery = text(worker.message().get("delivery"));
             worker.call(&format!("nack {delivery}")).ok();
             id
         });
+        worker.call(&format!("unsubscribe {channel}")).ok();
         let dead_letters = format!("history $dead.{channel}");
         wait::until("the dead letters and the session's queue", || {
-            let has_failed = texts(&team.run(&dead_letters)).len() == 3;
+            let has_failed = count(&mut team, &dead_letters) == 3;
             (has_failed && team.run("sessions")["sessions"][0]["queued"] == 3).then_some(())
         });
 
         ann.call(&format!("redact {channel} {secret}")).ok();
-        ann.call(&format!("edit {channel} {typo} the")).ok();
-        assert_eq!(texts(&team.run(&dead_letters)), ["", "the", "last"]);
+        assert_eq!(texts(&team.run(&dead_letters)), ["", "swordfish", "last"]);
         assert_eq!(team.run("sessions")["sessions"][0]["queued"], 2);
         let mut mqtt = device.connect(&team.servers[0]);
-        for data in ["teh", "last"] {
+        for data in ["swordfish", "last"] {
             assert_eq!(mqtt.receive_and_ack(), format!("{channel} {data}"));
         }
         mqtt.disconnect();
 
-        assert_eq!(worker.drain_events().len(), 2);
         team.run(&format!("group retry {channel} {channel}"));
-        for data in ["the", "last"] {
+        ann.call(&format!("redact {channel} {retried}")).ok();
+        publish(&mut ann, channel, "end");
+        worker
+            .call(&format!(
+                "subscribe {channel} group={channel} ack=on attempts=1"
+            ))
+            .ok();
+        for data in ["swordfish", "end"] {
             let job = worker.message();
             assert_eq!(job.get("data"), data);
             worker
                 .call(&format!("ack {}", text(job.get("delivery"))))
                 .ok();
         }
+        let mut mqtt = device.connect(&team.servers[0]);
+        assert_eq!(mqtt.receive_and_ack(), format!("{channel} end"));
+        mqtt.assert_no_packets();
+        mqtt.disconnect();
     }
+
+    // The dead letters of routes are deleted too.
+    let receiver = Receiver::start();
+    receiver.respond("hook", Response::Status(400));
+    let route = team.run(&format!("route add out {}", receiver.url("hook")))["route"]["id"].clone();
+    let id = publish(&mut ann, "out", "swordfish");
+    let dead_letters = format!("history $dead.route-{route}");
+    wait::until("the route to give up", || {
+        (count(&mut team, &dead_letters) == 1).then_some(())
+    });
+    ann.call(&format!("redact out {id}")).ok();
+    assert_eq!(texts(&team.run(&dead_letters)), [""]);
 }
 
 fn only_the_sender_edits_and_admins_also_delete(storage: &Storage) {

@@ -9,6 +9,7 @@ use crate::cluster::peers::hints::Hint;
 use crate::engine::{Engine, HistoryEntry, Seek};
 use hubbub_hub::groups::ConsumerGroup;
 use hubbub_hub::{Now, PrivateChannels};
+use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
@@ -121,7 +122,7 @@ impl Engine {
 /// `pattern`, which is possible because groups with the same name share a dead-letter channel.
 fn dead_letter_to_job(
     HistoryEntry {
-        envelope,
+        mut envelope,
         mut message,
         ..
     }: HistoryEntry,
@@ -130,6 +131,11 @@ fn dead_letter_to_job(
 ) -> Option<GroupJob> {
     let (channel, headers) = Failure::remove_headers(&message.headers)
         .filter(|(channel, _)| private.matches(pattern, channel))?;
+    // With the id of its message, the job can be edited and deleted like a new one.
+    let source_id = message.headers.get(SOURCE_ID);
+    envelope.id = source_id
+        .and_then(|id| id.parse().ok())
+        .unwrap_or(envelope.id);
     message.headers = headers;
     Some(GroupJob::encode(&channel, &envelope, message.item()))
 }

@@ -1,5 +1,6 @@
 //! Encodes channel messages as consumer group jobs, keyed by message ID.
 
+use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::{is_dead_letter_channel, migrate_stored_name};
@@ -38,12 +39,17 @@ pub struct Failure {
 
 /// The headers added to a dead letter. If the job already has such a header, that header is renamed
 /// with [`ORIGINAL_PREFIX`].
-const FAILURE_HEADERS: [&str; 3] = ["attempts", "channel", "reason"];
+const FAILURE_HEADERS: [&str; 4] = ["attempts", "channel", "reason", SOURCE_ID];
 const ORIGINAL_PREFIX: &str = "original-";
 
 impl Failure {
-    /// Returns the dead-letter headers for a job from `channel`.
-    pub fn add_headers(&self, channel: &str, job_headers: &Headers<'_>) -> Headers<'static> {
+    /// Returns the dead-letter headers for the job of the message `id` in `channel`.
+    pub fn add_headers(
+        &self,
+        channel: &str,
+        id: MessageId,
+        job_headers: &Headers<'_>,
+    ) -> Headers<'static> {
         let mut dead_letter_headers = Headers::default();
         job_headers.for_each(|name, value| {
             let prefix = if is_reserved(name) {
@@ -53,11 +59,13 @@ impl Failure {
             };
             dead_letter_headers.append(&format!("{prefix}{name}"), &value);
         });
-        for (name, value) in
-            FAILURE_HEADERS
-                .into_iter()
-                .zip([&self.attempts.to_string(), channel, &self.reason])
-        {
+        let values = [
+            &self.attempts.to_string(),
+            channel,
+            &self.reason,
+            &id.to_string(),
+        ];
+        for (name, value) in FAILURE_HEADERS.into_iter().zip(values) {
             dead_letter_headers.append(name, value);
         }
         dead_letter_headers

@@ -1,28 +1,27 @@
 //! The `edit` and `redact` commands.
 //!
-//! Both rewrite the stored message in one transaction, and reply once every server has updated its
-//! history cache and told its subscribers.
+//! Both rewrite the stored message and its copies, and reply once every server has updated its
+//! history cache and notified its subscribers.
 
 use super::copies::Original;
 use super::parse_id;
 use crate::auth::AccessControl;
-use crate::engine::{Hint, attachments};
+use crate::engine::{Engine, Hint, attachments};
 use crate::logging::audit;
 use crate::operations::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
-use hubbub_hub::{Hub, Login, Principal, Timestamp, check_size};
+use hubbub_hub::{Login, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::other_participant;
-use hubbub_shared::names::{ClientName, is_dead_letter_channel, is_inbox, validate_channel_name};
+use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::repository::{amendments, channels};
-use hubbub_store::{Error, Record, Sql, Transaction};
-use serde_json::Value;
+use hubbub_store::{Error, Record, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -32,8 +31,6 @@ struct Amendment {
     id: MessageId,
     /// The new payload, or `None` to delete the message.
     payload: Option<PayloadBuf<'static>>,
-    /// The channels that may hold dead letters of the message.
-    dead_letter_channels: BTreeSet<String>,
     access: Arc<AccessControl>,
     login: Option<Arc<Login>>,
     name: ClientName,
@@ -78,18 +75,17 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
     }
 
     let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
-    let mut amendment = Amendment {
+    let amendment = Arc::new(Amendment {
         channel: channel.clone(),
         id,
         payload,
-        dead_letter_channels: dead_letter_channels(&server.hub, &channel),
         access: server.access.clone(),
         login: caller.login.clone(),
         name: caller.name.clone(),
         tenant: attachments::owner(server.tenant_of(caller)),
         at: call.turn.timestamp,
         limits: server.hub.limits.clone(),
-    };
+    });
     let (tenant, subject) = (
         server.tenant_of(caller).id,
         format!("message/{channel}/{id}"),
@@ -97,24 +93,28 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
     let committed = async move {
         sync.flush_channels(&engine, vec![channel.clone()]).await;
         // On PostgreSQL, locking a channel creates its row.
-        let mut names = amendment.dead_letter_channels.clone();
-        names.insert(channel.clone());
-        let used = engine
+        let name = channel.clone();
+        let stored = engine
             .store
-            .query(tenant, move |sql| with_messages(sql, &names));
-        let used = used.await?;
-        if !used.contains(&channel) {
+            .query(tenant, move |sql| channels::get(sql, &name));
+        if !stored.await?.has_messages {
             return Err(no_such_message(id));
         }
-        amendment
-            .dead_letter_channels
-            .retain(|name| used.contains(name));
 
-        let write = move |sql: &mut dyn Transaction| amendment.write(sql);
-        engine.store.transact_channels(used, write).await??;
+        let writer = amendment.clone();
+        let write = move |sql: &mut dyn Transaction| writer.write(sql);
+        engine
+            .store
+            .transact_channels(vec![channel], write)
+            .await??;
         engine.hints.broadcast(Hint::Retained);
+        let result = if is_deletion {
+            amendment.delete_dead_letters(&engine, tenant).await
+        } else {
+            Ok(())
+        };
         sync.propagate(&engine).await;
-        Ok(())
+        result
     };
     spawn_then(call.into_context(), committed, move |ctx, committed| {
         committed?;
@@ -124,32 +124,6 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         let verb = if is_deletion { "deleted" } else { "edited" };
         reply_done(format!("{verb} message {id}"))
     })
-}
-
-/// Returns the dead-letter channels of the consumer groups that a message of `channel` can reach.
-fn dead_letter_channels(hub: &Hub, channel: &str) -> BTreeSet<String> {
-    let groups = hub.groups.all();
-    let reachable = groups.iter().filter(|group| {
-        let (pattern, _) = &group.key;
-        pattern.matches(channel) || is_dead_letter_channel(pattern.as_str())
-    });
-    reachable
-        .map(|group| format!("$dead.{}", group.key.1))
-        .collect()
-}
-
-/// Returns those of the channels that have stored messages.
-fn with_messages(
-    sql: &mut dyn Sql,
-    names: &BTreeSet<String>,
-) -> std::result::Result<Vec<String>, Error> {
-    let mut used = Vec::new();
-    for name in names {
-        if channels::get(sql, name)?.has_messages {
-            used.push(name.clone());
-        }
-    }
-    Ok(used)
 }
 
 impl Amendment {
@@ -186,37 +160,7 @@ impl Amendment {
         } else {
             original.edit_copies(sql, new.payload)?;
         }
-        self.amend_dead_letters(sql, &old).map(Ok)
-    }
-
-    /// Applies the change to the dead letters of `old`. These have ids of their own, so they are
-    /// recognized by their `channel` header, sender and payload.
-    fn amend_dead_letters(
-        &self,
-        sql: &mut dyn Transaction,
-        old: &Record<'_>,
-    ) -> std::result::Result<(), Error> {
-        // This also matches `original-channel`, in the dead letter of a dead letter.
-        let header = format!(r#"channel":{}"#, Value::from(&*self.channel));
-        for channel in &self.dead_letter_channels {
-            sql.flush_channel(channel)?;
-            let payload = Some(old.payload);
-            for id in amendments::later_with_header(sql, channel, self.id, &header, payload)? {
-                let page = amendments::get(sql, channel, id)?;
-                for (_, copy) in page.iter().filter(|(_, copy)| copy.from == old.from) {
-                    let headers = self.tombstone_headers(id, &copy);
-                    let new = match &self.payload {
-                        Some(payload) => Record {
-                            payload: payload.get(),
-                            ..copy
-                        },
-                        None => tombstone(&copy, &headers),
-                    };
-                    amendments::rewrite(sql, channel, id, [&copy, &new], self.payload.is_none())?;
-                }
-            }
-        }
-        Ok(())
+        Ok(Ok(()))
     }
 
     /// If `old` has opened an alert, deletes the acknowledgments and the resolution, in which the
@@ -233,7 +177,7 @@ impl Amendment {
         };
 
         let header = format!(r#""{}":"{alert_id}""#, alert::ID);
-        for id in amendments::later_with_header(sql, &self.channel, self.id, &header, None)? {
+        for id in amendments::later_with_header(sql, &self.channel, self.id, &header)? {
             let page = amendments::get(sql, &self.channel, id)?;
             for (_, later) in page.iter() {
                 let text = later.payload.to_text();
@@ -242,13 +186,58 @@ impl Amendment {
                     && !quotation.is_empty()
                     && old.payload.to_text().starts_with(quotation)
                 {
-                    let headers = self.tombstone_headers(id, &later);
-                    let new = tombstone(&later, &headers);
-                    amendments::rewrite(sql, &self.channel, id, [&later, &new], true)?;
+                    self.delete_derived(sql, &self.channel, id, &later)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Deletes the dead letters of the message. Its jobs must have been deleted, so that no more of
+    /// them can fail.
+    async fn delete_dead_letters(self: Arc<Self>, engine: &Engine, tenant: u64) -> Result<()> {
+        let (channel, id) = (self.channel.clone(), self.id);
+        let find = engine.store.query(tenant, move |sql| {
+            amendments::dead_letters(sql, &channel, id)
+        });
+        let letters = find.await?;
+        if letters.is_empty() {
+            return Ok(());
+        }
+
+        let channels: BTreeSet<_> = letters.iter().map(|(channel, _)| channel.clone()).collect();
+        let write = move |sql: &mut dyn Transaction| {
+            for (channel, id) in &letters {
+                sql.flush_channel(channel)?;
+                for (_, letter) in amendments::get(sql, channel, *id)?.iter() {
+                    self.delete_derived(sql, channel, *id, &letter)?;
+                    let item = letter.item();
+                    Original {
+                        channel,
+                        id: *id,
+                        item,
+                    }
+                    .delete_jobs(sql)?;
+                }
+            }
+            Ok(())
+        };
+        engine
+            .store
+            .transact_channels(Vec::from_iter(channels), write)
+            .await
+    }
+
+    /// Deletes a message that the hub has derived from the deleted one.
+    fn delete_derived(
+        &self,
+        sql: &mut dyn Transaction,
+        channel: &str,
+        id: MessageId,
+        old: &Record<'_>,
+    ) -> std::result::Result<(), Error> {
+        let headers = self.tombstone_headers(id, old);
+        amendments::rewrite(sql, channel, id, [old, &tombstone(old, &headers)], true)
     }
 
     fn is_admin(&self) -> bool {

@@ -74,15 +74,7 @@ impl Original<'_> {
         sql: &mut dyn Sql,
         owner: Option<&str>,
     ) -> Result<(), Error> {
-        for job in self.jobs(sql)? {
-            if Delivery::of(&job).is_some_and(|delivery| delivery.more > 0) {
-                // The notification also stands for other messages.
-                clear_content(sql, &job)?;
-            } else {
-                queue::ack(sql, &[job.lease])?;
-            }
-        }
-        session_queue::remove_message(sql, self.channel, &format!("{}/", self.id))?;
+        self.delete_jobs(sql)?;
         self.clear_alert(sql)?;
         if self.retained_copy(sql)?.is_some() {
             retained::delete(sql, self.channel)?;
@@ -96,6 +88,19 @@ impl Original<'_> {
             attachment::delete_upload(sql, name, uploaded_to, owner)?;
         }
         Ok(())
+    }
+
+    /// Deletes the copies that wait in routes, inboxes, consumer groups and MQTT sessions.
+    pub(super) fn delete_jobs(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        for job in self.jobs(sql)? {
+            if Delivery::of(&job).is_some_and(|delivery| delivery.more > 0) {
+                // The notification also stands for other messages.
+                clear_content(sql, &job)?;
+            } else {
+                queue::ack(sql, &[job.lease])?;
+            }
+        }
+        session_queue::remove_message(sql, self.channel, &format!("{}/", self.id))
     }
 
     /// Returns the message's jobs in routes, inboxes and consumer groups.

@@ -123,6 +123,7 @@ impl Server {
         let (
             Ok((
                 Envelope {
+                    id,
                     from,
                     failure: Some(failure),
                     ..
@@ -147,7 +148,7 @@ impl Server {
             log::warn!(channel:% = source; "discarded a dead letter of a private channel");
             return Ok(self.ack_job(None, Some(job.lease)));
         }
-        message.headers = failure.add_headers(source, &message.headers);
+        message.headers = failure.add_headers(source, id, &message.headers);
 
         let channel = self
             .hub

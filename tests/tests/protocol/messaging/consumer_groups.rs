@@ -107,8 +107,11 @@ fn job_is_dead_lettered_after_last_attempt(encoding: Encoding) {
         (dead_letter.get("from"), dead_letter.get("data")),
         (&json!("bob"), &json!("impossible"))
     );
-    let headers =
-        json!({"channel": "jobs", "attempts": "2", "reason": "not acknowledged within 3 s"});
+    let history = hub.client(Encoding::Json).call("history jobs");
+    let headers = json!({
+        "channel": "jobs", "source-id": history.json()["messages"][0]["id"],
+        "attempts": "2", "reason": "not acknowledged within 3 s",
+    });
     assert_eq!(dead_letter.get("headers"), &headers);
     member.assert_no_events();
 }
