@@ -6,20 +6,42 @@
 use crate::cluster::NAMES;
 use crate::hub::{self, Builder, Hub};
 use crate::prerequisite;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::fs::File;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const PEER_PORT: u16 = 7412;
 const SECRET: &str = "a secret for a network of tests";
+/// A /24 of the range that RFC 2544 reserves for tests.
+const SUBNET: &str = "198.18.0";
+const BRIDGE: &str = "br0";
 
 /// Network namespaces connected by a bridge. Removed on drop.
 ///
-/// The test process uses the bridge's own address, so it can reach every server during a partition.
+/// The creating thread moves into the bridge's namespace until the drop, and so do the threads and
+/// processes that it starts. They use the bridge's own address, so they can reach every server
+/// during a partition.
+///
+/// The host's interfaces never change. Chromium aborts its requests when they do, which would fail
+/// any browser test that runs at the same time.
 pub struct Network {
-    bridge: String,
+    /// The namespace that the creating thread came from.
+    host_namespace: File,
+    bridge_namespace: String,
     namespaces: Vec<String>,
     addrs: Vec<String>,
     dir: tempfile::TempDir,
+}
+
+/// Moves the calling thread into a network namespace.
+fn enter(namespace: &File) -> std::io::Result<()> {
+    Ok(move_into_link_name_space(
+        namespace.as_fd(),
+        Some(LinkNameSpaceType::Network),
+    )?)
 }
 
 /// Runs a command line. The error contains its standard error.
@@ -46,48 +68,44 @@ impl Network {
         prerequisite::program("ip")?;
         prerequisite::program("nft")?;
 
-        // Derive a /29 subnet of 198.18.0.0/15 (RFC 2544) from a reserved port number. The port is
-        // unique among all running tests, so the subnet is too.
-        assert!(
-            count <= 5,
-            "a /29 subnet fits the bridge and at most five servers"
-        );
-        let port = crate::port::reserve().port();
-        let prefix = format!("hx{:x}n{port:x}", std::process::id() % 0x1_0000);
-        let subnet = format!("198.{}.{}", 18 + (port >> 13) % 2, (port >> 5) % 256);
-        let bridge_octet = 8 * (port % 32) + 1;
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let prefix = format!("hubbub-{}-{id}", std::process::id());
         let network = Network {
-            bridge: format!("{prefix}b"),
+            host_namespace: File::open("/proc/thread-self/ns/net")
+                .expect("failed to open the current network namespace"),
+            bridge_namespace: format!("{prefix}-bridge"),
             namespaces: (0..count)
-                .map(|index| format!("{prefix}s{index}"))
+                .map(|index| format!("{prefix}-{index}"))
                 .collect(),
             addrs: (0..count)
-                .map(|index| format!("{subnet}.{}", bridge_octet as usize + 1 + index))
+                .map(|index| format!("{SUBNET}.{}", index + 2))
                 .collect(),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
 
         // If the setup fails partway, dropping `network` cleans up.
-        prerequisite::require(
-            "network namespaces",
-            prerequisite::ROOT,
-            network.set_up(&format!("{subnet}.{bridge_octet}")),
-        )?;
+        prerequisite::require("network namespaces", prerequisite::ROOT, network.set_up())?;
         Some(network)
     }
 
-    fn set_up(&self, bridge_addr: &str) -> Result<(), String> {
-        let bridge = &self.bridge;
-        run(&format!("ip link add {bridge} type bridge"))?;
-        run(&format!("ip addr add {bridge_addr}/29 dev {bridge}"))?;
-        run(&format!("ip link set {bridge} up"))?;
-        for (namespace, addr) in self.namespaces.iter().zip(&self.addrs) {
+    fn set_up(&self) -> Result<(), String> {
+        run(&format!("ip netns add {}", self.bridge_namespace))?;
+        File::open(format!("/run/netns/{}", self.bridge_namespace))
+            .and_then(|namespace| enter(&namespace))
+            .map_err(|error| format!("failed to enter {}: {error}", self.bridge_namespace))?;
+
+        run("ip link set lo up")?;
+        run(&format!("ip link add {BRIDGE} type bridge"))?;
+        run(&format!("ip addr add {SUBNET}.1/24 dev {BRIDGE}"))?;
+        run(&format!("ip link set {BRIDGE} up"))?;
+        for (index, (namespace, addr)) in self.namespaces.iter().zip(&self.addrs).enumerate() {
             run(&format!("ip netns add {namespace}"))?;
             run(&format!(
-                "ip link add {namespace} type veth peer name eth0 netns {namespace}"
+                "ip link add veth{index} type veth peer name eth0 netns {namespace}"
             ))?;
-            run(&format!("ip link set {namespace} master {bridge} up"))?;
-            run(&format!("ip -n {namespace} addr add {addr}/29 dev eth0"))?;
+            run(&format!("ip link set veth{index} master {BRIDGE} up"))?;
+            run(&format!("ip -n {namespace} addr add {addr}/24 dev eth0"))?;
             run(&format!("ip -n {namespace} link set eth0 up"))?;
             run(&format!("ip -n {namespace} link set lo up"))?;
         }
@@ -221,10 +239,9 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         // Errors are expected if the setup was incomplete.
-        for namespace in &self.namespaces {
-            let _ = run(&format!("ip link del {namespace}"));
+        let _ = enter(&self.host_namespace);
+        for namespace in self.namespaces.iter().chain([&self.bridge_namespace]) {
             let _ = run(&format!("ip netns del {namespace}"));
         }
-        let _ = run(&format!("ip link del {}", self.bridge));
     }
 }
