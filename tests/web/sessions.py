@@ -139,7 +139,8 @@ def queue_is_sent_only_by_its_author(_, page):
     expect(page.locator("textarea")).to_have_value("queued before an anonymous session")
 
     submit(page.locator("textarea"), "/login ann battery-stäple")
-    page.wait_for_function("sessionStorage.token")
+    # Playwright compiles a bare expression again for each poll, which the page's Content Security Policy forbids.
+    page.wait_for_function("() => sessionStorage.token")
     expect_delivery(page)
     queue_and_reload("queued before the operator", OPERATOR_TOKEN)
     page.get_by_role("link", name="ops").click()
