@@ -1,4 +1,4 @@
-"""Tests login, logout and token revocation in the web client.
+"""Tests loading, login, logout and token revocation in the web client.
 
 Usage: python3 sessions.py http://127.0.0.1:7411 OPERATOR_TOKEN
 
@@ -63,6 +63,12 @@ def log_out(page):
     with page.expect_navigation():
         page.get_by_role("button", name="Log out").click()
     expect(page.locator(".login")).to_be_visible()
+
+
+def page_recovers_from_a_failed_request(page, _):
+    page.route("**/core/store.js", lambda route: route.abort(), times=1)
+    page.goto(f"{HUB}/ops")
+    expect(page.locator("#conversation h1")).to_have_text("ops")
 
 
 def anonymous_access_works_without_accounts(page, other):
@@ -157,6 +163,7 @@ with sync_playwright() as playwright:
     pages = browser.new_page(), browser.new_page()
     pages[1].add_init_script(NETWORK_CONTROL)
     for step in (
+        page_recovers_from_a_failed_request,
         anonymous_access_works_without_accounts,
         first_account_forces_anonymous_users_to_log_in,
         operator_logs_out,

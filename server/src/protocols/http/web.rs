@@ -25,7 +25,8 @@ macro_rules! files {
 }
 
 files! {
-    "hubbub.css" "icon.svg" "index.html" "main.js" "manifest.json" "service-worker.js"
+    "hubbub.css" "icon.svg" "index.html" "load-retry.js" "main.js" "manifest.json"
+    "service-worker.js"
     "core/app.js" "core/command-parser.js" "core/connection.js" "core/conversations.js"
     "core/http.js" "core/names.js" "core/notifications.js" "core/protocol.js" "core/push.js"
     "core/storage.js" "core/store.js"
