@@ -155,12 +155,22 @@ def worker_shows_push_until_it_is_read(page):
     while not registrations:
         page.evaluate("navigator.serviceWorker.ready.then(() => {})")
 
+    events = []
+    devtools.on("BackgroundService.backgroundServiceEventReceived", lambda event: events.append(event["backgroundServiceEvent"]))
+    devtools.send("BackgroundService.startObserving", {"service": "notifications"})
+    devtools.send("BackgroundService.setRecording", {"service": "notifications", "shouldRecord": True})
+
     def push(**notification):
+        """Waits until the notification is displayed. Chromium can lose it if `getNotifications` runs before then."""
         devtools.send("ServiceWorker.deliverPushMessage", {
             "origin": HUB,
             "registrationId": registrations[0]["registrationId"],
             "data": json.dumps({"web_push": 8030, "notification": notification}),
         })
+        deadline = time.monotonic() + 30
+        while not any(event["instanceId"] == notification["tag"] for event in events):
+            assert time.monotonic() < deadline, events
+            page.wait_for_timeout(10)
 
     def expect_shown(*expected):
         deadline, shown = time.monotonic() + 30, None
@@ -174,12 +184,11 @@ def worker_shows_push_until_it_is_read(page):
 
     # Another device reads the first of two messages.
     token = command("token", action="create", of="ann")["token"]
-    command("conversation", token, action="add", channel="dev")
-    first, second = (command("publish", channel="dev", data="@ann")["id"] for _ in range(2))
+    marker, first, second = (command("publish", channel="dev", data="@ann")["id"] for _ in range(3))
     push(title="first", tag=first, navigate=f"{HUB}/dev")
-    expect_shown("disk full,Acknowledge", "first")
     push(title="second", tag=second, navigate=f"{HUB}/dev")
     expect_shown("disk full,Acknowledge", "first", "second")
+    command("conversation", token, action="add", channel="dev", read=marker)
     expect(page.locator(".navigation a", has_text="dev")).to_contain_text("2 unread")
     command("read", token, channel="dev", message_id=first)
     expect_shown("disk full,Acknowledge", "second")
