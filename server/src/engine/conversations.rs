@@ -16,7 +16,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Hub, Now, TurnContext};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::amendments;
 use hubbub_store::{Error, Reader};
@@ -24,13 +24,14 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a command waits for the servers to flush. It then continues without their newest
-/// messages.
-const FLUSH_TIMEOUT: Duration = POLL_INTERVAL;
-/// The pause after a requested flush, as a multiple of its duration. It keeps clients from
+/// How long a command waits for the servers to flush the channels that it names.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for a flush of all channels.
+const FULL_FLUSH_TIMEOUT: Duration = POLL_INTERVAL;
+/// The pause after a flush of all channels, as a multiple of its duration. It keeps clients from
 /// occupying the database writer.
 const FLUSH_PAUSE_FACTOR: u32 = 3;
-/// A flush request with more channels than this applies to all channels.
+/// The maximum number of channels in one flush request.
 const MAX_FLUSH_NAMES: usize = 200;
 /// The number of amended messages that are read at once.
 const PAGE_SIZE: usize = 16;
@@ -42,7 +43,7 @@ type FlushRequest = Option<Vec<String>>;
 pub struct Conversations {
     hub: Arc<Hub>,
     cluster: Arc<ClusterView>,
-    /// When the last requested flush began, and when the next may begin. Locked during a flush.
+    /// When the last flush of all channels began, and when the next may begin. Locked during it.
     pacing: Mutex<(Instant, Instant)>,
     /// The version of the last amendment that was applied. Locked while amendments are applied.
     version: Mutex<i64>,
@@ -82,10 +83,7 @@ impl Conversations {
         let handles = (self.clone(), engine.clone());
         let flush = move |request: FlushRequest, _: &mut TurnContext| {
             let (this, engine) = handles.clone();
-            async move {
-                this.flush_local(&engine, &request).await;
-                true
-            }
+            async move { this.flush_local(&engine, &request).await }
         };
         let handles = (self.clone(), engine.clone(), writer.clone());
         let refresh = move |_| {
@@ -106,11 +104,25 @@ impl Conversations {
         self.flush_all_servers(engine, None).await;
     }
 
-    /// Like [`Conversations::flush`], but costs nothing on a server that has no unsaved messages in
-    /// these channels or patterns.
-    pub async fn flush_channels(&self, engine: &Engine, channels: Vec<String>) {
-        let request = Some(channels).filter(|names| names.len() <= MAX_FLUSH_NAMES);
-        self.flush_all_servers(engine, request).await;
+    /// Makes all servers save the messages that they have accepted for `channels`, ahead of any
+    /// backlog. This costs nothing on a server that has no such messages. A pattern among the
+    /// channels has the effect of [`Conversations::flush`].
+    ///
+    /// # Errors
+    /// `storage` if a connected server fails to save a named channel in time.
+    pub async fn flush_channels(
+        &self,
+        engine: &Engine,
+        channels: Vec<String>,
+    ) -> Result<(), ProtocolError> {
+        let flushes = channels
+            .chunks(MAX_FLUSH_NAMES)
+            .map(|names| self.flush_all_servers(engine, Some(names.to_vec())));
+        if join_all(flushes).await.contains(&false) {
+            let message = "the newest messages are not in the database yet; try again";
+            return Err(ProtocolError::new(Code::Storage, message));
+        }
+        Ok(())
     }
 
     /// Waits until all servers have applied the committed amendments.
@@ -122,24 +134,38 @@ impl Conversations {
         }
     }
 
-    async fn flush_all_servers(&self, engine: &Engine, request: FlushRequest) {
+    async fn flush_all_servers(&self, engine: &Engine, request: FlushRequest) -> bool {
+        let timeout = request
+            .as_ref()
+            .map_or(FULL_FLUSH_TIMEOUT, |_| FLUSH_TIMEOUT);
         let peers = self.started.get().into_iter().flat_map(|started| {
-            let call = |to| started.flushes.call(to, &request, FLUSH_TIMEOUT);
+            let call = |to| started.flushes.call(to, &request, timeout);
             self.cluster.peers.origins().into_iter().map(call)
         });
         let peers = join_all(peers.collect::<Vec<_>>());
-        futures::join!(self.flush_local(engine, &request), peers);
+        let (is_saved, replies) = futures::join!(self.flush_local(engine, &request), peers);
+        is_saved && !replies.contains(&false)
     }
 
-    async fn flush_local(&self, engine: &Engine, request: &FlushRequest) {
-        let has_unsaved = |name: &String| match self.hub.channels.find(name) {
-            Some(channel) => channel.has_unsaved(),
-            None => name.contains(['*', '>']),
-        };
-        if matches!(request, Some(names) if !names.iter().any(has_unsaved)) {
-            return;
-        }
+    /// Returns `false` if a channel that `request` names was not saved.
+    async fn flush_local(&self, engine: &Engine, request: &FlushRequest) -> bool {
+        let names = request.iter().flatten();
+        let unsaved: Vec<_> = names
+            .clone()
+            .filter_map(|name| self.hub.channels.find(name))
+            .filter(|channel| channel.has_unsaved())
+            .collect();
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        let is_saved = unsaved.is_empty()
+            || rt::timeout_at(deadline, engine.store.flush_channels(unsaved)).await == Some(true);
 
+        if request.is_none() || names.into_iter().any(|name| name.contains(['*', '>'])) {
+            self.flush_all_channels(engine).await;
+        }
+        is_saved
+    }
+
+    async fn flush_all_channels(&self, engine: &Engine) {
         let requested = Instant::now();
         let flush = async {
             let mut pacing = self.pacing.lock().await;
@@ -152,7 +178,7 @@ impl Conversations {
             engine.store.flush().await;
             *pacing = (began, Instant::now() + began.elapsed() * FLUSH_PAUSE_FACTOR);
         };
-        rt::timeout_at(requested + FLUSH_TIMEOUT, flush).await;
+        rt::timeout_at(requested + FULL_FLUSH_TIMEOUT, flush).await;
     }
 
     async fn apply_amendments(

@@ -42,7 +42,15 @@ pub(super) fn search(call: Call<'_>) -> Result<Outcome> {
     let (engine, conversations) = (server.engine()?.clone(), server.conversations.clone());
     let tenant = caller.client()?.tenant().id;
     let find = async move {
-        conversations.flush(&engine).await;
+        match request.channel() {
+            // Older matches remain useful if the newest messages cannot be saved.
+            Some(name) => drop(
+                conversations
+                    .flush_channels(&engine, vec![name.into()])
+                    .await,
+            ),
+            None => conversations.flush(&engine).await,
+        }
         let query = move |reader: &mut dyn Reader| request.run(reader, &scope);
         engine.store.query(tenant, query).await
     };

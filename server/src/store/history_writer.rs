@@ -11,6 +11,7 @@ use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
 };
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -174,6 +175,24 @@ impl HistoryWriter {
         let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
     }
 
+    /// Flushes `channels` immediately, ahead of any backlog. Returns `false` if the database fails.
+    pub(super) fn flush_channels(&mut self, channels: &[Arc<Channel>]) -> bool {
+        let hub = self.hub.clone();
+        let mut seen = HashSet::new();
+        let mut unsaved = channels
+            .iter()
+            .filter(|channel| seen.insert(Arc::as_ptr(channel)) && channel.has_unsaved())
+            .inspect(|channel| hub.channels.history.prepare_early_save(channel))
+            .cloned();
+        loop {
+            match self.flush_batch(&mut unsaved, channels.len() <= MAX_STAGED_CHANNELS) {
+                Ok(0) => return true,
+                Ok(_) => {}
+                Err(_) => return false,
+            }
+        }
+    }
+
     fn sync(&mut self) {
         if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
             let result = self.database.sync();
@@ -257,41 +276,54 @@ impl HistoryWriter {
         let history = &hub.channels.history;
         let mut remaining = history.changed_count();
         let may_stage = remaining <= MAX_STAGED_CHANNELS;
+        let mut changed = std::iter::from_fn(|| history.next_changed());
         while remaining > 0 {
-            let (mut channels, mut messages) = (Vec::new(), 0);
-            while remaining > 0 && messages < MAX_MESSAGES {
-                remaining -= 1;
-                let Some(channel) = history.next_changed() else {
-                    break;
-                };
-                let unsaved = channel.unsaved();
-                messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
-                channels.push((channel, unsaved));
+            let count = self.flush_batch(&mut changed.by_ref().take(remaining), may_stage)?;
+            if count == 0 {
+                break;
             }
-
-            let result = self.write(&channels, may_stage);
-            for (channel, unsaved) in &channels {
-                match &result {
-                    Ok(()) if unsaved.is_removed => {
-                        history.mark_eviction_saved(&channel.name, unsaved.last_seq)
-                    }
-                    Ok(()) => history.mark_saved(
-                        channel,
-                        unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq),
-                    ),
-                    Err(_) => history.mark_changed(channel),
-                }
-            }
-            result?;
-
-            if channels.is_empty() {
-                return Ok(true);
-            }
+            remaining -= count;
             if Instant::now() > deadline {
                 return Ok(remaining == 0);
             }
         }
         Ok(true)
+    }
+
+    /// Takes channels from `source` until they have [`MAX_MESSAGES`], and saves them in one
+    /// transaction. Returns the number of channels.
+    fn flush_batch(
+        &mut self,
+        source: &mut dyn Iterator<Item = Arc<Channel>>,
+        may_stage: bool,
+    ) -> Result<usize, Error> {
+        let (mut channels, mut messages) = (Vec::new(), 0);
+        while messages < MAX_MESSAGES
+            && let Some(channel) = source.next()
+        {
+            let unsaved = channel.unsaved();
+            messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
+            channels.push((channel, unsaved));
+        }
+        if channels.is_empty() {
+            return Ok(0);
+        }
+
+        let result = self.write(&channels, may_stage);
+        let history = &self.hub.channels.history;
+        for (channel, unsaved) in &channels {
+            match &result {
+                Ok(()) if unsaved.is_removed => {
+                    history.mark_eviction_saved(&channel.name, unsaved.last_seq)
+                }
+                Ok(()) => history.mark_saved(
+                    channel,
+                    unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq),
+                ),
+                Err(_) => history.mark_changed(channel),
+            }
+        }
+        result.map(|()| channels.len())
     }
 
     fn write(

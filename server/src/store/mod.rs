@@ -24,7 +24,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use history_writer::{HistoryWriter, NextTick};
 use hubbub_hub::quota::{Tenant, memory};
-use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
+use hubbub_hub::{AcceptedBatch, Channel, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -199,6 +199,8 @@ struct WriteQueue {
     cleanup_requested: bool,
     /// The pending calls of [`Store::flush`].
     flushes: Vec<oneshot::Sender<()>>,
+    /// The calls of [`Store::flush_channels`] that are waiting.
+    channel_flushes: Vec<(Vec<Arc<Channel>>, oneshot::Sender<bool>)>,
     is_closing: bool,
 }
 
@@ -290,6 +292,23 @@ impl Store {
         self.shared.queue.lock().flushes.push(sender);
         self.shared.wakeup.notify_one();
         receiver.map(drop)
+    }
+
+    /// Flushes the buffered messages of `channels`, ahead of those of other channels. Resolves to
+    /// `false` if the database fails.
+    pub fn flush_channels(
+        &self,
+        channels: Vec<Arc<Channel>>,
+    ) -> impl Future<Output = bool> + Send + 'static {
+        let (sender, receiver) = oneshot::channel();
+        let mut queue = self.shared.queue.lock();
+        // Drop the requests that have timed out, so that a stalled writer does not collect them.
+        queue
+            .channel_flushes
+            .retain(|(_, sender)| !sender.is_canceled());
+        queue.channel_flushes.push((channels, sender));
+        self.shared.wakeup.notify_one();
+        receiver.map(|result| result.unwrap_or(false))
     }
 
     /// Returns `true` if data may currently be expired by age. See [`Hub::may_expire`].
@@ -405,6 +424,23 @@ struct WriterThread {
 }
 
 impl WriterThread {
+    fn run_requested_flushes(&mut self) {
+        let requests = std::mem::take(&mut self.shared.queue.lock().channel_flushes);
+        let (channels, senders): (Vec<_>, Vec<_>) = requests.into_iter().unzip();
+        let is_saved = senders.is_empty() || self.history_writer.flush_channels(&channels.concat());
+        for sender in senders {
+            let _ = sender.send(is_saved);
+        }
+
+        let senders = std::mem::take(&mut self.shared.queue.lock().flushes);
+        if !senders.is_empty() {
+            self.history_writer.flush();
+        }
+        for sender in senders {
+            let _ = sender.send(());
+        }
+    }
+
     fn run(mut self) -> Result<(), Error> {
         let mut next = NextTick {
             at: Instant::now(),
@@ -429,14 +465,7 @@ impl WriterThread {
                     .max(Instant::now() + RECONNECT_INTERVAL);
             }
 
-            let flushes = std::mem::take(&mut self.shared.queue.lock().flushes);
-            if !flushes.is_empty() {
-                self.history_writer.flush();
-            }
-            for flush in flushes {
-                let _ = flush.send(());
-            }
-
+            self.run_requested_flushes();
             if next.at <= Instant::now() {
                 next = self.history_writer.tick();
             }
@@ -474,7 +503,8 @@ impl WriterThread {
                 next.at = Instant::now();
                 self.history_writer.next_cleanup = next.at;
             }
-            if !queue.ops.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
+            let has_flushes = !queue.flushes.is_empty() || !queue.channel_flushes.is_empty();
+            if !queue.ops.is_empty() || has_flushes || queue.is_closing {
                 break;
             }
             if self

@@ -2,13 +2,14 @@
 
 use crate::fixture::{Team, publish, server, text, texts};
 use hubbub_tests::environment::receiver::Receiver;
-use hubbub_tests::{Client, Encoding, Storage, on_every_store, wait};
+use hubbub_tests::{Backend, Client, Encoding, Storage, on_every_store, wait};
 use serde_json::{Value, json};
 
 on_every_store!(
     counts_are_exact_on_every_device,
     devices_without_an_account_get_the_same_counts,
     reading_or_muting_cancels_a_pending_push,
+    a_backlog_of_other_channels_hides_no_messages,
 );
 
 #[track_caller]
@@ -169,4 +170,56 @@ fn reading_or_muting_cancels_a_pending_push(storage: &Storage) {
         .map(|request| request.json()["data"].clone())
         .collect();
     assert_eq!(sent, ["@ann missed"]);
+}
+
+fn a_backlog_of_other_channels_hides_no_messages(storage: &Storage) {
+    const SENSORS: usize = 20_000;
+    const BATCH: usize = 500;
+    let mut team = Team::start(storage, 2);
+    let mut ann = team.add("ann");
+    let mut remote = team.login("ann", 1);
+    ann.call("conversation add ops").ok();
+
+    // The database needs seconds for this many channels. Channels that changed before and after
+    // `ops` keep it in the middle of the backlog.
+    for first in (0..SENSORS).step_by(BATCH) {
+        if first == SENSORS / 2 {
+            publish(&mut team.operator, "ops", "restarting db1");
+        }
+        for n in first..first + BATCH {
+            team.operator.send(&format!("publish sensor.{n} warm"));
+        }
+        for _ in 0..BATCH {
+            team.operator.reply("publish").ok();
+        }
+    }
+
+    let page = remote.call("history ops before=now");
+    assert_eq!(texts(page.json()), ["restarting db1"]);
+    publish(&mut ann, "ops", "done, @ann");
+    assert_eq!(counts(&mut ann, "ops"), (json!(2), json!(1)));
+    for n in (0..SENSORS).step_by(SENSORS / 10) {
+        let page = ann.call(&format!("history sensor.{n} before=now"));
+        assert_eq!(page.json()["messages"][0]["seq"], 1, "sensor.{n}");
+        let found = ann.call(&format!("search channel=sensor.{} warm", n + 1));
+        assert_eq!(texts(found.json()), ["warm"], "sensor.{}", n + 1);
+    }
+}
+
+#[test]
+fn commands_fail_rather_than_overlook_unsaved_messages() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut team = Team::start(&storage, 1);
+    let mut ann = team.add("ann");
+    let database = rusqlite::Connection::open(storage.path().join("hubbub.db")).unwrap();
+    database.execute_batch("BEGIN IMMEDIATE").unwrap();
+
+    let id = publish(&mut ann, "ops", "unsaved");
+    assert_eq!(ann.call(&format!("redact ops {id}")).code(), "storage");
+    assert_eq!(ann.call("history ops before=now").code(), "storage");
+    assert_eq!(texts(ann.call("history ops").json()), ["unsaved"]);
+
+    drop(database);
+    let page = ann.call("history ops before=now");
+    assert_eq!(texts(page.json()), ["unsaved"]);
 }

@@ -91,18 +91,21 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         format!("message/{channel}/{id}"),
     );
     let committed = async move {
-        sync.flush_channels(&engine, vec![channel.clone()]).await;
+        // If the flush fails, a message can exist without being in the database.
+        let flushed = sync.flush_channels(&engine, vec![channel.clone()]).await;
+        let not_found = flushed.err().unwrap_or_else(|| no_such_message(id));
+
         // On PostgreSQL, locking a channel creates its row.
         let name = channel.clone();
         let stored = engine
             .store
             .query(tenant, move |sql| channels::get(sql, &name));
         if !stored.await?.has_messages {
-            return Err(no_such_message(id));
+            return Err(not_found);
         }
 
         let writer = amendment.clone();
-        let write = move |sql: &mut dyn Transaction| writer.write(sql);
+        let write = move |sql: &mut dyn Transaction| writer.write(sql, &not_found);
         engine
             .store
             .transact_channels(vec![channel], write)
@@ -127,11 +130,15 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
 }
 
 impl Amendment {
-    fn write(&self, sql: &mut dyn Transaction) -> std::result::Result<Result<()>, Error> {
+    fn write(
+        &self,
+        sql: &mut dyn Transaction,
+        not_found: &ProtocolError,
+    ) -> std::result::Result<Result<()>, Error> {
         sql.flush_channel(&self.channel)?;
         let page = amendments::get(sql, &self.channel, self.id)?;
         let Some((_, old)) = page.iter().next() else {
-            return Ok(Err(no_such_message(self.id)));
+            return Ok(Err(not_found.clone()));
         };
         let headers = match self.authorize(&old).and_then(|()| self.new_headers(&old)) {
             Ok(headers) => headers,

@@ -109,7 +109,9 @@ pub(super) fn reply(
             only.as_ref().is_none_or(|only| only.as_str() == channel) && counter.can_read(channel)
         });
         let names = list.iter().map(|conversation| conversation.channel.clone());
-        sync.flush_channels(&engine, names.collect()).await;
+        // A count that lacks the newest messages is better than an error, which would leave the
+        // device without its conversations.
+        let _ = sync.flush_channels(&engine, names.collect()).await;
 
         counter.count_all(store, tenant, list).await
     };

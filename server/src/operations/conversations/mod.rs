@@ -56,7 +56,8 @@ fn add(call: Call<'_>, account: Box<str>, pattern: Pattern) -> Result<Outcome> {
     let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
     let (key, name) = (account.clone(), channel.clone());
     let added = async move {
-        sync.flush_channels(&engine, vec![name.clone()]).await;
+        // If this fails, the conversation merely starts with its newest messages unread.
+        let _ = sync.flush_channels(&engine, vec![name.clone()]).await;
         let transaction = engine.store.transact(move |sql| {
             let is_added = if may_create {
                 conversations::add(sql, &key, &name, read)?

@@ -26,7 +26,12 @@ pub(crate) fn page_before(call: Call<'_>, channel: String, limit: usize) -> Resu
     let (pattern, tenant) = (Pattern::parse(&channel)?, server.tenant_of(call.caller).id);
     let name = channel.clone();
     let page = async move {
-        sync.flush_channels(&engine, vec![name.clone()]).await;
+        let flushed = sync.flush_channels(&engine, vec![name.clone()]).await;
+        // Older pages remain readable while the database cannot be written.
+        if before == END {
+            flushed?;
+        }
+
         let limit = limit.clamp(1, MAX_LIST_ROWS);
         let (entries, next) = engine
             .read(pattern, Seek::Before(before), limit, tenant)

@@ -617,7 +617,23 @@ impl Channel {
         Some(history_index.memory() as isize - before as isize)
     }
 
-    /// Returns the state to save. Call this after [`History::next_changed`].
+    /// Spills the messages that exist only in the log, while the channel stays registered with it.
+    /// Returns the change in the spill buffer's size in bytes, or `None` if nothing was spilled.
+    pub(crate) fn spill_early(&self, history: &History) -> Option<isize> {
+        let mut state = self.state.lock();
+        let seq = state.seq;
+        if state.is_removed || state.history_index.unspilled_count(seq) == 0 {
+            return None;
+        }
+
+        let index = &mut state.history_index;
+        let before = index.memory();
+        index.spill(&history.log.lock(), seq, history.limits);
+        Some(index.memory() as isize - before as isize)
+    }
+
+    /// Returns the state to save. Call this after [`History::next_changed`] or
+    /// [`History::prepare_early_save`].
     pub fn unsaved(&self) -> UnsavedState {
         let state = self.state.lock();
         UnsavedState {

@@ -398,6 +398,14 @@ impl History {
         Some(channel)
     }
 
+    /// Makes a channel's new messages available from [`Channel::unsaved`] ahead of its turn.
+    /// [`History::next_changed`] still returns the channel later.
+    pub fn prepare_early_save(&self, channel: &Arc<Channel>) {
+        if let Some(delta) = channel.spill_early(self) {
+            self.record_spill(channel, delta);
+        }
+    }
+
     /// Records that a channel's messages up to `seq` are in the database.
     pub fn mark_saved(&self, channel: &Arc<Channel>, seq: u64) {
         let delta = channel.mark_saved(seq);
