@@ -224,13 +224,16 @@ async fn history_page(
     let before = |id: Option<_>, limit| client.history_before(channel, id.map(Since::from), limit);
     let (older, newer) = match request.page {
         Page::Latest => match before(None, limit).await {
-            // A cluster without a database cannot page backward.
+            // The hub has no database, or fails to save the newest messages. In the latter case,
+            // older pages remain available.
             Err(Error::Rejected(_)) => {
                 let args = json!({ "channel": channel, "limit": limit });
-                (
-                    command(client, "history", args).await?,
-                    HistoryReply::default(),
-                )
+                let newest: HistoryReply = command(client, "history", args).await?;
+                let older = match newest.messages.first().and_then(|message| message.id) {
+                    Some(first) => before(Some(first), limit).await.unwrap_or_default(),
+                    None => HistoryReply::default(),
+                };
+                (older, newest)
             }
             page => (page?, HistoryReply::default()),
         },

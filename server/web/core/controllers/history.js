@@ -18,7 +18,7 @@ import { isPageable } from "../unread.js";
  */
 
 const PAGE_SIZE = 100;
-/** How many messages are loaded from a hub that cannot page, because it has no database. */
+/** How many messages are loaded from a hub that cannot provide the newest page. */
 const UNPAGED_LIMIT = 1000;
 /** How many conversations are loaded before the user opens them. */
 const MAX_PRELOADED = 30;
@@ -161,12 +161,24 @@ export class HistoryController {
     return this.#load(conversation, async (isWanted) => {
       const { messages, older, until, expired } = await fetchPages().catch((error) => {
         if (!hasCode(error, "storage")) throw error;
-        return this.#fetch(conversation, { limit: UNPAGED_LIMIT });
+        return this.#fetchUnsaved(conversation);
       });
       if (!isWanted()) return;
       conversation.isExpired = expired;
       this.#store.conversations.addPage(conversation, messages, { older, newer: until });
     });
+  }
+
+  /**
+   * Fetches the newest messages from a hub that cannot save them, because it has no database or
+   * fails to write to it. In the latter case, older pages remain available.
+   * @param {Conversation} conversation
+   */
+  async #fetchUnsaved(conversation) {
+    const newest = await this.#fetch(conversation, { limit: UNPAGED_LIMIT });
+    const before = newest.messages[0]?.id;
+    const page = before && (await this.#fetch(conversation, { before }).catch(() => null));
+    return page ? { ...page, messages: [...page.messages, ...newest.messages] } : newest;
   }
 
   /**
