@@ -59,7 +59,7 @@ enum RpcMessage<T> {
     Reply(u64, bool),
 }
 
-/// The client and server side of an RPC whose response is success or failure.
+/// The client and server side of an RPC whose response is a boolean.
 pub struct Rpc {
     /// Identifies this RPC in the messages between servers.
     name: &'static str,

@@ -24,8 +24,10 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a command waits for the servers to flush the channels that it names.
+/// How long a server tries to flush the channels that a command names.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for a peer to report the result of such a flush.
+const PEER_FLUSH_TIMEOUT: Duration = Duration::from_millis(3_250);
 /// How long a command waits for a flush of all channels.
 const FULL_FLUSH_TIMEOUT: Duration = POLL_INTERVAL;
 /// The pause after a flush of all channels, as a multiple of its duration. It keeps clients from
@@ -83,7 +85,8 @@ impl Conversations {
         let handles = (self.clone(), engine.clone());
         let flush = move |request: FlushRequest, _: &mut TurnContext| {
             let (this, engine) = handles.clone();
-            async move { this.flush_local(&engine, &request).await }
+            // The response is `true` for a failure, to distinguish that from no response.
+            async move { !this.flush_local(&engine, &request).await }
         };
         let handles = (self.clone(), engine.clone(), writer.clone());
         let refresh = move |_| {
@@ -109,7 +112,8 @@ impl Conversations {
     /// channels has the effect of [`Conversations::flush`].
     ///
     /// # Errors
-    /// `storage` if a connected server fails to save a named channel in time.
+    /// `storage` if a server fails to save a named channel in time. A peer that does not respond is
+    /// not an error, because its unsaved messages are out of reach in any case.
     pub async fn flush_channels(
         &self,
         engine: &Engine,
@@ -137,14 +141,14 @@ impl Conversations {
     async fn flush_all_servers(&self, engine: &Engine, request: FlushRequest) -> bool {
         let timeout = request
             .as_ref()
-            .map_or(FULL_FLUSH_TIMEOUT, |_| FLUSH_TIMEOUT);
+            .map_or(FULL_FLUSH_TIMEOUT, |_| PEER_FLUSH_TIMEOUT);
         let peers = self.started.get().into_iter().flat_map(|started| {
             let call = |to| started.flushes.call(to, &request, timeout);
             self.cluster.peers.origins().into_iter().map(call)
         });
         let peers = join_all(peers.collect::<Vec<_>>());
-        let (is_saved, replies) = futures::join!(self.flush_local(engine, &request), peers);
-        is_saved && !replies.contains(&false)
+        let (is_saved, failures) = futures::join!(self.flush_local(engine, &request), peers);
+        is_saved && !failures.contains(&true)
     }
 
     /// Returns `false` if a channel that `request` names was not saved.

@@ -6,12 +6,12 @@
 
 use super::Callback;
 use async_channel::Sender;
+use futures::channel::oneshot;
 use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
 use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
 };
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -28,8 +28,11 @@ const BURST_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_STAGED_CHANNELS: usize = 256;
 /// Maximum time spent flushing before a pause.
 const TIME_SLICE: Duration = Duration::from_millis(20);
-/// Maximum time for which [`HistoryWriter::flush`] may delay other writes.
+/// Maximum time for which a flush on request may delay other writes.
 const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
+/// The pause after [`HistoryWriter::flush_channels`], as a multiple of its duration. It keeps
+/// clients from occupying the thread.
+const FORCED_PAUSE_FACTOR: u32 = 3;
 /// The length of the pause after a flush, depending on the load. Each pair holds a maximum publish
 /// rate in messages per second, and the pause as a multiple of the time spent flushing.
 ///
@@ -67,6 +70,14 @@ pub(super) struct NextTick {
     pub on_change: Option<Instant>,
 }
 
+/// A request to save channels ahead of the backlog.
+pub(super) struct ChannelFlush {
+    /// The channels that remain to be saved, without duplicates.
+    pub channels: Vec<Arc<Channel>>,
+    /// Receives `true` once all are saved, or `false` if the database fails.
+    pub done: oneshot::Sender<bool>,
+}
+
 /// Flushes buffered channel history to the database, indexes it, and deletes expired messages.
 pub(super) struct HistoryWriter {
     pub database: Box<dyn Database>,
@@ -80,6 +91,8 @@ pub(super) struct HistoryWriter {
     /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
     flush_pacer: Pacer,
+    /// The earliest time at which to serve a [`ChannelFlush`].
+    pub(super) next_channel_flush: Instant,
     /// When to update the search index next.
     next_index: Instant,
     index_pacer: Pacer,
@@ -109,6 +122,7 @@ impl HistoryWriter {
             next_flush: Instant::now(),
             paced_until: Instant::now(),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
+            next_channel_flush: Instant::now(),
             next_index: Instant::now(),
             index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
             next_sweep: Instant::now(),
@@ -175,22 +189,49 @@ impl HistoryWriter {
         let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
     }
 
-    /// Flushes `channels` immediately, ahead of any backlog. Returns `false` if the database fails.
-    pub(super) fn flush_channels(&mut self, channels: &[Arc<Channel>]) -> bool {
-        let hub = self.hub.clone();
-        let mut seen = HashSet::new();
-        let mut unsaved = channels
-            .iter()
-            .filter(|channel| seen.insert(Arc::as_ptr(channel)) && channel.has_unsaved())
-            .inspect(|channel| hub.channels.history.prepare_early_save(channel))
-            .cloned();
-        loop {
-            match self.flush_batch(&mut unsaved, channels.len() <= MAX_STAGED_CHANNELS) {
-                Ok(0) => return true,
-                Ok(_) => {}
-                Err(_) => return false,
+    /// Serves requests for up to [`MAX_FORCED_FLUSH`], the smallest first, unless the pause after
+    /// the previous call is still in effect. Unfinished requests remain in `requests`.
+    pub(super) fn flush_channels(&mut self, requests: &mut Vec<ChannelFlush>) {
+        let started = Instant::now();
+        if self.next_channel_flush > started {
+            return;
+        }
+
+        requests.sort_by_key(|request| request.channels.len());
+        let mut has_failed = false;
+        for mut request in std::mem::take(requests) {
+            let deadline = started + MAX_FORCED_FLUSH;
+            has_failed = has_failed || self.save_early(&mut request.channels, deadline).is_err();
+            if has_failed || request.channels.is_empty() {
+                let _ = request.done.send(!has_failed);
+            } else {
+                requests.push(request);
             }
         }
+
+        let pause = if has_failed {
+            RETRY_DELAY
+        } else {
+            started.elapsed() * FORCED_PAUSE_FACTOR
+        };
+        self.next_channel_flush = Instant::now() + pause.min(RETRY_DELAY);
+    }
+
+    /// Saves channels ahead of their turn until `deadline`, and removes them from `channels`.
+    fn save_early(
+        &mut self,
+        channels: &mut Vec<Arc<Channel>>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let hub = self.hub.clone();
+        let may_stage = channels.len() <= MAX_STAGED_CHANNELS;
+        while !channels.is_empty() && Instant::now() < deadline {
+            let mut unsaved = std::iter::from_fn(|| channels.pop())
+                .filter(|channel| channel.has_unsaved())
+                .inspect(|channel| hub.channels.history.prepare_early_save(channel));
+            self.flush_batch(&mut unsaved, may_stage)?;
+        }
+        Ok(())
     }
 
     fn sync(&mut self) {

@@ -22,7 +22,7 @@ use crate::files::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Flow};
 use futures::FutureExt;
 use futures::channel::oneshot;
-use history_writer::{HistoryWriter, NextTick};
+use history_writer::{ChannelFlush, HistoryWriter, NextTick};
 use hubbub_hub::quota::{Tenant, memory};
 use hubbub_hub::{AcceptedBatch, Channel, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -200,7 +200,7 @@ struct WriteQueue {
     /// The pending calls of [`Store::flush`].
     flushes: Vec<oneshot::Sender<()>>,
     /// The calls of [`Store::flush_channels`] that are waiting.
-    channel_flushes: Vec<(Vec<Arc<Channel>>, oneshot::Sender<bool>)>,
+    channel_flushes: Vec<ChannelFlush>,
     is_closing: bool,
 }
 
@@ -298,15 +298,16 @@ impl Store {
     /// `false` if the database fails.
     pub fn flush_channels(
         &self,
-        channels: Vec<Arc<Channel>>,
+        mut channels: Vec<Arc<Channel>>,
     ) -> impl Future<Output = bool> + Send + 'static {
-        let (sender, receiver) = oneshot::channel();
-        let mut queue = self.shared.queue.lock();
+        channels.sort_unstable_by_key(Arc::as_ptr);
+        channels.dedup_by(|a, b| Arc::ptr_eq(a, b));
+
+        let (done, receiver) = oneshot::channel();
+        let requests = &mut self.shared.queue.lock().channel_flushes;
         // Drop the requests that have timed out, so that a stalled writer does not collect them.
-        queue
-            .channel_flushes
-            .retain(|(_, sender)| !sender.is_canceled());
-        queue.channel_flushes.push((channels, sender));
+        requests.retain(|request| !request.done.is_canceled());
+        requests.push(ChannelFlush { channels, done });
         self.shared.wakeup.notify_one();
         receiver.map(|result| result.unwrap_or(false))
     }
@@ -425,11 +426,11 @@ struct WriterThread {
 
 impl WriterThread {
     fn run_requested_flushes(&mut self) {
-        let requests = std::mem::take(&mut self.shared.queue.lock().channel_flushes);
-        let (channels, senders): (Vec<_>, Vec<_>) = requests.into_iter().unzip();
-        let is_saved = senders.is_empty() || self.history_writer.flush_channels(&channels.concat());
-        for sender in senders {
-            let _ = sender.send(is_saved);
+        let mut requests = std::mem::take(&mut self.shared.queue.lock().channel_flushes);
+        if !requests.is_empty() {
+            self.history_writer.flush_channels(&mut requests);
+            let queued = &mut self.shared.queue.lock().channel_flushes;
+            queued.splice(..0, requests);
         }
 
         let senders = std::mem::take(&mut self.shared.queue.lock().flushes);
@@ -503,8 +504,10 @@ impl WriterThread {
                 next.at = Instant::now();
                 self.history_writer.next_cleanup = next.at;
             }
-            let has_flushes = !queue.flushes.is_empty() || !queue.channel_flushes.is_empty();
-            if !queue.ops.is_empty() || has_flushes || queue.is_closing {
+            if !queue.channel_flushes.is_empty() {
+                next.at = next.at.min(self.history_writer.next_channel_flush);
+            }
+            if !queue.ops.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
                 break;
             }
             if self

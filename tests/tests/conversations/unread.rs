@@ -223,3 +223,18 @@ fn commands_fail_rather_than_overlook_unsaved_messages() {
     let page = ann.call("history ops before=now");
     assert_eq!(texts(page.json()), ["unsaved"]);
 }
+
+#[test]
+fn reading_after_each_message_keeps_the_history_limit() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut team = Team::start_with(&storage, 1, |hub| hub.args(["--history-messages", "4"]));
+    let mut ann = team.add("ann");
+    for number in 0..30 {
+        publish(&mut ann, "ops", &format!("update {number}"));
+        let stored = texts(ann.call("history ops before=now").json());
+        assert_eq!(stored.last(), Some(&format!("update {number}")));
+        assert!(stored.len() <= 10, "{stored:?}");
+        // A search of all channels makes the writer work through its backlog.
+        ann.call("search update").ok();
+    }
+}

@@ -629,7 +629,13 @@ impl Channel {
         let index = &mut state.history_index;
         let before = index.memory();
         index.spill(&history.log.lock(), seq, history.limits);
+        index.is_spilled_early = true;
         Some(index.memory() as isize - before as isize)
+    }
+
+    /// Returns `true` if nothing has been spilled since [`Channel::spill_early`].
+    pub(crate) fn is_spilled_early(&self) -> bool {
+        self.state.lock().history_index.is_spilled_early
     }
 
     /// Returns the state to save. Call this after [`History::next_changed`] or

@@ -34,6 +34,8 @@ pub(crate) struct HistoryIndex {
     stale_seq: u64,
     /// Whether the log lists this channel as having records that are not spilled yet.
     pub is_registered: bool,
+    /// Whether the last spill was for a save ahead of the channel's turn.
+    pub is_spilled_early: bool,
 }
 
 /// The reason why a read stopped.
@@ -123,6 +125,7 @@ impl HistoryIndex {
         );
         let is_contiguous = records.len() as u64 == count;
         self.spilled_seq = last_seq;
+        self.is_spilled_early = false;
         match self
             .spilled
             .as_mut()

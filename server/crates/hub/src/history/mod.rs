@@ -388,18 +388,20 @@ impl History {
         let queued = self.changed.lock().pop_front();
         let channel = match queued {
             Some(channel) => channel,
-            None => {
+            None => loop {
                 let channel = self.log.lock().check_out()?;
                 self.spill(&channel, true);
-                channel
-            }
+                if !channel.is_spilled_early() {
+                    break channel;
+                }
+            },
         };
         channel.is_dirty.store(false, Ordering::Release);
         Some(channel)
     }
 
     /// Makes a channel's new messages available from [`Channel::unsaved`] ahead of its turn.
-    /// [`History::next_changed`] still returns the channel later.
+    /// The caller must then call [`History::mark_saved`] or [`History::mark_changed`].
     pub fn prepare_early_save(&self, channel: &Arc<Channel>) {
         if let Some(delta) = channel.spill_early(self) {
             self.record_spill(channel, delta);
