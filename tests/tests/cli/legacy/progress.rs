@@ -49,7 +49,8 @@ fn single_progress_bar_leaves_no_stale_rows() {
         .start();
     let dir = tempfile::tempdir().unwrap();
     let addr = hub.legacy_addr("fleet").to_string();
-    let sizes = ["--runtime", "8", "--chunk-size", "10", "--file-size", "10"];
+    // Each full file prints a line. Large files leave pauses in the output even on a fast disk.
+    let sizes = ["--runtime", "8", "--chunk-size", "10", "--file-size", "100"];
     let args = [
         &[
             "legacy",
