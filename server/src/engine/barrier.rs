@@ -108,14 +108,14 @@ impl Rpc {
     /// Sends a request immediately to the peer `to`, which is identified by its origin (a name that
     /// is unique to each start of a server).
     ///
-    /// The future resolves to the response. It resolves to `false` if the peer disconnects or the
+    /// The future resolves to the response. It resolves to `None` if the peer disconnects or the
     /// request times out.
     pub fn call(
         self: &Arc<Self>,
         to: Arc<str>,
         request: impl Serialize,
         timeout: Duration,
-    ) -> impl Future<Output = bool> + Send + 'static {
+    ) -> impl Future<Output = Option<bool>> + Send + 'static {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let deadline = Instant::now() + timeout;
         let (sender, reply) = oneshot::channel();
@@ -130,7 +130,7 @@ impl Rpc {
         from: Arc<str>,
         mut reply: oneshot::Receiver<bool>,
         deadline: Instant,
-    ) -> bool {
+    ) -> Option<bool> {
         let peers = &self.cluster.peers;
         loop {
             let changed = peers.changed.listen();
@@ -138,13 +138,13 @@ impl Rpc {
                 break;
             }
             match rt::timeout_at(deadline, select(&mut reply, changed)).await {
-                Some(Either::Left((is_ok, _))) => return is_ok == Ok(true),
+                Some(Either::Left((response, _))) => return response.ok(),
                 Some(Either::Right(_)) => {}
                 None => break,
             }
         }
         self.pending.lock().remove(&id);
-        false
+        None
     }
 
     fn send(&self, to: &str, message: &RpcMessage<impl Serialize>) {

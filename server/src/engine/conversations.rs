@@ -9,7 +9,8 @@ use super::{Barrier, Engine, POLL_INTERVAL, Rpc};
 use crate::cluster::ClusterView;
 use crate::net::writer::Writer;
 use crate::rt;
-use crate::store::to_message;
+use crate::store::{FlushScope, Store, to_message};
+use futures::FutureExt;
 use futures::future::join_all;
 use futures::lock::Mutex;
 use hubbub_hub::quota::Tenant;
@@ -26,27 +27,19 @@ use std::time::{Duration, Instant};
 
 /// How long a server tries to flush the channels that a command names.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a command waits for a peer to report the result of such a flush.
-const PEER_FLUSH_TIMEOUT: Duration = Duration::from_millis(3_250);
-/// How long a command waits for a flush of all channels.
+/// How long a server tries to flush all channels.
 const FULL_FLUSH_TIMEOUT: Duration = POLL_INTERVAL;
-/// The pause after a flush of all channels, as a multiple of its duration. It keeps clients from
-/// occupying the database writer.
-const FLUSH_PAUSE_FACTOR: u32 = 3;
+/// How much longer than these timeouts a command waits for a peer's response.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(250);
 /// The maximum number of channels in one flush request.
 const MAX_FLUSH_NAMES: usize = 200;
 /// The number of amended messages that are read at once.
 const PAGE_SIZE: usize = 16;
 
-/// The channels or patterns that need flushing, or `None` for all.
-type FlushRequest = Option<Vec<String>>;
-
 /// One server's side of the agreement. See the [module documentation](self).
 pub struct Conversations {
     hub: Arc<Hub>,
     cluster: Arc<ClusterView>,
-    /// When the last flush of all channels began, and when the next may begin. Locked during it.
-    pacing: Mutex<(Instant, Instant)>,
     /// The version of the last amendment that was applied. Locked while amendments are applied.
     version: Mutex<i64>,
     started: OnceLock<Started>,
@@ -63,7 +56,6 @@ impl Conversations {
         Conversations {
             hub,
             cluster,
-            pacing: Mutex::new((Instant::now(), Instant::now())),
             version: Mutex::new(0),
             started: OnceLock::new(),
         }
@@ -82,12 +74,8 @@ impl Conversations {
         let cursor = engine.store.query(Tenant::default().id, amendments::cursor);
         *self.version.lock().await = cursor.await?.version;
 
-        let handles = (self.clone(), engine.clone());
-        let flush = move |request: FlushRequest, _: &mut TurnContext| {
-            let (this, engine) = handles.clone();
-            // The response is `true` for a failure, to distinguish that from no response.
-            async move { !this.flush_local(&engine, &request).await }
-        };
+        let store = engine.store.clone();
+        let flush = move |scope: FlushScope, _: &mut TurnContext| flush_local(&store, &scope);
         let handles = (self.clone(), engine.clone(), writer.clone());
         let refresh = move |_| {
             let (this, engine, writer) = handles.clone();
@@ -104,7 +92,7 @@ impl Conversations {
     /// Makes all servers save the messages that they have accepted so far. Some may remain unsaved
     /// if a server is unreachable or overloaded.
     pub async fn flush(&self, engine: &Engine) {
-        self.flush_all_servers(engine, None).await;
+        self.flush_all_servers(engine, FlushScope::All).await;
     }
 
     /// Makes all servers save the messages that they have accepted for `channels`, ahead of any
@@ -112,8 +100,8 @@ impl Conversations {
     /// channels has the effect of [`Conversations::flush`].
     ///
     /// # Errors
-    /// `storage` if a server fails to save a named channel in time. A peer that does not respond is
-    /// not an error, because its unsaved messages are out of reach in any case.
+    /// `storage` if a server fails to save them in time. A peer that does not respond is not an
+    /// error, because its unsaved messages are out of reach in any case.
     pub async fn flush_channels(
         &self,
         engine: &Engine,
@@ -121,7 +109,7 @@ impl Conversations {
     ) -> Result<(), ProtocolError> {
         let flushes = channels
             .chunks(MAX_FLUSH_NAMES)
-            .map(|names| self.flush_all_servers(engine, Some(names.to_vec())));
+            .map(|names| self.flush_all_servers(engine, FlushScope::Matching(names.to_vec())));
         if join_all(flushes).await.contains(&false) {
             let message = "the newest messages are not in the database yet; try again";
             return Err(ProtocolError::new(Code::Storage, message));
@@ -138,51 +126,16 @@ impl Conversations {
         }
     }
 
-    async fn flush_all_servers(&self, engine: &Engine, request: FlushRequest) -> bool {
-        let timeout = request
-            .as_ref()
-            .map_or(FULL_FLUSH_TIMEOUT, |_| PEER_FLUSH_TIMEOUT);
+    /// Returns `false` if a server reports that it has not saved all messages in `scope`.
+    async fn flush_all_servers(&self, engine: &Engine, scope: FlushScope) -> bool {
+        let timeout = flush_timeout(&scope) + RESPONSE_MARGIN;
         let peers = self.started.get().into_iter().flat_map(|started| {
-            let call = |to| started.flushes.call(to, &request, timeout);
+            let call = |to| started.flushes.call(to, &scope, timeout);
             self.cluster.peers.origins().into_iter().map(call)
         });
         let peers = join_all(peers.collect::<Vec<_>>());
-        let (is_saved, failures) = futures::join!(self.flush_local(engine, &request), peers);
-        is_saved && !failures.contains(&true)
-    }
-
-    /// Returns `false` if a channel that `request` names was not saved.
-    async fn flush_local(&self, engine: &Engine, request: &FlushRequest) -> bool {
-        let names = request.iter().flatten();
-        let unsaved: Vec<_> = names
-            .clone()
-            .filter_map(|name| self.hub.channels.find(name))
-            .filter(|channel| channel.has_unsaved())
-            .collect();
-        let deadline = Instant::now() + FLUSH_TIMEOUT;
-        let is_saved = unsaved.is_empty()
-            || rt::timeout_at(deadline, engine.store.flush_channels(unsaved)).await == Some(true);
-
-        if request.is_none() || names.into_iter().any(|name| name.contains(['*', '>'])) {
-            self.flush_all_channels(engine).await;
-        }
-        is_saved
-    }
-
-    async fn flush_all_channels(&self, engine: &Engine) {
-        let requested = Instant::now();
-        let flush = async {
-            let mut pacing = self.pacing.lock().await;
-            let (last_began, next_allowed) = *pacing;
-            if last_began > requested {
-                return;
-            }
-            rt::sleep(next_allowed.saturating_duration_since(Instant::now())).await;
-            let began = Instant::now();
-            engine.store.flush().await;
-            *pacing = (began, Instant::now() + began.elapsed() * FLUSH_PAUSE_FACTOR);
-        };
-        rt::timeout_at(requested + FULL_FLUSH_TIMEOUT, flush).await;
+        let (is_saved, responses) = futures::join!(flush_local(&engine.store, &scope), peers);
+        is_saved && !responses.contains(&Some(false))
     }
 
     async fn apply_amendments(
@@ -237,6 +190,19 @@ impl Conversations {
             }
         }
         writer.finish_turn(turn).await;
+    }
+}
+
+/// Flushes this server's messages. Resolves to `false` if that fails or times out.
+fn flush_local(store: &Store, scope: &FlushScope) -> impl Future<Output = bool> + Send + use<> {
+    let deadline = Instant::now() + flush_timeout(scope);
+    rt::timeout_at(deadline, store.flush(scope)).map(|is_saved| is_saved == Some(true))
+}
+
+fn flush_timeout(scope: &FlushScope) -> Duration {
+    match scope {
+        FlushScope::All => FULL_FLUSH_TIMEOUT,
+        FlushScope::Matching(_) => FLUSH_TIMEOUT,
     }
 }
 

@@ -13,7 +13,7 @@ pub mod schedules;
 mod tail;
 
 pub use crate::cluster::peers::hints::Hint;
-pub use crate::store::{CommitHook, WriteOp};
+pub use crate::store::{CommitHook, FlushScope, WriteOp};
 pub use acl_sync::AclSync;
 pub use barrier::{Barrier, Rpc};
 pub use channel_sync::{ChannelChange, ChannelSync};

@@ -7,7 +7,7 @@ mod dispatcher;
 mod quota;
 
 use crate::cluster::peers::hints::Hint;
-use crate::engine::{ClaimOutcome, Consumer, Engine, POLL_INTERVAL, Poller};
+use crate::engine::{ClaimOutcome, Consumer, Engine, FlushScope, POLL_INTERVAL, Poller};
 use crate::net::writer::Writer;
 use crate::operations::{Result, Server, group_definition};
 use crate::rt;
@@ -202,7 +202,7 @@ impl TaskContext {
                     // Flush buffered messages, because a new group's backfill reads only from the
                     // database.
                     if status.needs_maintenance {
-                        store.flush().await;
+                        store.flush(&FlushScope::All).await;
                     }
                 }
                 for hint in due.into_iter().map(Hint::Queue) {

@@ -6,7 +6,6 @@
 
 use super::Callback;
 use async_channel::Sender;
-use futures::channel::oneshot;
 use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
 use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
@@ -25,14 +24,9 @@ const BURST_FLUSHES: u32 = 3;
 const BURST_INTERVAL: Duration = Duration::from_millis(200);
 /// A flush may use SQLite's staging table, which makes small writes cheaper, if at most this many
 /// channels have changed.
-const MAX_STAGED_CHANNELS: usize = 256;
+pub(super) const MAX_STAGED_CHANNELS: usize = 256;
 /// Maximum time spent flushing before a pause.
 const TIME_SLICE: Duration = Duration::from_millis(20);
-/// Maximum time for which a flush on request may delay other writes.
-const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
-/// The pause after [`HistoryWriter::flush_channels`], as a multiple of its duration. It keeps
-/// clients from occupying the thread.
-const FORCED_PAUSE_FACTOR: u32 = 3;
 /// The length of the pause after a flush, depending on the load. Each pair holds a maximum publish
 /// rate in messages per second, and the pause as a multiple of the time spent flushing.
 ///
@@ -44,7 +38,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// which other writes wait.
 const MAX_MESSAGES: usize = 2_000;
 /// Delay before retrying after an error.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time between flushing data and syncing it to disk, after which it survives a power
 /// failure. A sync can take tens of milliseconds.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -70,14 +64,6 @@ pub(super) struct NextTick {
     pub on_change: Option<Instant>,
 }
 
-/// A request to save channels ahead of the backlog.
-pub(super) struct ChannelFlush {
-    /// The channels that remain to be saved, without duplicates.
-    pub channels: Vec<Arc<Channel>>,
-    /// Receives `true` once all are saved, or `false` if the database fails.
-    pub done: oneshot::Sender<bool>,
-}
-
 /// Flushes buffered channel history to the database, indexes it, and deletes expired messages.
 pub(super) struct HistoryWriter {
     pub database: Box<dyn Database>,
@@ -91,8 +77,6 @@ pub(super) struct HistoryWriter {
     /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
     flush_pacer: Pacer,
-    /// The earliest time at which to serve a [`ChannelFlush`].
-    pub(super) next_channel_flush: Instant,
     /// When to update the search index next.
     next_index: Instant,
     index_pacer: Pacer,
@@ -122,7 +106,6 @@ impl HistoryWriter {
             next_flush: Instant::now(),
             paced_until: Instant::now(),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
-            next_channel_flush: Instant::now(),
             next_index: Instant::now(),
             index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
             next_sweep: Instant::now(),
@@ -181,57 +164,6 @@ impl HistoryWriter {
                 )
             }
         };
-    }
-
-    /// Flushes immediately, ignoring the pacing, for up to [`MAX_FORCED_FLUSH`].
-    pub(super) fn flush(&mut self) {
-        // Errors are logged, and the next flush retries.
-        let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
-    }
-
-    /// Serves requests for up to [`MAX_FORCED_FLUSH`], the smallest first, unless the pause after
-    /// the previous call is still in effect. Unfinished requests remain in `requests`.
-    pub(super) fn flush_channels(&mut self, requests: &mut Vec<ChannelFlush>) {
-        let started = Instant::now();
-        if self.next_channel_flush > started {
-            return;
-        }
-
-        requests.sort_by_key(|request| request.channels.len());
-        let mut has_failed = false;
-        for mut request in std::mem::take(requests) {
-            let deadline = started + MAX_FORCED_FLUSH;
-            has_failed = has_failed || self.save_early(&mut request.channels, deadline).is_err();
-            if has_failed || request.channels.is_empty() {
-                let _ = request.done.send(!has_failed);
-            } else {
-                requests.push(request);
-            }
-        }
-
-        let pause = if has_failed {
-            RETRY_DELAY
-        } else {
-            started.elapsed() * FORCED_PAUSE_FACTOR
-        };
-        self.next_channel_flush = Instant::now() + pause.min(RETRY_DELAY);
-    }
-
-    /// Saves channels ahead of their turn until `deadline`, and removes them from `channels`.
-    fn save_early(
-        &mut self,
-        channels: &mut Vec<Arc<Channel>>,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let hub = self.hub.clone();
-        let may_stage = channels.len() <= MAX_STAGED_CHANNELS;
-        while !channels.is_empty() && Instant::now() < deadline {
-            let mut unsaved = std::iter::from_fn(|| channels.pop())
-                .filter(|channel| channel.has_unsaved())
-                .inspect(|channel| hub.channels.history.prepare_early_save(channel));
-            self.flush_batch(&mut unsaved, may_stage)?;
-        }
-        Ok(())
     }
 
     fn sync(&mut self) {
@@ -312,7 +244,7 @@ impl HistoryWriter {
 
     /// Flushes the channels that have changed so far, stopping at `deadline`. Returns `true` if all
     /// were flushed.
-    fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
+    pub(super) fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
         let hub = self.hub.clone();
         let history = &hub.channels.history;
         let mut remaining = history.changed_count();
@@ -333,7 +265,7 @@ impl HistoryWriter {
 
     /// Takes channels from `source` until they have [`MAX_MESSAGES`], and saves them in one
     /// transaction. Returns the number of channels.
-    fn flush_batch(
+    pub(super) fn flush_batch(
         &mut self,
         source: &mut dyn Iterator<Item = Arc<Channel>>,
         may_stage: bool,

@@ -6,6 +6,7 @@
 
 pub(crate) mod acl;
 mod archive;
+mod flush;
 mod health;
 mod history_writer;
 mod people;
@@ -13,6 +14,7 @@ mod retention_policy;
 mod transaction;
 
 pub use archive::{DatabaseArchive, import, timestamp_and_hlc, to_message};
+pub use flush::FlushScope;
 pub use history_writer::to_stored_record;
 pub use retention_policy::{
     RetentionPolicy, from_stored_retention, stored_rules, to_stored_retention,
@@ -20,11 +22,10 @@ pub use retention_policy::{
 
 use crate::files::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Flow};
-use futures::FutureExt;
-use futures::channel::oneshot;
-use history_writer::{ChannelFlush, HistoryWriter, NextTick};
+use flush::FlushRequest;
+use history_writer::{HistoryWriter, NextTick};
 use hubbub_hub::quota::{Tenant, memory};
-use hubbub_hub::{AcceptedBatch, Channel, CommitReceipt, Hub, RestoredChannel, TurnContext};
+use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -32,7 +33,6 @@ use hubbub_store::{
     Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, WriteIntent,
 };
 use parking_lot::{Condvar, Mutex};
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
@@ -198,9 +198,7 @@ struct WriteQueue {
     /// Set by [`Store::request_cleanup`].
     cleanup_requested: bool,
     /// The pending calls of [`Store::flush`].
-    flushes: Vec<oneshot::Sender<()>>,
-    /// The calls of [`Store::flush_channels`] that are waiting.
-    channel_flushes: Vec<ChannelFlush>,
+    flushes: Vec<FlushRequest>,
     is_closing: bool,
 }
 
@@ -229,6 +227,7 @@ impl Store {
             shared: shared.clone(),
             marker,
             in_doubt: Vec::new(),
+            next_flush_round: Instant::now(),
             callbacks: callbacks.clone(),
         };
 
@@ -283,33 +282,6 @@ impl Store {
     pub fn request_cleanup(&self) {
         self.shared.queue.lock().cleanup_requested = true;
         self.shared.wakeup.notify_one();
-    }
-
-    /// Flushes the buffered messages of non-durable channels. Some may remain if the database fails
-    /// or under heavy load.
-    pub fn flush(&self) -> impl Future<Output = ()> + Send + 'static {
-        let (sender, receiver) = oneshot::channel();
-        self.shared.queue.lock().flushes.push(sender);
-        self.shared.wakeup.notify_one();
-        receiver.map(drop)
-    }
-
-    /// Flushes the buffered messages of `channels`, ahead of those of other channels. Resolves to
-    /// `false` if the database fails.
-    pub fn flush_channels(
-        &self,
-        mut channels: Vec<Arc<Channel>>,
-    ) -> impl Future<Output = bool> + Send + 'static {
-        channels.sort_unstable_by_key(Arc::as_ptr);
-        channels.dedup_by(|a, b| Arc::ptr_eq(a, b));
-
-        let (done, receiver) = oneshot::channel();
-        let requests = &mut self.shared.queue.lock().channel_flushes;
-        // Drop the requests that have timed out, so that a stalled writer does not collect them.
-        requests.retain(|request| !request.done.is_canceled());
-        requests.push(ChannelFlush { channels, done });
-        self.shared.wakeup.notify_one();
-        receiver.map(|result| result.unwrap_or(false))
     }
 
     /// Returns `true` if data may currently be expired by age. See [`Hub::may_expire`].
@@ -420,25 +392,18 @@ struct WriterThread {
     /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
     /// to every transaction until a transaction commits.
     in_doubt: Vec<Box<dyn WriteOp>>,
+    /// The earliest time at which to serve calls of [`Store::flush`].
+    next_flush_round: Instant,
     shared: Arc<Shared>,
     callbacks: async_channel::Sender<Vec<Callback>>,
 }
 
 impl WriterThread {
     fn run_requested_flushes(&mut self) {
-        let mut requests = std::mem::take(&mut self.shared.queue.lock().channel_flushes);
+        let mut requests = std::mem::take(&mut self.shared.queue.lock().flushes);
         if !requests.is_empty() {
-            self.history_writer.flush_channels(&mut requests);
-            let queued = &mut self.shared.queue.lock().channel_flushes;
-            queued.splice(..0, requests);
-        }
-
-        let senders = std::mem::take(&mut self.shared.queue.lock().flushes);
-        if !senders.is_empty() {
-            self.history_writer.flush();
-        }
-        for sender in senders {
-            let _ = sender.send(());
+            self.next_flush_round = flush::serve(&mut self.history_writer, &mut requests);
+            self.shared.queue.lock().flushes.splice(..0, requests);
         }
     }
 
@@ -466,7 +431,9 @@ impl WriterThread {
                     .max(Instant::now() + RECONNECT_INTERVAL);
             }
 
-            self.run_requested_flushes();
+            if self.next_flush_round <= Instant::now() {
+                self.run_requested_flushes();
+            }
             if next.at <= Instant::now() {
                 next = self.history_writer.tick();
             }
@@ -504,10 +471,10 @@ impl WriterThread {
                 next.at = Instant::now();
                 self.history_writer.next_cleanup = next.at;
             }
-            if !queue.channel_flushes.is_empty() {
-                next.at = next.at.min(self.history_writer.next_channel_flush);
+            if !queue.flushes.is_empty() {
+                next.at = next.at.min(self.next_flush_round);
             }
-            if !queue.ops.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
+            if !queue.ops.is_empty() || queue.is_closing {
                 break;
             }
             if self

@@ -2,7 +2,7 @@
 
 use crate::cluster::peers::hints::Hint;
 use crate::cluster::rpc::PeerRequest;
-use crate::engine::{Engine, POLL_INTERVAL};
+use crate::engine::{Engine, FlushScope, POLL_INTERVAL};
 use crate::operations::context::{
     Outcome, RequestContext, Result, scatter_gather_then, spawn_then,
 };
@@ -215,7 +215,7 @@ impl CreateGroups {
 
         if !backfills.is_empty() {
             rt::sleep(BACKFILL_DELAY).await;
-            engine.store.flush().await;
+            engine.store.flush(&FlushScope::All).await;
         }
         for backfill in backfills {
             // If this fails, the maintenance task of any server resumes the backfill.

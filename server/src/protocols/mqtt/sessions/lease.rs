@@ -33,14 +33,19 @@ impl Mqtt {
         } = self.backend();
         let expiry = Instant::now() + INDEX_LEASE;
         let update = |peer: Arc<str>| async move {
-            if sync_rpc.call(peer.clone(), (), self.timeout()).await || !self.has_shared_database {
+            let is_synced = sync_rpc.call(peer.clone(), (), self.timeout()).await == Some(true);
+            if is_synced || !self.has_shared_database {
                 return;
             }
             // A push does not need the database, so any live peer replies promptly.
             let pushes = changed
                 .iter()
                 .map(|session| push_rpc.call(peer.clone(), session.to_row(), self.timeout() / 4));
-            if join_all(pushes).await.contains(&false) {
+            if join_all(pushes)
+                .await
+                .iter()
+                .any(|reply| *reply != Some(true))
+            {
                 rt::sleep(expiry.saturating_duration_since(Instant::now())).await;
             }
         };

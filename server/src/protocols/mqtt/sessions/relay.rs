@@ -66,7 +66,7 @@ impl Mqtt {
             let reply = self.backend().relay_rpc.call(peer, request, self.timeout());
             let hold = hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
-                if let (true, Some(hold)) = (reply.await, hold) {
+                if let (Some(true), Some(hold)) = (reply.await, hold) {
                     hold.release();
                 }
             });

@@ -1,0 +1,139 @@
+//! Flushes write-behind history on request, for commands that read it from the database.
+//!
+//! The writer thread serves all waiting requests together, in one *round*. A pause after each round
+//! keeps clients from occupying the thread.
+
+use super::Store;
+use super::history_writer::{HistoryWriter, MAX_STAGED_CHANNELS, RETRY_DELAY};
+use futures::FutureExt;
+use futures::channel::oneshot;
+use hubbub_hub::Channel;
+use hubbub_store::Error;
+use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The time after which a round begins no further transaction. Other writes wait during a round.
+const MAX_ROUND: Duration = Duration::from_millis(200);
+/// The pause after a round, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 3;
+
+/// The channels that [`Store::flush`] saves.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum FlushScope {
+    All,
+    /// Channel names and patterns. A wildcard also has the effect of [`FlushScope::All`], because
+    /// the backlog of changed channels has no index by name.
+    Matching(Vec<String>),
+}
+
+/// A waiting call of [`Store::flush`].
+pub(super) struct FlushRequest {
+    /// The named channels that remain to be saved.
+    channels: Vec<Arc<Channel>>,
+    /// Whether all other changed channels are to be saved too.
+    includes_backlog: bool,
+    done: oneshot::Sender<bool>,
+}
+
+impl Store {
+    /// Saves the buffered messages of non-durable channels. Resolves to `true` once all that were
+    /// accepted before the call are in the database.
+    ///
+    /// Named channels are saved ahead of all others, however long that takes. The others are given
+    /// one round. The result is `false` if that is not enough, or if the database fails.
+    pub fn flush(&self, scope: &FlushScope) -> impl Future<Output = bool> + Send + use<> {
+        let (names, includes_backlog) = match scope {
+            FlushScope::All => (&[][..], true),
+            FlushScope::Matching(names) => {
+                let has_wildcard = names.iter().any(|name| name.contains(['*', '>']));
+                (&names[..], has_wildcard)
+            }
+        };
+        let channels: Vec<_> = names
+            .iter()
+            .filter_map(|name| self.hub.channels.find(name))
+            .filter(|channel| channel.has_unsaved())
+            .collect();
+
+        let (done, receiver) = oneshot::channel();
+        if channels.is_empty() && !includes_backlog {
+            let _ = done.send(true);
+        } else {
+            let requests = &mut self.shared.queue.lock().flushes;
+            // Drop the requests that have timed out, so that a stalled writer does not collect them.
+            requests.retain(|request| !request.done.is_canceled());
+            requests.push(FlushRequest {
+                channels,
+                includes_backlog,
+                done,
+            });
+            self.shared.wakeup.notify_one();
+        }
+        receiver.map(|result| result.unwrap_or(false))
+    }
+}
+
+/// Runs one round, and returns the earliest time for the next. Unfinished requests remain in
+/// `requests`.
+pub(super) fn serve(writer: &mut HistoryWriter, requests: &mut Vec<FlushRequest>) -> Instant {
+    let started = Instant::now();
+    let pause = match run_round(writer, requests, started + MAX_ROUND) {
+        Ok(()) => (started.elapsed() * PAUSE_FACTOR).min(RETRY_DELAY),
+        Err(_) => {
+            respond(requests, false, |_| true);
+            RETRY_DELAY
+        }
+    };
+    Instant::now() + pause
+}
+
+fn run_round(
+    writer: &mut HistoryWriter,
+    requests: &mut Vec<FlushRequest>,
+    deadline: Instant,
+) -> Result<(), Error> {
+    // Serve the smallest requests first, so that a large one cannot delay them.
+    requests.sort_by_key(|request| request.channels.len());
+    let named: usize = requests.iter().map(|request| request.channels.len()).sum();
+    let hub = writer.hub.clone();
+    // A transaction that contained a channel twice would stage its messages twice.
+    let mut seen = HashSet::new();
+
+    let has_channels = |request: &FlushRequest| !request.channels.is_empty();
+    while requests.iter().any(has_channels) && Instant::now() < deadline {
+        let mut unsaved = requests
+            .iter_mut()
+            .flat_map(|request| std::iter::from_fn(|| request.channels.pop()))
+            .filter(|channel| seen.insert(Arc::as_ptr(channel)) && channel.has_unsaved())
+            .inspect(|channel| hub.channels.history.prepare_early_save(channel));
+        writer.flush_batch(&mut unsaved, named <= MAX_STAGED_CHANNELS)?;
+        drop(unsaved);
+        respond(requests, true, |request| {
+            !has_channels(request) && !request.includes_backlog
+        });
+    }
+
+    let awaits_backlog = |request: &FlushRequest| !has_channels(request);
+    if requests.iter().any(awaits_backlog) {
+        let is_complete = writer.flush_until(deadline)?;
+        respond(requests, is_complete, awaits_backlog);
+    }
+    Ok(())
+}
+
+/// Removes the requests that are `selected`, and sends them `is_saved`.
+fn respond(
+    requests: &mut Vec<FlushRequest>,
+    is_saved: bool,
+    selected: impl Fn(&FlushRequest) -> bool,
+) {
+    for request in requests.extract_if(.., |request| selected(request)) {
+        let _ = request.done.send(is_saved);
+    }
+}
+
+#[cfg(test)]
+mod tests;
