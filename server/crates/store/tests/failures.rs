@@ -159,31 +159,63 @@ fn child_with_a_failing_disk() {
     println!("{failures} failures");
 }
 
-#[test]
-fn writes_resume_after_disk_failure() {
-    let dir = tempfile::tempdir().unwrap();
-    let Some(mut strace) = prerequisite::program("strace") else {
-        return;
-    };
+/// Runs the test `child` on the database in `dir`, and makes its syncs with the ordinal numbers
+/// `when` fail. Returns its output, or `None` if the test is skipped.
+fn run_with_failing_syncs(child: &str, dir: &Path, when: &str) -> Option<String> {
+    let mut strace = prerequisite::program("strace")?;
     let probe = prerequisite::succeeds(Command::new(strace.get_program()).arg("true"));
-    let Some(()) = prerequisite::require("ptrace", prerequisite::ROOT, probe) else {
-        return;
-    };
+    prerequisite::require("ptrace", prerequisite::ROOT, probe)?;
+    // Create the schema first, because each migration syncs.
+    drop(open(dir));
     let output = strace
         .args(["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync"])
-        .args(["-e", "inject=fsync,fdatasync:error=EIO:when=40..45"])
+        .args([
+            "-e",
+            &format!("inject=fsync,fdatasync:error=EIO:when={when}"),
+        ])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "child_with_a_failing_disk", "--nocapture"])
-        .env(CHILD_DIR_ENV, dir.path())
+        .args(["--exact", child, "--nocapture"])
+        .env(CHILD_DIR_ENV, dir)
         .output()
         .unwrap();
     let log = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{log}");
+    Some(log)
+}
+
+#[test]
+fn writes_resume_after_disk_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(log) = run_with_failing_syncs("child_with_a_failing_disk", dir.path(), "40..45")
+    else {
+        return;
+    };
     assert!(
-        output.status.success() && log.contains(" failures") && !log.contains("0 failures"),
+        log.contains(" failures") && !log.contains("0 failures"),
         "{log}"
     );
     assert_eq!(stored_messages(&open(dir.path())).len(), 100);
+}
+
+/// The child process of [`sync_reaches_the_disk`]. Syncs until that fails.
+#[test]
+fn child_that_syncs() {
+    let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
+        return;
+    };
+    let mut database = open(Path::new(&dir));
+    let failure = (0..100).find_map(|_| {
+        append(&mut database, Durability::Relaxed, "hello").unwrap();
+        database.sync().err()
+    });
+    assert_eq!(failure.map(|error| error.kind), Some(ErrorKind::Io));
+}
+
+#[test]
+fn sync_reaches_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    run_with_failing_syncs("child_that_syncs", dir.path(), "40");
 }
 
 #[test]

@@ -309,10 +309,10 @@ impl Database for Sqlite {
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
-        // SQLite does not sync an empty transaction.
-        transaction.touch()?;
-        Box::new(transaction).commit()
+        // SQLite syncs only when a commit has changed a page, so sync its log directly.
+        let result = self.writer.files.sync_log();
+        self.writer.needs_wal_reset |= result.is_err();
+        result
     }
 
     fn is_nearly_full(&self) -> bool {

@@ -11,6 +11,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+const IN_MEMORY_SUFFIX: &str = "?vfs=memdb";
+
 /// The location of a database's files.
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
@@ -31,16 +33,32 @@ impl Files {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Files {
             database: format!(
-                "file:/hubbub-{}?vfs=memdb",
+                "file:/hubbub-{}{IN_MEMORY_SUFFIX}",
                 NEXT.fetch_add(1, Ordering::Relaxed)
             )
             .into(),
         }
     }
 
+    pub(crate) fn is_in_memory(&self) -> bool {
+        let path = self.database.as_os_str().as_encoded_bytes();
+        path.ends_with(IN_MEMORY_SUFFIX.as_bytes())
+    }
+
     /// Returns the database path with `suffix` appended.
     pub(crate) fn companion(&self, suffix: &str) -> PathBuf {
         with_suffix(&self.database, suffix)
+    }
+
+    /// Syncs the write-ahead log to disk. SQLite holds no locks on that file.
+    pub(crate) fn sync_log(&self) -> Result<(), Error> {
+        if self.is_in_memory() {
+            return Ok(());
+        }
+        let path = self.companion("-wal");
+        File::open(&path)
+            .and_then(|file| file.sync_data())
+            .map_err(|error| Error::io(format!("cannot sync {}", path.display()), error))
     }
 
     /// Converts an SQLite error. If it indicates corruption, also calls [`Files::mark_suspect`].

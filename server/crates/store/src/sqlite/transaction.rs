@@ -317,16 +317,6 @@ impl<'a> SqliteTransaction<'a> {
         };
         Ok(*self.writer.versions.insert(versions))
     }
-
-    /// Performs a no-op update so that the commit syncs to disk.
-    pub(crate) fn touch(&mut self) -> Result<(), Error> {
-        self.run(|this| {
-            this.connection
-                .prepare_cached("UPDATE server SET last_place = last_place")?
-                .execute([])?;
-            Ok(())
-        })
-    }
 }
 
 impl Sql for SqliteTransaction<'_> {
