@@ -53,6 +53,9 @@ const INDEX_INTERVAL: Duration = Duration::from_secs(2);
 /// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing uses up to 50% of the
 /// thread's time on a quiet server, 20% on a busy one, and 2% under heavy load.
 const INDEX_PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (10_000.0, 4), (f64::INFINITY, 49)];
+/// Up to this publish rate, in messages per second, indexing minimizes disk writes rather than the
+/// delay of other commits.
+const MAX_BULK_INDEX_RATE: f64 = 100.0;
 /// Maximum attempts for a transaction that conflicts with another server.
 const MAX_ATTEMPTS: usize = 3;
 
@@ -183,9 +186,14 @@ impl HistoryWriter {
             return;
         }
 
+        let index = if self.index_pacer.rate <= MAX_BULK_INDEX_RATE {
+            search::index_bulk
+        } else {
+            search::index
+        };
         // Searches also find messages that are not indexed, so a failure only makes them slower.
         let has_more = self.last_error.is_none()
-            && search::index(&mut *self.database)
+            && index(&mut *self.database)
                 .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
                 .unwrap_or(false);
         let pause = self.index_pacer.pause(started, &self.hub);
@@ -444,6 +452,8 @@ struct Pacer {
     factors: &'static [(f64, u32)],
     /// The time at which the task last ran, and the publish counter at that time.
     last_run: (Instant, u64),
+    /// The publish rate between the last two runs, in messages per second.
+    rate: f64,
 }
 
 impl Pacer {
@@ -451,6 +461,7 @@ impl Pacer {
         Pacer {
             factors,
             last_run: (Instant::now(), 0),
+            rate: 0.0,
         }
     }
 
@@ -459,12 +470,12 @@ impl Pacer {
         let (now, published) = (Instant::now(), hub.counters.messages_in.get());
         let (previous_time, previous_published) =
             std::mem::replace(&mut self.last_run, (now, published));
-        let rate = published.saturating_sub(previous_published) as f64
+        self.rate = published.saturating_sub(previous_published) as f64
             / (now - previous_time).as_secs_f64();
         let factor = self
             .factors
             .iter()
-            .find(|(max_rate, _)| rate <= *max_rate)
+            .find(|(max_rate, _)| self.rate <= *max_rate)
             .map_or(1, |(_, factor)| *factor);
         ((now - started) * factor).min(MAX_PAUSE)
     }

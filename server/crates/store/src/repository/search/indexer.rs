@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, HashSet};
 /// The size of a batch, in messages or in bytes of text. Other writes wait while one is indexed.
 const BATCH_MESSAGES: usize = 512;
 const BATCH_BYTES: usize = 128 << 10;
+/// How many batches [`index_bulk`] combines.
+const BULK_BATCHES: usize = 4;
 /// How many times cheaper it is to load a byte than to index it.
 const LOAD_FACTOR: usize = 16;
 
@@ -24,13 +26,23 @@ const LOAD_FACTOR: usize = 16;
 /// Writes nothing unless a full batch is waiting, because a small commit costs almost as many disk
 /// writes as a large one. Queries scan the remainder.
 pub fn index(database: &mut dyn Database) -> Result<bool, Error> {
+    index_batches(database, 1)
+}
+
+/// Like [`index`], but combines several batches if they are waiting. That delays other writes for
+/// longer, and was measured to halve the pages that SQLite writes.
+pub fn index_bulk(database: &mut dyn Database) -> Result<bool, Error> {
+    index_batches(database, BULK_BATCHES)
+}
+
+fn index_batches(database: &mut dyn Database, max_batches: usize) -> Result<bool, Error> {
     if database.is_nearly_full() {
         return Ok(false);
     }
 
     let mut transaction = database.begin(Durability::Relaxed, &[])?;
     let watermarks = Watermarks::read(&mut *transaction)?;
-    let Some(batch) = next_batch(&mut *transaction, watermarks)? else {
+    let Some(batch) = next_batch(&mut *transaction, watermarks, max_batches)? else {
         // Unlike a rollback, a commit preserves the writer's caches.
         return transaction.commit().map(|()| false);
     };
@@ -91,8 +103,12 @@ pub(crate) fn forget(sql: &mut dyn Sql, channel: i64, hlcs: &[i64]) -> Result<()
 }
 
 /// Returns the oldest messages ahead of the watermarks, followed by queued ones, or `None` if they
-/// do not fill a batch.
-fn next_batch(sql: &mut dyn Sql, watermarks: Watermarks) -> Result<Option<Vec<Key>>, Error> {
+/// do not fill a batch. Returns at most `max_batches` times the size of a batch.
+fn next_batch(
+    sql: &mut dyn Sql,
+    watermarks: Watermarks,
+    max_batches: usize,
+) -> Result<Option<Vec<Key>>, Error> {
     let select_new = "SELECT * FROM (
             SELECT place, server, channel,
                 octet_length(payload) + coalesce(octet_length(headers), 0)
@@ -114,18 +130,19 @@ fn next_batch(sql: &mut dyn Sql, watermarks: Watermarks) -> Result<Option<Vec<Ke
         durable,
         write_behind,
     } = watermarks;
+    let (max_messages, max_bytes) = (max_batches * BATCH_MESSAGES, max_batches * BATCH_BYTES);
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for select in [select_new, select_queued] {
-        for row in sql.query(select, &[&durable, &write_behind, &BATCH_MESSAGES])? {
+        for row in sql.query(select, &[&durable, &write_behind, &max_messages])? {
             batch.push(decode_key(&row)?);
             let size: usize = row.get(3)?;
             bytes += size.min(MAX_SEARCHED_BYTES) + size / LOAD_FACTOR;
-            if batch.len() == BATCH_MESSAGES || bytes >= BATCH_BYTES {
+            if batch.len() == max_messages || bytes >= max_bytes {
                 return Ok(Some(batch));
             }
         }
     }
-    Ok(None)
+    Ok((batch.len() >= BATCH_MESSAGES || bytes >= BATCH_BYTES).then_some(batch))
 }
 
 /// Rebuilds the entries of the messages in `batch`. Returns `false` if another server interfered,
