@@ -74,12 +74,14 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
     let file = storage.path().join("hubbub.db");
     let backup = fs::read(&file).unwrap();
     let mut bad_page = backup.clone();
+    // The file header holds the page size at offset 16.
+    let page_size = usize::from(u16::from_be_bytes([backup[16], backup[17]]));
     let page = backup
         .windows(6)
         .position(|bytes| bytes == b"needle")
         .unwrap()
-        / 4096
-        * 4096;
+        / page_size
+        * page_size;
     bad_page[page..page + 8].fill(0xff);
 
     for content in [

@@ -4,7 +4,7 @@ use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID, LATEST_VERSION};
-use super::space::Purpose;
+use super::space::{Purpose, SpaceLimit};
 use super::transaction::WriterState;
 use super::{SqliteReader, SqliteTransaction, staging};
 use crate::repository::retention::Cleaner;
@@ -18,17 +18,17 @@ use std::time::Duration;
 
 /// Files up to this size get a full integrity check on open, which takes an estimated 50 ms.
 const MAX_FULL_CHECK_BYTES: u64 = 32 << 20;
-/// Pragmas for the write connection: checkpoint after 4,000 pages (16 MB) of write-ahead log, cache
-/// 16,000 KiB, and shrink an oversized log to 64 MiB.
+/// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 64 MiB.
 ///
-/// The sizes were tuned with `cargo bench -p hubbub-store` to balance throughput, memory and the
-/// latency of a commit that checkpoints.
+/// The page size applies only to a new file. Even a tiny commit writes four or five pages, so
+/// halving the default was measured to save a quarter of the disk writes at low traffic. It costs a
+/// third more CPU time to write a large message.
 const SETTINGS: &str = "
+PRAGMA page_size = 2048;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA foreign_keys = ON;
 PRAGMA mmap_size = 0;
-PRAGMA wal_autocheckpoint = 4000;
 PRAGMA cache_size = -16000;
 PRAGMA journal_size_limit = 67108864;
 ";
@@ -179,7 +179,9 @@ impl Sqlite {
                 .map_err(|error| files.convert_error(error))?;
             if let Some((server, origin, last_hlc)) = row {
                 let stores_publish_counts = slot == 0;
-                let writer = WriterState::new(files, server, stores_publish_counts, last_hlc);
+                let space = SpaceLimit::new(&connection)?;
+                let writer =
+                    WriterState::new(files, space, server, stores_publish_counts, last_hlc);
                 return Ok(Sqlite {
                     connection,
                     writer,

@@ -8,20 +8,21 @@ use rusqlite::{Connection, Result};
 use std::fs;
 use std::time::{Duration, Instant};
 
-const PAGE_BYTES: u64 = 4_096;
-/// The disk space reserved for the write-ahead log: twice the size at which it is checkpointed. On
-/// a small disk, a quarter of the disk is reserved instead.
-const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
-const MAX_LOG_PAGES: u64 = 4_000;
+/// The size of the write-ahead log at which it is checkpointed, tuned with
+/// `cargo bench -p hubbub-store` to balance throughput and the latency of a checkpointing commit.
+const MAX_LOG_BYTES: u64 = 16_000 << 10;
+/// The disk space reserved for the write-ahead log. On a small disk, a quarter of the disk is
+/// reserved instead.
+const MAX_RESERVE: u64 = 2 * MAX_LOG_BYTES;
 /// No limit applies while at least this much disk space is free. Writes cannot use up that much
 /// within [`RECHECK_INTERVAL`].
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// SQLite's largest `max_page_count`.
 const UNLIMITED: u64 = 0xffff_fffe;
-/// The database counts as full until this many pages are available, so that its state does not
+/// The database counts as full until this many bytes are available, so that its state does not
 /// flap.
-const MIN_FREE_PAGES: u64 = 128;
+const MIN_FREE_BYTES: u64 = 512 << 10;
 
 /// The purpose of a transaction, which determines how much of the reserved space it may use: none
 /// for messages, a sixteenth for other writes, and all of it for deletions.
@@ -33,8 +34,10 @@ pub(super) enum Purpose {
 }
 
 /// The limit on the database size, as applied to one connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SpaceLimit {
+    /// The page size, which was fixed when the database was created.
+    page_bytes: u64,
     /// The maximum number of pages for [`Purpose::Messages`] and the number of reserved pages, or
     /// `None` if there is no limit.
     pages: Option<(u64, u64)>,
@@ -44,6 +47,18 @@ pub(super) struct SpaceLimit {
 }
 
 impl SpaceLimit {
+    /// Creates an unlimited state, and sets the checkpoint threshold of `connection`.
+    pub(super) fn new(connection: &Connection) -> Result<SpaceLimit> {
+        let limit = SpaceLimit {
+            page_bytes: read_pragma(connection, "PRAGMA page_size")?,
+            pages: None,
+            applied: None,
+            measured_at: None,
+        };
+        limit.set_checkpoint_threshold(connection)?;
+        Ok(limit)
+    }
+
     /// Recomputes the limit from the free disk space. In-memory databases are unlimited.
     pub(super) fn measure(&mut self, files: &Files) {
         if self.pages.is_none()
@@ -65,8 +80,8 @@ impl SpaceLimit {
                     + length(files.companion("-wal")).min(reserve / 2)
                     + free;
                 (
-                    usable.saturating_sub(reserve) / PAGE_BYTES,
-                    reserve / PAGE_BYTES,
+                    usable.saturating_sub(reserve) / self.page_bytes,
+                    reserve / self.page_bytes,
                 )
             })
         });
@@ -77,7 +92,7 @@ impl SpaceLimit {
     pub(super) fn apply(&mut self, connection: &Connection, purpose: Purpose) -> Result<()> {
         let mut limit = None;
         if let Some((pages, reserve)) = self.pages {
-            let used = page_count(connection, "PRAGMA page_count")?;
+            let used = read_pragma(connection, "PRAGMA page_count")?;
             limit = Some(match purpose {
                 Purpose::Deletion => UNLIMITED,
                 _ => (pages + purpose as u64 * reserve / 16).max(used),
@@ -85,23 +100,34 @@ impl SpaceLimit {
         }
         if std::mem::replace(&mut self.applied, limit) != limit {
             connection.pragma_update(None, "max_page_count", limit.unwrap_or(UNLIMITED) as i64)?;
-            let log_pages = self.pages.map_or(MAX_LOG_PAGES, |(_, reserve)| reserve / 4);
-            connection.pragma_update(None, "wal_autocheckpoint", log_pages as i64)?;
+            self.set_checkpoint_threshold(connection)?;
         }
         Ok(())
     }
 
+    fn set_checkpoint_threshold(&self, connection: &Connection) -> Result<()> {
+        let unlimited = MAX_LOG_BYTES / self.page_bytes;
+        let log_pages = self.pages.map_or(unlimited, |(_, reserve)| reserve / 4);
+        connection.pragma_update(None, "wal_autocheckpoint", log_pages as i64)
+    }
+
     /// Returns `true` if almost no space is left for messages.
     pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
+        Ok(!self.has_room(connection, MIN_FREE_BYTES)?)
+    }
+
+    /// Returns `true` if at least `bytes` are left for messages.
+    pub(super) fn has_room(&self, connection: &Connection, bytes: u64) -> Result<bool> {
         let Some((pages, _)) = self.pages else {
-            return Ok(false);
+            return Ok(true);
         };
-        let unused = pages.saturating_sub(page_count(connection, "PRAGMA page_count")?);
-        Ok(unused + page_count(connection, "PRAGMA freelist_count")? < MIN_FREE_PAGES)
+        let unused = pages.saturating_sub(read_pragma(connection, "PRAGMA page_count")?);
+        let free = unused + read_pragma(connection, "PRAGMA freelist_count")?;
+        Ok(free * self.page_bytes >= bytes)
     }
 }
 
-fn page_count(connection: &Connection, pragma: &str) -> Result<u64> {
+fn read_pragma(connection: &Connection, pragma: &str) -> Result<u64> {
     connection
         .prepare_cached(pragma)?
         .query_row([], |row| row.get::<_, u32>(0))

@@ -55,8 +55,9 @@ pub(super) struct Versions {
 }
 
 impl WriterState {
-    pub(crate) fn new(
+    pub(super) fn new(
         files: Files,
+        space: SpaceLimit,
         server: u16,
         stores_publish_counts: bool,
         last_hlc: u64,
@@ -64,7 +65,7 @@ impl WriterState {
         WriterState {
             files,
             channels: ChannelCache::default(),
-            space: SpaceLimit::default(),
+            space,
             server,
             stores_publish_counts,
             data_version: 0,
