@@ -33,6 +33,7 @@ impl RecordBuffer {
         for (n, item) in items.iter().enumerate() {
             let parts = RecordParts::new(first.offset_by(n).hlc, at_ms, from, item, false);
             buffer.content_len += parts.content_len();
+            buffer.bytes.reserve(parts.len());
             parts.append_to(&mut buffer.bytes);
         }
         buffer
