@@ -1,4 +1,4 @@
--- Small write-behind messages are appended to a staging table first. See src/sqlite/staging.rs.
+-- Small write-behind messages are appended to a staging table first. See src/sqlite/staging/.
 
 -- only sqlite
 CREATE TABLE staged_message (

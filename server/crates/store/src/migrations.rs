@@ -39,6 +39,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/027_conversations.sql"),
     include_str!("../migrations/028_search.sql"),
     include_str!("../migrations/029_people.sql"),
+    include_str!("../migrations/030_durable_staging.sql"),
     // Append here.
 ];
 

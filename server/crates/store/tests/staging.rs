@@ -5,9 +5,10 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::repository::{channels, retention, search};
+use hubbub_store::repository::{channels, retention, search, unread};
 use hubbub_store::{
-    Database, Durability, Expiry, HlcRange, Page, Payload, Record, Sqlite, Transaction, check,
+    Database, Durability, Expiry, HlcRange, Page, Payload, Record, RetentionLimits, Sqlite,
+    Transaction, check,
 };
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -172,18 +173,174 @@ fn staged_messages_are_trimmed() {
     }
 }
 
-/// Returns a sensor reading of 100 bytes, whose values depend on `seed`.
-fn reading(seed: u64) -> String {
-    let n = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
-    let (temperature, humidity, battery) = (n % 1_000, n / 1_000 % 90, n / 90_000 % 90);
-    format!(
-        r#"{{"temperature":2{}.{:02},"humidity":{},"battery":{},"state":"online","unit":"celsius","at":{}}}"#,
-        temperature / 100,
-        temperature % 100,
-        10 + humidity,
-        10 + battery,
-        seed >> 13,
-    )
+const DURABLE_CHANNELS: u64 = 100;
+
+/// A database with [`DURABLE_CHANNELS`] durable channels, `d.0` and so on.
+fn with_durable_channels(dir: &std::path::Path, limits: RetentionLimits) -> Sqlite {
+    let mut database = Sqlite::open(dir).unwrap();
+    commit(&mut database, |transaction| {
+        for n in 0..DURABLE_CHANNELS {
+            channels::set_retention(transaction, &[(&format!("d.{n}"), limits)], i64::MAX).unwrap();
+        }
+    });
+    database
+}
+
+/// Appends the messages with these numbers to the durable channels in turn, and checks their
+/// positions and sequence numbers.
+fn append(transaction: &mut dyn Transaction, numbers: std::ops::Range<u64>) {
+    for n in numbers {
+        let previous = n.checked_sub(1).map_or(0, |n| record(n, 0).hlc);
+        assert_eq!(transaction.last_position().unwrap(), previous);
+        let record = Record {
+            server: Some(MessageId::DURABLE),
+            ..record(n, 0)
+        };
+        let seq = transaction.append(&format!("d.{}", n % DURABLE_CHANNELS), 0, &record);
+        assert_eq!(seq.unwrap(), n / DURABLE_CHANNELS + 1);
+    }
+}
+
+fn staged_count(database: &Sqlite) -> u64 {
+    let mut reader = database.reader().unwrap();
+    let row = reader.query_one("SELECT count(*) FROM staged_message", &[]);
+    row.unwrap().get(0).unwrap()
+}
+
+#[test]
+fn staged_durable_messages_are_read_in_order_and_counted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
+    for first in [0, 100, 200] {
+        commit(&mut database, |sql| append(sql, first..first + 100));
+    }
+    // A write-behind message with the HLC value of a durable one must not be read in its place.
+    commit(&mut database, |transaction| {
+        save(transaction, "a", record(249, 1), 100);
+        assert!(save(transaction, "a", record(250, 2), 100));
+    });
+    assert_eq!(staged_count(&database), 201);
+
+    let mut reader = database.reader().unwrap();
+    let position = history::last_position(&mut *reader).unwrap();
+    assert_eq!(position, record(299, 0).hlc);
+    for (names, after, expected) in [
+        (None, None, (0..300).collect()),
+        (Some(&["d.7"][..]), None, vec![7, 107, 207]),
+        (
+            Some(&["d.7", "a"][..]),
+            Some(0),
+            vec![7, 107, 207, 249, 250],
+        ),
+    ] {
+        let (mut actual, mut cursor) = (Vec::new(), Some(0));
+        while let Some(position) = cursor {
+            let query = Query {
+                after: after.and(cursor),
+                position,
+                names,
+                accept: &|_| true,
+                max_messages: 2,
+                max_bytes: 1 << 20,
+            };
+            let page = history::read(&mut *reader, &query).unwrap();
+            actual.extend(page.iter().map(|(_, record)| (record.at_ms - NOW_MS) / 100));
+            cursor = page.resume_after();
+        }
+        assert_eq!(actual, expected);
+    }
+
+    let newest = history::newest(&mut *reader, "d.7", HlcRange::ALL, 10, 1 << 20).unwrap();
+    assert_eq!(seqs(&newest), [1, 2, 3]);
+    let (names, marker) = (["d.7".to_owned()], MessageId::default());
+    let mut count = unread::count(&mut *reader, &names, marker).unwrap();
+    let staged = unread::Staged::load(&mut *reader, &names).unwrap();
+    staged.add_to(&mut count, &names, marker);
+    let own = unread::count_from(&mut *reader, "d.7", marker, "sensor").unwrap();
+    assert_eq!((count.count, own), (3, 3));
+
+    // Editing a message begins with this call. Write-behind messages remain staged.
+    commit(&mut database, |sql| sql.flush_channel("d.7").unwrap());
+    assert_eq!(staged_count(&database), 1);
+}
+
+#[test]
+fn staged_durable_messages_survive_other_servers_rollbacks_and_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let limits = RetentionLimits {
+        max_bytes: Some(2 * record(0, 0).bytes()),
+        ..RetentionLimits::default()
+    };
+    let first = with_durable_channels(dir.path(), limits);
+    let mut servers = [first, Sqlite::open(dir.path()).unwrap()];
+    let numbers = |turn: u64| turn * 50..(turn + 1) * 50;
+    for turn in 0..150 {
+        // Only the first server has the latest sequence numbers in its cache.
+        let database = &mut servers[usize::from(turn == 20)];
+        if turn == 40 {
+            let mut rolled_back = database.begin(Durability::Relaxed, &[]).unwrap();
+            append(&mut *rolled_back, numbers(turn));
+        }
+        commit(database, |sql| append(sql, numbers(turn)));
+        if [19, 39, 149].contains(&turn) {
+            assert!((1..4_096).contains(&staged_count(database)), "{turn}");
+        }
+    }
+
+    drop(servers);
+    let mut database = Sqlite::open(dir.path()).unwrap();
+    let report = check(dir.path()).unwrap();
+    assert_eq!((report.messages, report.inconsistencies), (7_500, vec![]));
+
+    commit(&mut database, |sql| append(sql, numbers(150)));
+    commit(&mut database, |sql| append(sql, numbers(151)));
+    assert_eq!(staged_count(&database), 50);
+    let mut budget = Some(hubbub_store::Budget::UNLIMITED);
+    while database
+        .clean(Expiry::NEVER, budget.take(), 10_000)
+        .unwrap()
+    {}
+    let report = check(dir.path()).unwrap();
+    assert_eq!((report.messages, report.inconsistencies), (200, vec![]));
+}
+
+/// Returns the number of bytes that this thread has written.
+#[cfg(target_os = "linux")]
+fn bytes_written() -> u64 {
+    let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let bytes = io.lines().find_map(|line| line.strip_prefix("wchar: "));
+    bytes.unwrap().parse().unwrap()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn durable_commits_write_less_than_a_page_per_channel() {
+    const MESSAGES: u64 = 20_000;
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
+
+    let before = bytes_written();
+    for first in (0..MESSAGES).step_by(50) {
+        commit(&mut database, |sql| append(sql, first..first + 50));
+    }
+    database.finish().unwrap();
+    let bytes_per_message = (bytes_written() - before) / MESSAGES;
+    assert!(bytes_per_message < 2_000, "{bytes_per_message}");
+}
+
+/// Returns 15 words of about 100 bytes, whose frequencies follow Zipf's law. They depend on `seed`.
+/// Such text causes more writes to the search index than a sensor reading.
+fn sentence(seed: u64) -> String {
+    let hash = |n: u64| {
+        (n ^ n >> 29)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .rotate_left(31)
+    };
+    let words: [String; 15] = std::array::from_fn(|index| {
+        let fraction = hash(hash(seed + index as u64)) as f64 / u64::MAX as f64;
+        format!("{:06x}", hash(20_000_f64.powf(fraction) as u64) >> 40)
+    });
+    words.join(" ")
 }
 
 /// Simulates ten messages per second in total, spread across 200 channels whose history is already
@@ -194,14 +351,6 @@ fn reading(seed: u64) -> String {
 fn slow_publishing_writes_under_two_kilobytes_per_message() {
     const HISTORY_LIMIT: u64 = 600;
     const MEASURED_MESSAGES: u64 = 24_020;
-    let bytes_written = || -> u64 {
-        let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-        io.lines()
-            .find_map(|line| line.strip_prefix("wchar: "))
-            .unwrap()
-            .parse()
-            .unwrap()
-    };
     let dir = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .unwrap();
@@ -212,14 +361,14 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
         let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
         messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
         for (channel, record) in &messages {
-            let text = reading(record.hlc);
-            let payload = Payload::Json(&text);
+            let text = sentence(record.hlc);
+            let payload = Payload::Text(&text);
             transaction
                 .save(channel, &Record { payload, ..*record })
                 .unwrap();
         }
     });
-    while search::index(&mut database).unwrap() {}
+    while search::index_bulk(&mut database).unwrap() {}
     database.checkpoint().unwrap();
 
     let before = bytes_written();
@@ -229,8 +378,8 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
     {
         commit(&mut database, |transaction| {
             for (channel, record) in (first..first + 20).map(message) {
-                let text = reading(record.hlc);
-                let payload = Payload::Json(&text);
+                let text = sentence(record.hlc);
+                let payload = Payload::Text(&text);
                 save(
                     transaction,
                     &channel,
@@ -239,7 +388,7 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
                 );
             }
         });
-        while search::index(&mut database).unwrap() {}
+        while search::index_bulk(&mut database).unwrap() {}
     }
     database.checkpoint().unwrap();
 

@@ -11,6 +11,7 @@
 //! empty table also suits a full one.
 
 use crate::page::{is_live, select_messages};
+use crate::sql::Dialect;
 use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message::id::MessageId;
 use std::collections::HashSet;
@@ -370,6 +371,7 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
             end: None,
         };
         search.find_durable()?;
+        search.find_staged_durable()?;
         if let Some(after) = query.after {
             search.find_write_behind(after)?;
         }
@@ -404,6 +406,8 @@ enum Source {
     WriteBehind,
     /// SQLite's staging table, which holds recent write-behind messages.
     Staged,
+    /// The durable messages in that table, which are the newest.
+    StagedDurable,
 }
 
 /// Selects the HLC value, size and channel name of the first `$3` messages with HLC values in
@@ -456,6 +460,28 @@ impl Search<'_> {
         Ok(())
     }
 
+    fn find_staged_durable(&mut self) -> Result<(), Error> {
+        if self.sql.dialect() != Dialect::Sqlite {
+            return Ok(());
+        }
+        let select = select_keys!(
+            "staged_message AS message WHERE server = 0
+                AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
+        );
+        let Query {
+            position, names, ..
+        } = *self.query;
+        let list: Vec<String> = names
+            .into_iter()
+            .flatten()
+            .map(|&name| name.to_owned())
+            .collect();
+        let params: [&dyn ToParam; 2] = [&names.is_none(), &list];
+        let end = self.scan_repeatedly(Source::StagedDurable, select, position, &params)?;
+        self.stop_at(end);
+        Ok(())
+    }
+
     fn find_write_behind(&mut self, after: u64) -> Result<(), Error> {
         let names = self.query.names.map(|names| {
             names
@@ -494,8 +520,8 @@ impl Search<'_> {
         }
 
         let select = select_keys!(
-            "staged_message AS message WHERE id > $1 AND ($4 OR channel IN (SELECT id FROM \
-             channel WHERE name = ANY($5)))"
+            "staged_message AS message WHERE id > $1 AND server <> 0
+                AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
         );
         let end = self.scan_repeatedly(
             Source::Staged,
@@ -656,7 +682,14 @@ impl Search<'_> {
                 Source::Staged,
                 concat!(
                     select_messages!(),
-                    "staged_message AS message WHERE place = ANY($1)"
+                    "staged_message AS message WHERE server <> 0 AND place = ANY($1)"
+                ),
+            ),
+            (
+                Source::StagedDurable,
+                concat!(
+                    select_messages!(),
+                    "staged_message AS message WHERE server = 0 AND place = ANY($1)"
                 ),
             ),
         ] {

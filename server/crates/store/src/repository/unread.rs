@@ -119,14 +119,19 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
     Ok(unread)
 }
 
-/// Returns how many of the messages that [`count`] finds in a channel are from `sender`.
+/// Returns how many messages after `marker` in a durable channel are from `sender`, including
+/// staged ones.
 pub fn count_from(
     sql: &mut dyn Sql,
     channel: &str,
     marker: MessageId,
     sender: &str,
 ) -> Result<u64, Error> {
-    let select = "SELECT count(*) FROM message
+    let select = "SELECT count(*) + (
+            SELECT count(*) FROM staged_message
+            WHERE server = 0 AND place > $2 AND sender = $4
+                AND channel = (SELECT id FROM channel WHERE name = $1))
+        FROM message
         WHERE message.channel = (SELECT id FROM channel WHERE name = $1)
             AND place >= $2 AND (place > $2 OR server > $3) AND sender = $4
             AND (SELECT true FROM amendment
@@ -172,8 +177,8 @@ pub fn changed_channels(
     Ok(names)
 }
 
-/// The ids of the messages in SQLite's staging table, by channel. The table has no index, so it is
-/// read once for all conversations, in the same snapshot as [`count`].
+/// The ids of the messages in SQLite's staging table, by channel. The table has no index by
+/// channel, so it is read once for all conversations, in the same snapshot as [`count`].
 pub struct Staged(HashMap<String, Vec<MessageId>>);
 
 impl Staged {

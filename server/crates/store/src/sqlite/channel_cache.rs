@@ -62,6 +62,16 @@ impl CachedChannel {
         }
     }
 
+    /// Treats the counters as written, because merging a staged message will update the row.
+    pub(crate) fn defer_write(&mut self) {
+        self.stored_counters = self.counters();
+    }
+
+    /// Returns `true` if the counters have changes that must be written.
+    pub(crate) fn is_modified(&self) -> bool {
+        self.counters() != self.stored_counters
+    }
+
     fn counters(&self) -> [u64; 7] {
         [
             self.last_seq,
@@ -81,6 +91,8 @@ pub(crate) struct ChannelCache {
     by_name: HashMap<Box<str>, usize>,
     entries: Vec<CachedChannel>,
     dirty: Vec<usize>,
+    /// Whether the entries account for all staged durable messages.
+    pub has_staged_counters: bool,
 }
 
 impl ChannelCache {
@@ -176,10 +188,10 @@ impl ChannelCache {
         for index in self.dirty.drain(..) {
             let channel = &mut self.entries[index];
             channel.is_dirty = false;
-            let counters = channel.counters();
-            if counters == channel.stored_counters {
+            if !channel.is_modified() {
                 continue;
             }
+            let counters = channel.counters();
             channel.stored_counters = counters;
             update.execute(params_from_iter(
                 [channel.id]

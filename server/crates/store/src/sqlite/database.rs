@@ -218,16 +218,16 @@ impl Sqlite {
         result.map_err(|error| files.convert_error(error))
     }
 
-    /// Moves the messages in the staging table to the main table. If `expiry` is given, does so
-    /// only once they have been staged for too long.
+    /// Moves the messages in the staging table to the main table. If `expiry` is given, moves
+    /// write-behind messages only once they have been staged for too long.
     ///
     /// If the merge fails, for example on a full disk, the messages remain readable.
     fn merge_staged(&mut self, expiry: Option<Expiry>) {
-        if staging::needs_merge(&self.connection, expiry) == Ok(true) {
+        if let Ok(Some(scope)) = staging::due(&self.connection, expiry) {
             let result = self
                 .begin_write(Durability::Relaxed, Purpose::Messages)
                 .and_then(|mut transaction| {
-                    transaction.run(|transaction| transaction.merge_staged(None))?;
+                    transaction.run(|transaction| transaction.merge_staged(scope))?;
                     Box::new(transaction).commit()
                 });
             if let Err(error) = result {

@@ -8,6 +8,7 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
+use super::staging::{self, CommitShape, DurableStaging, Scope};
 use crate::page::to_columns;
 use crate::repository::search::Watermarks;
 use crate::sql::Dialect;
@@ -24,6 +25,9 @@ pub(crate) struct WriterState {
     pub files: Files,
     pub channels: ChannelCache,
     pub(super) space: SpaceLimit,
+    pub(super) durable_staging: DurableStaging,
+    /// An upper bound on the ids in the staging table, or `None` if it must be read again.
+    pub(super) last_staged_id: Option<i64>,
     /// The number that identifies this server in message ids.
     pub server: u16,
     /// Whether this process stores the number of messages published to each channel. Channel lists
@@ -66,6 +70,8 @@ impl WriterState {
             files,
             channels: ChannelCache::default(),
             space,
+            durable_staging: DurableStaging::default(),
+            last_staged_id: None,
             server,
             stores_publish_counts,
             data_version: 0,
@@ -106,7 +112,9 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) writer: &'a mut WriterState,
     insert: CachedStatement<'a>,
+    pub(super) insert_staged: CachedStatement<'a>,
     pub(super) last_hlc: u64,
+    pub(super) shape: CommitShape,
     /// The watermarks of the search index, once they have been read.
     watermarks: Option<Watermarks>,
     state: State,
@@ -135,13 +143,16 @@ impl<'a> SqliteTransaction<'a> {
                 reply, is_json, payload, server, payload_bytes)
             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
+        let insert_staged = connection.prepare_cached(staging::INSERT)?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_hlc = writer.last_hlc;
         let transaction = SqliteTransaction {
             connection,
             writer,
             insert,
+            insert_staged,
             last_hlc,
+            shape: CommitShape::default(),
             watermarks: None,
             state: State::Open,
             _guard: guard,
@@ -153,6 +164,8 @@ impl<'a> SqliteTransaction<'a> {
         if std::mem::replace(&mut transaction.writer.data_version, data_version) != data_version {
             transaction.writer.channels.clear();
             transaction.writer.versions = None;
+            transaction.writer.durable_staging.invalidate();
+            transaction.writer.last_staged_id = None;
         }
         Ok(transaction)
     }
@@ -184,6 +197,8 @@ impl<'a> SqliteTransaction<'a> {
         record: &Record<'_>,
         assign_seq: impl FnOnce(&mut CachedChannel) -> u64,
     ) -> Result<u64, Error> {
+        let is_staged =
+            record.server == Some(MessageId::DURABLE) && self.prepare_durable(channel, record)?;
         let is_late = self.is_behind_search_index(record)?;
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;
@@ -205,7 +220,20 @@ impl<'a> SqliteTransaction<'a> {
                 return Ok(seq);
             }
 
+            let was_modified = cached.is_modified();
             let seq = assign_seq(cached);
+            cached.last_seq = cached.last_seq.max(seq);
+            cached.last_hlc = cached.last_hlc.max(record.hlc);
+            this.last_hlc = this.last_hlc.max(record.hlc);
+            if is_staged {
+                if !was_modified {
+                    cached.defer_write();
+                }
+                let (channel_id, published) = (cached.id, cached.published);
+                this.insert_staged(channel_id, &[Record { seq, ..*record }], published)?;
+                return Ok(seq);
+            }
+
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
             this.insert.execute(params![
                 cached.id,
@@ -231,8 +259,6 @@ impl<'a> SqliteTransaction<'a> {
                 ))?;
             }
 
-            cached.last_seq = cached.last_seq.max(seq);
-            cached.last_hlc = cached.last_hlc.max(record.hlc);
             if server != MessageId::DURABLE {
                 cached.write_behind_hlc = cached.write_behind_hlc.max(record.hlc);
             }
@@ -248,7 +274,6 @@ impl<'a> SqliteTransaction<'a> {
             }
             cached.messages += 1;
             cached.bytes += record.bytes();
-            this.last_hlc = this.last_hlc.max(record.hlc);
             Ok(seq)
         })
     }
@@ -445,7 +470,9 @@ impl Transaction for SqliteTransaction<'_> {
                 .is_some_and(|cached| !cached.is_durable))
         })?;
         if is_non_durable {
-            self.run(|this| this.merge_staged(Some(name)))?;
+            self.run(|this| this.merge_staged(Scope::Channel(name)))?;
+        } else {
+            self.run(|this| this.merge_durable())?;
         }
         self.run(|this| this.writer.channels.flush(this.connection))?;
         self.writer.channels.remove(name);
@@ -454,7 +481,8 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         self.run(|this| this.writer.space.apply(this.connection, Purpose::Deletion))?;
-        self.run(|this| this.merge_staged(Some(name)))?;
+        self.run(|this| this.merge_durable())?;
+        self.run(|this| this.merge_staged(Scope::Channel(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq)
             VALUES ($1, now_ms(), $2, $3)";
@@ -465,7 +493,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         // Merge the staged messages of all channels at once, because channels are usually evicted
         // thousands at a time.
-        self.run(|this| this.merge_staged(None))?;
+        self.run(|this| this.merge_staged(Scope::All))?;
         let select_is_used =
             "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
@@ -546,6 +574,7 @@ impl Transaction for SqliteTransaction<'_> {
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         self.run(|this| {
             this.writer.channels.flush(this.connection)?;
+            this.plan_durable_staging()?;
             this.connection.prepare_cached("COMMIT")?.execute([])?;
             Ok(())
         })?;
@@ -563,6 +592,8 @@ impl Drop for SqliteTransaction<'_> {
         self.writer.channels.clear();
         self.writer.versions = None;
         self.writer.last_origin = None;
+        self.writer.durable_staging.invalidate();
+        self.writer.last_staged_id = None;
         // Some errors make SQLite roll back automatically.
         if !self.connection.is_autocommit()
             && let Err(error) = self.connection.execute_batch("ROLLBACK")

@@ -1,20 +1,24 @@
-//! A staging table for non-durable messages that arrive at a low rate, similar to the first level
-//! of an LSM tree.
+//! A staging table for commits that have few messages per channel, similar to the first level of an
+//! LSM tree.
 //!
 //! Inserting a message into `message` writes an index page and the channel's row, and trimming it
 //! later writes more pages. That adds up to about 9 kB per message, unless many messages of one
-//! channel share those pages. `staged_message` has no index, so a commit appends to a single page.
+//! channel share those pages. `staged_message` has no index by channel, so a commit only appends.
 //! Its rows are merged into `message` thousands at a time. Until then, readers scan them, and the
-//! channel's counters exclude them.
+//! channel's counters exclude them. See [`durable`] for the rules that apply to durable messages.
 //!
 //! The column `place` holds a message's hybrid logical clock (HLC) value.
+
+mod durable;
+
+pub(super) use durable::{CommitShape, DurableStaging};
 
 use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::page::to_columns;
 use crate::repository::retention::{needs_trim, trim_now};
 use crate::{Error, Expiry, Record, Sql};
-use rusqlite::{Connection, OptionalExtension, Result, params};
+use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
 /// write about 1 kB per row.
@@ -26,9 +30,35 @@ const MAX_BYTES: u64 = 1_024;
 /// merged.
 const MAX_AGE_MS: i64 = 86_400_000;
 
+/// Stages a message. Its `id` must exceed all others, and be at least its `place`.
+pub(super) const INSERT: &str = "INSERT INTO staged_message (id, published, channel, place, server,
+        seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
+    VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)";
+
+/// The staged messages that a merge moves.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Scope<'a> {
+    All,
+    Durable,
+    Channel(&'a str),
+}
+
+/// Returns the staged messages that must be merged before a cleanup, if any. The retention limits
+/// of durable channels are exact, so their messages are always merged.
+pub(super) fn due(
+    connection: &Connection,
+    expiry: Option<Expiry>,
+) -> Result<Option<Scope<'static>>> {
+    if needs_merge(connection, expiry)? {
+        return Ok(Some(Scope::All));
+    }
+    let mut select = connection.prepare_cached("SELECT 1 FROM staged_message WHERE server = 0")?;
+    Ok(select.exists([])?.then_some(Scope::Durable))
+}
+
 /// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
 /// staged for too long.
-pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
+fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
     let mut select =
         connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
     let Some(at_ms) = select
@@ -86,7 +116,7 @@ impl SqliteTransaction<'_> {
         {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
-            for name in self.run(|this| this.merge_staged(None))? {
+            for name in self.run(|this| this.merge_staged(Scope::All))? {
                 trim_now(self, &name, limits)?;
             }
             return Ok(false);
@@ -119,18 +149,19 @@ impl SqliteTransaction<'_> {
         Ok(())
     }
 
-    fn insert_staged(
+    pub(super) fn insert_staged(
         &mut self,
         channel_id: i64,
         records: &[Record<'_>],
         published: u64,
     ) -> Result<()> {
-        let mut insert = self.connection.prepare_cached(
-            "INSERT INTO staged_message (id, published, channel, place, server, seq, origin,
-                at_ms, sender, headers, reply, is_json, payload, payload_bytes)
-            VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)),
-                ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
-        )?;
+        let mut id = match self.writer.last_staged_id {
+            Some(id) => id,
+            None => self
+                .connection
+                .prepare_cached("SELECT ifnull(max(id), 0) FROM staged_message")?
+                .query_row([], |row| row.get(0))?,
+        };
         let published = if self.writer.stores_publish_counts {
             published as i64
         } else {
@@ -150,7 +181,9 @@ impl SqliteTransaction<'_> {
             let server = record.server.unwrap_or(self.writer.server);
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
             let (hlc, seq) = (hlc as i64, seq as i64);
-            insert.execute(params![
+            id = hlc.max(id + 1);
+            self.insert_staged.execute(params![
+                id,
                 published,
                 channel_id,
                 hlc,
@@ -166,32 +199,42 @@ impl SqliteTransaction<'_> {
                 payload_bytes
             ])?;
         }
+        self.writer.last_staged_id = Some(id);
         Ok(())
     }
 
-    /// Moves the staged messages of `channel`, or of all channels, into `message`. Returns the
-    /// affected channels.
-    pub(super) fn merge_staged(&mut self, channel: Option<&str>) -> Result<Vec<String>> {
+    /// Moves staged messages into `message`. Returns the affected channels.
+    pub(super) fn merge_staged(&mut self, scope: Scope<'_>) -> Result<Vec<String>> {
         if !needs_merge(self.connection, None)? {
             return Ok(Vec::new());
         }
         self.writer.channels.flush(self.connection)?;
 
-        let staged =
-            "staged_message WHERE ?1 IS NULL OR channel = (SELECT id FROM channel WHERE name = ?1)";
+        let (staged, channel) = match scope {
+            // Without a condition, `DELETE` frees the pages instead of rewriting them.
+            Scope::All => ("staged_message", None),
+            Scope::Durable => ("staged_message WHERE server = 0", None),
+            Scope::Channel(name) => (
+                "staged_message WHERE channel = (SELECT id FROM channel WHERE name = ?1)",
+                Some(name),
+            ),
+        };
         let update = format!(
             "UPDATE channel
             SET messages = messages + new.count,
                 bytes = bytes + new.size,
                 last_seq = max(last_seq, new.seq),
+                durable_seq = max(durable_seq, ifnull(new.durable, 0)),
                 published = max(published, new.total),
                 last_place = max(last_place, new.place),
-                write_behind_place = max(write_behind_place, new.place),
+                write_behind_place = max(write_behind_place, ifnull(new.write_behind, 0)),
                 oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
             FROM (
                 SELECT channel, count(*) AS count, sum({MESSAGE_BYTES_SQL}) AS size,
                     max(seq) AS seq, max(published) AS total,
-                    max(place) AS place, min(at_ms) AS at_ms
+                    max(place) AS place, min(at_ms) AS at_ms,
+                    max(place) FILTER (WHERE server <> 0) AS write_behind,
+                    max(seq) FILTER (WHERE server = 0) AS durable
                 FROM {staged} GROUP BY channel
             ) AS new
             WHERE id = new.channel
@@ -199,7 +242,7 @@ impl SqliteTransaction<'_> {
         );
         let mut update = self.connection.prepare_cached(&update)?;
         let names: Vec<String> = update
-            .query_map([channel], |row| row.get(0))?
+            .query_map(params_from_iter(channel), |row| row.get(0))?
             .collect::<Result<_>>()?;
         if names.is_empty() {
             return Ok(names);
@@ -212,24 +255,17 @@ impl SqliteTransaction<'_> {
             "INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY \
              channel, place"
         );
-        self.connection
-            .prepare_cached(&insert)?
-            .execute([channel])?;
         let enqueue = format!(
             "INSERT OR IGNORE INTO search_queue
             SELECT * FROM (SELECT place, server, channel FROM {staged})
-            WHERE place <= (SELECT write_behind_place FROM search_progress)"
+            WHERE server <> 0 AND place <= (SELECT write_behind_place FROM search_progress)"
         );
-        self.connection
-            .prepare_cached(&enqueue)?
-            .execute([channel])?;
-        match channel {
-            Some(name) => self
-                .connection
-                .execute(&format!("DELETE FROM {staged}"), [name])?,
-            // Without a condition, SQLite frees the pages instead of rewriting them.
-            None => self.connection.execute("DELETE FROM staged_message", [])?,
-        };
+        for statement in [insert, enqueue, format!("DELETE FROM {staged}")] {
+            self.connection
+                .prepare_cached(&statement)?
+                .execute(params_from_iter(channel))?;
+        }
+        self.writer.durable_staging.invalidate();
         self.writer.channels.clear();
         Ok(names)
     }
