@@ -72,10 +72,20 @@ impl Process {
 
     /// Returns the total number of bytes written to files, sockets and pipes.
     pub fn bytes_written(self) -> u64 {
+        self.io_counter("wchar:")
+    }
+
+    /// Returns the total number of bytes that the process has caused to be written to disk. The
+    /// kernel counts a whole page each time that a clean one is modified.
+    pub fn bytes_written_to_disk(self) -> u64 {
+        self.io_counter("write_bytes:")
+    }
+
+    fn io_counter(self, label: &str) -> u64 {
         let io = self.read("io");
-        let line = io.lines().find_map(|line| line.strip_prefix("wchar:"));
+        let line = io.lines().find_map(|line| line.strip_prefix(label));
         line.and_then(|bytes| bytes.trim().parse().ok())
-            .unwrap_or_else(|| panic!("no wchar for {}", self.0))
+            .unwrap_or_else(|| panic!("no {label} for {}", self.0))
     }
 
     /// Returns the number of open file descriptors.

@@ -1,0 +1,183 @@
+//! Measures how many bytes a lightly loaded server writes to disk, which is what wears out an SD
+//! card.
+//!
+//! ```text
+//! cargo build --release && cargo bench -p hubbub-tests --bench disk -- [OPTIONS]
+//! ```
+//!
+//! All workloads run at the same time, in real time, each against a server of its own. Other
+//! programs do not affect the results. `TMPDIR` must be on a disk.
+
+mod broker;
+mod workload;
+
+use anyhow::{Context, Result, ensure};
+use broker::{Broker, Kind};
+use clap::{Parser, ValueEnum, value_parser};
+use serde::Serialize;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+use workload::{Generator, Workload};
+
+/// The number of messages that are published in advance, so that each new one displaces an old one.
+const PREFILL_MESSAGES: usize = workload::TOPICS * broker::HISTORY_MESSAGES;
+/// A server counts as settled once it has written nothing for this long.
+const SETTLE_TIME: Duration = Duration::from_secs(20);
+/// How many times to wait for that, before measuring regardless.
+const SETTLE_ATTEMPTS: usize = 5;
+
+/// Measure the bytes written to disk per message. Fails if Hubbub on SQLite misses a target.
+#[derive(Parser)]
+#[command(
+    name = "disk",
+    bin_name = "cargo bench -p hubbub-tests --bench disk --"
+)]
+struct Options {
+    /// Run only these workloads, comma-separated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    only: Vec<Workload>,
+    /// Duration of the measurement. Hubbub merges its staged messages every 40 minutes, and
+    /// Mosquitto saves every 30, so a shorter run understates their writes.
+    #[arg(long, default_value_t = 42, value_parser = value_parser!(u64).range(1..=10_000))]
+    minutes: u64,
+    /// Also measure the write-ahead log of Hubbub on PostgreSQL.
+    #[arg(long)]
+    postgres: bool,
+    /// Write the results as JSON.
+    #[arg(long, value_name = "PATH")]
+    json: Option<PathBuf>,
+    /// Passed by `cargo bench`.
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+/// The result of one workload on one server.
+#[derive(Serialize)]
+struct Measurement {
+    workload: Workload,
+    server: Kind,
+    seconds: u64,
+    messages: u64,
+    bytes: u64,
+    bytes_per_message: Option<u64>,
+    bytes_per_day: u64,
+    /// `None` if the server has no target.
+    meets_target: Option<bool>,
+}
+
+fn main() -> Result<ExitCode> {
+    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
+    if !std::env::args().any(|arg| arg == "--bench") {
+        println!("disk: run with cargo bench -p hubbub-tests --bench disk");
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let options = Options::parse();
+    let mut kinds = vec![Kind::Hubbub];
+    if options.postgres {
+        kinds.push(Kind::HubbubPostgres);
+    }
+    if broker::is_mosquitto_installed() {
+        kinds.push(Kind::Mosquitto);
+    } else {
+        println!("Mosquitto is not installed, so it is skipped.");
+    }
+
+    println!("Measuring for {} min after a warm-up.", options.minutes);
+    let duration = Duration::from_secs(options.minutes * 60);
+    let threads: Vec<_> = Workload::value_variants()
+        .iter()
+        .filter(|workload| options.only.is_empty() || options.only.contains(workload))
+        .flat_map(|&workload| kinds.iter().map(move |&kind| (workload, kind)))
+        .map(|(workload, kind)| thread::spawn(move || measure(workload, kind, duration)))
+        .collect();
+    // Join all threads before returning an error, so that all servers are stopped.
+    let results: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
+    let measurements = results
+        .into_iter()
+        .map(|result| result.ok().context("a measurement panicked")?)
+        .collect::<Result<Vec<_>>>()?;
+
+    print_table(&measurements);
+    if let Some(path) = &options.json {
+        std::fs::write(path, serde_json::to_string_pretty(&measurements)?)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    let has_missed = measurements.iter().any(|m| m.meets_target == Some(false));
+    Ok(ExitCode::from(u8::from(has_missed)))
+}
+
+fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measurement> {
+    let broker = Broker::start(kind)?;
+    let (mut client, mut generator) = (broker.connect(), Generator::new(workload));
+    if matches!(workload, Workload::Json | Workload::Text) {
+        for _ in 0..PREFILL_MESSAGES {
+            client.socket.send(generator.next_packet());
+        }
+        client.assert_no_packets();
+    }
+
+    let mut before = broker.bytes_written()?;
+    for _ in 0..SETTLE_ATTEMPTS {
+        thread::sleep(SETTLE_TIME);
+        if std::mem::replace(&mut before, broker.bytes_written()?) == before {
+            break;
+        }
+    }
+    ensure!(
+        before > 0 || kind != Kind::Hubbub,
+        "no writes were counted; set TMPDIR to a directory on disk"
+    );
+
+    let (start, seconds) = (Instant::now(), duration.as_secs());
+    let messages = workload.rate() * seconds;
+    for n in 0..messages {
+        sleep_until(start + duration.mul_f64(n as f64 / messages as f64));
+        client.socket.send(generator.next_packet());
+    }
+    sleep_until(start + duration);
+    client.assert_no_packets();
+
+    let bytes = broker.bytes_written()? - before;
+    Ok(Measurement {
+        workload,
+        server: kind,
+        seconds,
+        messages,
+        bytes,
+        bytes_per_message: bytes.checked_div(messages),
+        bytes_per_day: bytes * 86_400 / seconds,
+        meets_target: (kind == Kind::Hubbub).then(|| bytes <= workload.target_bytes() * messages),
+    })
+}
+
+fn sleep_until(time: Instant) {
+    thread::sleep(time.saturating_duration_since(Instant::now()));
+}
+
+fn print_table(measurements: &[Measurement]) {
+    println!(
+        "\n{:<42}{:<26}{:>14}{:>10}",
+        "Workload", "Server", "Bytes/message", "MB/day"
+    );
+    for measurement in measurements {
+        let target = measurement.workload.target_bytes();
+        let verdict = match measurement.meets_target {
+            Some(true) => format!("  ok (target: at most {target})"),
+            Some(false) => format!("  FAIL (target: at most {target})"),
+            None => String::new(),
+        };
+        println!(
+            "{:<42}{:<26}{:>14}{:>10.1}{verdict}",
+            measurement.workload.title(),
+            measurement.server.title(),
+            measurement
+                .bytes_per_message
+                .map_or("-".to_owned(), |bytes| bytes.to_string()),
+            measurement.bytes_per_day as f64 / 1e6,
+        );
+    }
+    println!("\nMosquitto keeps no history, and saves retained messages only every 30 minutes.");
+}
