@@ -2,14 +2,13 @@
 
 use super::context::{Call, Outcome, Result, Server, reply_done, spawn_then};
 use crate::auth::Visibility;
-use crate::cluster::rpc::lists::literal_prefix;
 use crate::engine::Hint;
 use crate::store::Store;
+use futures::future::BoxFuture;
 use hubbub_hub::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::{Pattern, quote, validate_channel_name};
-use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::reply::{
@@ -23,49 +22,52 @@ const ROW_BYTES: usize = 512;
 /// The number of retained messages that one query lists.
 const PAGE_ROWS: usize = 1_000;
 
+/// An index of the channels that have a retained message.
+pub(crate) trait RetainedChannels: Send + Sync {
+    /// Returns the first `limit` visible channels that match `pattern`, in byte order. Unless the
+    /// database is failing, it then contains their messages.
+    fn find(
+        self: Arc<Self>,
+        pattern: Pattern,
+        visibility: Visibility,
+        limit: usize,
+    ) -> BoxFuture<'static, Vec<String>>;
+}
+
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
-    let pattern = call.command.text("match")?;
-    let pattern = pattern.as_deref().map(Pattern::parse).transpose()?;
+    let pattern = Pattern::parse(call.command.text("match")?.as_deref().unwrap_or(">"))?;
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
     let (store, tenant) = (store(call.server)?, call.server.tenant_of(call.caller).id);
     let (store, limit) = (store.clone(), max_rows(&call)?);
+    let index = call.server.retained_channels.get().cloned();
+    let index = index.ok_or_else(no_database)?;
 
     let list = async move {
-        let mut list = RetainedReply::default();
-        let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
-        let mut after = String::new();
+        let is_exact = !pattern.has_wildcards();
+        let mut channels = index.find(pattern, visibility, limit + 1).await;
+        let mut list = RetainedReply {
+            truncated: channels.len() > limit,
+            ..RetainedReply::default()
+        };
+        channels.truncate(limit);
+
         // The queries of other tenants can run between pages.
-        while list.retained.len() <= limit {
-            let (pattern, visibility, prefix) =
-                (pattern.clone(), visibility.clone(), prefix.clone());
-            let page = store.query(tenant, move |sql| {
-                let page = retained::list(sql, &prefix, &after, PAGE_ROWS)?;
-                let last = page.last().map(|row| row.channel.clone());
+        for page in channels.chunks(PAGE_ROWS) {
+            let page = page.to_vec();
+            let rows = store.query(tenant, move |sql| {
                 let mut rows = Vec::new();
-                for row in page {
-                    let name = row.channel.as_str();
-                    let is_exact = pattern.as_ref().is_some_and(|exact| exact.as_str() == name);
-                    if pattern.as_ref().is_none_or(|pattern| pattern.matches(name))
-                        && visibility.includes(SubjectKind::Channel, name)
-                    {
-                        let content = if is_exact {
-                            retained::get(sql, name)?
-                        } else {
-                            None
-                        };
-                        rows.push(retained_info(row, content, limit * ROW_BYTES));
-                    }
+                for row in retained::summaries(sql, &page)? {
+                    let content = if is_exact {
+                        retained::get(sql, &row.channel)?
+                    } else {
+                        None
+                    };
+                    rows.push(retained_info(row, content, limit * ROW_BYTES));
                 }
-                Ok((rows, last))
+                Ok(rows)
             });
-            let (rows, Some(last)) = page.await? else {
-                break;
-            };
-            list.retained.extend(rows);
-            after = last;
+            list.retained.extend(rows.await?);
         }
-        list.truncated = list.retained.len() > limit;
-        list.retained.truncate(limit);
         Ok(list)
     };
     spawn_then(call.into_context(), list, |_, list: Result<_>| {
@@ -172,10 +174,11 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
 /// Returns this server's database. If it is not shared with the cluster, it holds only this
 /// server's MQTT state.
 fn store(server: &Server) -> Result<&Arc<Store>> {
-    server
-        .store
-        .as_ref()
-        .ok_or_else(|| ProtocolError::new(Code::Storage, "this server has no database"))
+    server.store.as_ref().ok_or_else(no_database)
+}
+
+fn no_database() -> ProtocolError {
+    ProtocolError::new(Code::Storage, "this server has no database")
 }
 
 /// Returns how many rows fit into the caller's outbox.

@@ -13,6 +13,7 @@ on_every_store!(
     queued_messages_survive_crash_of_server_holding_session,
     takeover_resends_only_unacknowledged_messages,
     new_subscription_receives_retained_message_buffered_on_peer,
+    wildcards_find_retained_messages_of_all_servers,
     shared_subscription_queues_only_when_all_members_are_offline,
     servers_reload_only_changed_subscriptions,
     qos2_publish_stores_packet_id_without_rewriting_session,
@@ -191,6 +192,36 @@ fn new_subscription_receives_retained_message_buffered_on_peer(storage: &Storage
         let mut app = client(cluster.hub(1));
         app.subscribe("state", 0);
         assert_eq!(app.receive_and_ack(), format!("state {state}"));
+    }
+}
+
+fn wildcards_find_retained_messages_of_all_servers(storage: &Storage) {
+    let cluster = start_pair(storage);
+    let mut sensor = client(cluster.hub(0));
+    for topic in ["c/2/x", "a/1/x", "a/1/y", "b/x", "b/1/x/deep", "gone/1/x"] {
+        assert!(sensor.publish(topic, "v", true) < UNSPECIFIED_ERROR);
+    }
+    assert!(sensor.publish("gone/1/x", "", true) < UNSPECIFIED_ERROR);
+
+    let mut operator = cluster.hub(1).operator();
+    for (pattern, expected) in [
+        ("*.*.x", &["a.1.x", "c.2.x"][..]),
+        ("*.1.>", &["a.1.x", "a.1.y", "b.1.x.deep"]),
+        ("a.*.y", &["a.1.y"]),
+        ("*.*", &["b.x"]),
+    ] {
+        let reply = operator.call(&format!("retained {pattern}")).json();
+        let rows = reply["retained"].as_array().unwrap().iter();
+        let listed: Vec<_> = rows.map(|row| row["channel"].as_str().unwrap()).collect();
+        assert_eq!(listed, expected);
+
+        let mut app = client(cluster.hub(1));
+        let to_mqtt = |name: &str| name.replace('.', "/").replace('*', "+").replace('>', "#");
+        app.subscribe(&to_mqtt(pattern), 0);
+        for channel in expected {
+            assert_eq!(app.receive_and_ack(), format!("{} v", to_mqtt(channel)));
+        }
+        app.assert_no_packets();
     }
 }
 

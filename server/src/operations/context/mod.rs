@@ -7,6 +7,7 @@ pub(crate) mod suspended;
 pub(crate) mod task;
 
 use self::task::ClientTask;
+use super::RetainedChannels;
 use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
 use crate::auth::{AccessControl, Visibility};
@@ -98,6 +99,8 @@ pub struct Server {
     pub template_pool: WorkerPool,
     /// The database, or `None` if the server keeps everything in memory.
     pub store: Option<Arc<Store>>,
+    /// The index of MQTT's retained messages. Set at startup if the server has a database.
+    pub(crate) retained_channels: OnceLock<Arc<dyn RetainedChannels>>,
     engine: Option<Engine>,
     schedules: OnceLock<Schedules>,
     /// Notified when a drain (a graceful shutdown) is requested.
@@ -159,6 +162,7 @@ impl Server {
             inboxes: Arc::default(),
             passwords: PasswordVerifier::default(),
             template_pool: WorkerPool::new(Priority::Normal),
+            retained_channels: OnceLock::new(),
             schedules: OnceLock::new(),
             engine: store.clone().map(|store| Engine {
                 store,

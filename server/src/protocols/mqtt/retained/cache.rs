@@ -1,11 +1,12 @@
 //! The retained message cache: the database's contents, overlaid with unsaved updates.
 
 use super::super::quota::Usage;
+use super::index::{ChannelMap, index_bytes};
 use crate::protocols::mqtt::codec::message::MessageAttributes;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::message::Message;
 use hubbub_store::repository::mqtt::retained::Retained;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -47,7 +48,7 @@ impl RetainedMessage {
 
 /// Returns the bytes that a message counts against its owner's quota.
 pub(super) fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
-    OVERHEAD_BYTES + channel.len() + message.byte_len()
+    OVERHEAD_BYTES + index_bytes(channel) + channel.len() + message.byte_len()
 }
 
 /// An update to a channel's retained message that has not been saved yet.
@@ -68,7 +69,7 @@ pub(super) struct BufferedUpdate {
 #[derive(Default)]
 pub(super) struct Cache {
     /// The latest message of each channel, including unsaved updates.
-    pub messages: BTreeMap<Arc<str>, Arc<RetainedMessage>>,
+    pub messages: ChannelMap<Arc<RetainedMessage>>,
     /// The bytes of `messages` charged to each tenant.
     pub usage: Usage,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
@@ -130,8 +131,10 @@ impl Cache {
         at: Instant,
     ) {
         self.unsaved.remove(channel);
-        self.put(channel, None);
         self.push(channel, message, at);
+        if let Some(unsaved) = self.unsaved.get_mut(channel) {
+            unsaved.stored = None;
+        }
     }
 
     /// Marks an update as saved with the timestamp `published_ms`. Earlier updates are discarded,
@@ -202,7 +205,10 @@ impl Cache {
         channel: &Arc<str>,
         message: Option<Arc<RetainedMessage>>,
     ) -> Option<Arc<RetainedMessage>> {
-        let old = self.messages.remove(channel);
+        let old = match &message {
+            Some(new) => self.messages.insert(channel, new.clone()),
+            None => self.messages.remove(channel),
+        };
         if let Some(old) = &old {
             self.usage
                 .remove(old.owner, charged_bytes(channel, &old.content));
@@ -215,7 +221,6 @@ impl Cache {
             if new.expires_ms < i64::MAX {
                 self.expiries.insert((new.expires_ms, channel.clone()));
             }
-            self.messages.insert(channel.clone(), new);
         }
         old
     }
@@ -236,13 +241,16 @@ mod tests {
     #[test]
     fn rollback_restores_latest_remaining_state() {
         let (mut cache, channel, now) = (Cache::default(), Arc::from("a"), Instant::now());
-        let latest = |cache: &Cache| cache.messages["a"].content.to_bytes().into_owned();
+        let latest = |cache: &Cache| {
+            let message = cache.messages.get("a").expect("a message is retained");
+            message.content.to_bytes().into_owned()
+        };
         let [first, second, third] =
             [message("1"), message("2"), None].map(|value| cache.push(&channel, value, now));
         cache.put_stored(&channel, message("stored"));
 
         cache.roll_back(&channel, second);
-        assert!(cache.messages.is_empty());
+        assert!(cache.messages.get("a").is_none());
         cache.roll_back(&channel, third);
         assert_eq!(latest(&cache), b"1");
         cache.roll_back(&channel, first);

@@ -14,6 +14,7 @@
 //! sent the cached message.
 
 mod cache;
+mod index;
 pub(crate) mod scan;
 #[cfg(test)]
 mod tests;
@@ -22,25 +23,28 @@ pub(super) use cache::RetainedMessage;
 
 use super::quota;
 use super::sessions::packet_ids::PacketIds;
+use crate::auth::Visibility;
 use crate::engine::{Barrier, Engine, Hint, POLL_INTERVAL, Poller};
 use crate::net::writer::Writer;
-use crate::operations::Server;
+use crate::operations::{RetainedChannels, Server};
 use crate::rt;
 use cache::{Cache, charged_bytes};
 use event_listener::Event;
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_shared::message::Message;
-use hubbub_shared::names::is_system_channel;
+use hubbub_shared::names::{Pattern, is_system_channel};
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::mqtt::retained::{self, Update};
 use hubbub_store::repository::mqtt::sessions;
+use index::Search;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::future::Future;
-use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -54,8 +58,9 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_UNCACHED_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
-/// The number of rows applied to the cache before yielding: roughly half a millisecond of work.
-const ROWS_PER_YIELD: usize = 500;
+/// The number of rows applied to the cache, or looked up in it, before yielding: at most roughly
+/// a millisecond of work.
+const ROWS_PER_YIELD: usize = 250;
 
 /// This server's view of the hub's retained messages.
 pub(super) struct RetainedStore {
@@ -175,20 +180,16 @@ impl RetainedStore {
             writer,
             flush,
         ));
+        let _ = self.server.retained_channels.set(self.clone());
         rt::spawn(task.run());
         Ok(())
     }
 
-    /// Returns the first message whose channel sorts at or after `from`.
-    pub(super) fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
+    /// Returns the next message that `search` must examine.
+    fn candidate(&self, search: &Search) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
         let state = self.state.lock();
-        let mut range = state
-            .cache
-            .messages
-            .range::<str, _>((Bound::Included(from), Bound::Unbounded));
-        range
-            .next()
-            .map(|(channel, message)| (channel.clone(), message.clone()))
+        let (channel, message) = state.cache.messages.candidate(search)?;
+        Some((channel.clone(), message.clone()))
     }
 
     /// Returns `true` if the live copy of `message` has reached every local subscription that will
@@ -238,7 +239,7 @@ impl RetainedStore {
     pub(super) fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
         let (channel, message) = (Arc::from(channel), to_retained(message, owner));
         let mut state = self.state.lock();
-        let deletes_uncached = message.is_none() && !state.cache.messages.contains_key(&channel);
+        let deletes_uncached = message.is_none() && state.cache.messages.get(&channel).is_none();
         if self.barrier.get().is_none() {
             state.cache.put_stored(&channel, message);
         } else if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
@@ -275,6 +276,14 @@ impl RetainedStore {
         ))
     }
 
+    /// Waits until the peers have saved the updates that they have accepted so far, unless they
+    /// have databases of their own. Gives up on a peer that does not respond.
+    async fn flush_peers(&self) {
+        if let Some(barrier) = self.barrier.get().filter(|_| self.server.engine().is_ok()) {
+            barrier.wait(self.server.cluster.peer_timeout / 4).await;
+        }
+    }
+
     /// Withholds a client's acknowledgments until every update that any server has accepted so far
     /// is cached and settled.
     ///
@@ -288,40 +297,24 @@ impl RetainedStore {
         client: &Arc<Client>,
         stored_messages: impl Future + Send + 'static,
     ) {
-        let Some(barrier) = self.barrier.get().cloned() else {
-            return;
-        };
-        if self.state.lock().reads_failing {
+        if self.barrier.get().is_none() || self.state.lock().reads_failing {
             return;
         }
 
         let (this, pending) = (self.clone(), PendingCommand::new(client));
         rt::spawn(async move {
             let _pending = pending;
-            let timeout = this.server.cluster.peer_timeout / 4;
-            let has_shared_database = this.server.engine().is_ok();
-            if has_shared_database {
-                barrier.wait(timeout).await;
-            }
-
-            let refreshed = this.state.lock().add_waiter();
-            this.wake.notify(1);
-            if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed)
-                .await
-                .is_none()
-            {
-                this.state.lock().reads_failing = true;
-            }
+            this.flush_peers().await;
+            this.synchronize().await;
 
             let (start, last_seen_at) = (Instant::now(), this.state.lock().cache.last_seen_at);
             if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
                 return;
             }
-            if has_shared_database {
-                // The connection to each peer is ordered, so a peer's reply arrives after the live
-                // copies that it sent earlier.
-                barrier.wait(timeout).await;
-            }
+            // The connection to each peer is ordered, so a peer's reply arrives after the live
+            // copies that it sent earlier.
+            this.flush_peers().await;
+            let timeout = this.server.cluster.peer_timeout / 4;
             rt::timeout_at(
                 Instant::now() + timeout.max(REFRESH_TIMEOUT),
                 stored_messages,
@@ -330,6 +323,18 @@ impl RetainedStore {
             let mut state = this.state.lock();
             state.settled_at = state.settled_at.max(Some(start));
         });
+    }
+
+    /// Saves the buffered updates and refreshes the cache, waiting at most [`REFRESH_TIMEOUT`].
+    async fn synchronize(&self) {
+        let refreshed = self.state.lock().add_waiter();
+        self.wake.notify(1);
+        if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed)
+            .await
+            .is_none()
+        {
+            self.state.lock().reads_failing = true;
+        }
     }
 
     /// Saves the buffered updates that are not staged, unless the database is failing.
@@ -362,6 +367,38 @@ impl RetainedStore {
             unstaged.await;
         }
         self.flush().await;
+    }
+}
+
+impl RetainedChannels for RetainedStore {
+    fn find(
+        self: Arc<Self>,
+        pattern: Pattern,
+        visibility: Visibility,
+        limit: usize,
+    ) -> BoxFuture<'static, Vec<String>> {
+        Box::pin(async move {
+            self.flush_peers().await;
+            self.synchronize().await;
+
+            let (mut search, mut channels, mut lookups) = (Search::new(&pattern), Vec::new(), 0);
+            while channels.len() < limit
+                && let Some((channel, _)) = self.candidate(&search)
+            {
+                if pattern.matches(&channel) && visibility.includes(SubjectKind::Channel, &channel)
+                {
+                    channels.push(channel.to_string());
+                }
+                search.advance_past(&channel);
+
+                lookups += search.lookups();
+                if lookups >= ROWS_PER_YIELD {
+                    lookups = 0;
+                    rt::acquire_time_slice().await;
+                }
+            }
+            channels
+        })
     }
 }
 
@@ -513,7 +550,7 @@ impl SyncTask {
             let cache = &self.retained.state.lock().cache;
             let cached = cache
                 .messages
-                .keys()
+                .channels()
                 .chain(cache.unsaved().map(|(channel, _)| channel));
             cached
                 .filter(|cached| !stored.contains(cached))

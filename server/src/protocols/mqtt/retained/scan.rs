@@ -3,6 +3,7 @@
 //! A scan advances only as fast as the client receives, and reads each message from the cache when
 //! it is sent. The session defers live messages until all of its scans are complete.
 
+use super::index::Search;
 use super::{RetainedMessage, RetainedStore};
 use crate::protocols::mqtt::codec::message::{Delivery, MessageAttributes};
 use crate::protocols::mqtt::filter::{ParsedFilter, TopicFilter};
@@ -15,11 +16,10 @@ use std::sync::Arc;
 pub(crate) struct RetainedScan {
     pub filter: TopicFilter,
     parsed: ParsedFilter,
-    /// The inclusive lower bound of the remaining channels.
-    cursor: String,
-    /// The message at `cursor`, while the scan waits to find out whether the subscription receives
-    /// it as a live message instead.
-    unsettled: Option<Arc<RetainedMessage>>,
+    search: Search,
+    /// The next channel and its message, while the scan waits to find out whether the subscription
+    /// receives that as a live message instead.
+    unsettled: Option<(Arc<str>, Arc<RetainedMessage>)>,
 }
 
 /// The result of [`RetainedScan::step`].
@@ -37,13 +37,8 @@ impl RetainedScan {
     /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
     pub(crate) fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
-        let literal_prefix = parsed
-            .pattern
-            .as_str()
-            .split('.')
-            .take_while(|level| !matches!(*level, "*" | ">"));
         Some(RetainedScan {
-            cursor: literal_prefix.collect::<Vec<_>>().join("."),
+            search: Search::new(&parsed.pattern),
             filter,
             parsed,
             unsettled: None,
@@ -57,12 +52,15 @@ impl RetainedScan {
         session: &Session,
         turn: &mut TurnContext,
     ) -> ScanStep {
-        let Some((channel, mut message)) = retained.first_from(&self.cursor) else {
+        let Some((channel, mut message)) = retained.candidate(&self.search) else {
             return ScanStep::Done;
         };
-        let awaited = self.unsettled.take().filter(|_| *channel == *self.cursor);
+        let awaited = self
+            .unsettled
+            .take()
+            .filter(|(awaited, _)| *awaited == channel);
         let number = self.filter.number;
-        turn.consume_budget(MESSAGE_COST / 4);
+        turn.consume_budget(MESSAGE_COST / 4 * self.search.lookups());
         if self
             .parsed
             .parent
@@ -78,9 +76,9 @@ impl RetainedScan {
             let mut state = session.state.lock();
             let should_send = !state.is_superseded(number, &channel);
             if should_send && !is_settled {
-                let Some(awaited) = awaited else {
-                    self.cursor = channel.to_string();
-                    self.unsettled = Some(message);
+                let Some((_, awaited)) = awaited else {
+                    self.search.advance_to(&channel);
+                    self.unsettled = Some((channel, message));
                     return ScanStep::NeedsCatchUp;
                 };
                 // The cached message was replaced during the wait. Send the old one, because its
@@ -113,83 +111,7 @@ impl RetainedScan {
             }
         }
 
-        let pattern = &self.parsed.pattern;
-        let Some(cursor) = pattern
-            .has_wildcards()
-            .then(|| seek(pattern.as_str(), &channel))
-            .flatten()
-        else {
-            return ScanStep::Done;
-        };
-        self.cursor = cursor;
+        self.search.advance_past(&channel);
         ScanStep::More
-    }
-}
-
-/// Returns a lower bound for the next channel after `channel` that `pattern` can match, or `None`
-/// if there is none. A pattern such as `a.>` is taken to match `a` as well.
-///
-/// This is a skip scan: it jumps over the subtrees that a trie traversal would not enter.
-fn seek(pattern: &str, channel: &str) -> Option<String> {
-    // `/` is the ASCII successor of `.`.
-    let after_subtree = |prefix: &str| prefix.strip_suffix('.').map(|parent| format!("{parent}/"));
-
-    let (mut pattern_levels, mut start) = (pattern.split('.'), 0);
-    for level in channel.split('.') {
-        let (prefix, rest) = channel.split_at(start);
-        match pattern_levels.next() {
-            None => return after_subtree(prefix),
-            Some(">") => break,
-            Some(literal) if literal == "*" || literal == level => start += level.len() + 1,
-            Some(literal) => {
-                let candidates = [literal.to_owned(), format!("{literal}.")];
-                let next = candidates
-                    .into_iter()
-                    .find(|candidate| rest < candidate.as_str());
-                return next
-                    .map(|next| format!("{prefix}{next}"))
-                    .or_else(|| after_subtree(prefix));
-            }
-        }
-    }
-    Some(format!("{channel}\0"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use hubbub_shared::names::Pattern;
-    use proptest::prelude::*;
-    use std::collections::BTreeSet;
-
-    fn visited<'a>(pattern: &str, channels: &'a BTreeSet<String>) -> Vec<&'a String> {
-        let next = |channel: &&'a String| channels.range(seek(pattern, channel)?..).next();
-        std::iter::successors(channels.first(), next).collect()
-    }
-
-    #[test]
-    fn seek_skips_subtrees_that_cannot_match() {
-        let channels = (0..5_000)
-            .map(|n| format!("kind{}.device{n}.config", n % 5))
-            .collect();
-        assert!(visited("*.device77.>", &channels).len() <= 3 * 5);
-    }
-
-    proptest! {
-        #[test]
-        fn seek_visits_every_match(
-            pattern in r"((a|b|a-|ab|\*)\.){0,3}(a|b|a-|ab|\*|>)",
-            channels in prop::collection::btree_set(r"((a|b|a-|ab)\.){0,3}(a|b|a-|ab)", 0..60),
-        ) {
-            let parsed = Pattern::parse(&pattern).expect("valid pattern");
-            let parent = pattern
-                .strip_suffix(".>")
-                .map(|parent| Pattern::parse(parent).expect("valid pattern"));
-            let matches = |channel: &&String| {
-                parent.iter().chain([&parsed]).any(|candidate| candidate.matches(channel))
-            };
-            let found: Vec<_> = visited(&pattern, &channels).into_iter().filter(matches).collect();
-            prop_assert_eq!(found, channels.iter().filter(matches).collect::<Vec<_>>());
-        }
     }
 }

@@ -183,22 +183,12 @@ pub fn changes(
     })
 }
 
-/// Lists up to `limit` unexpired messages of the channels that start with `prefix`, in byte order,
-/// starting after the channel `after`.
-pub fn list(
-    sql: &mut dyn Sql,
-    prefix: &str,
-    after: &str,
-    limit: usize,
-) -> Result<Vec<Summary>, Error> {
-    let select = r#"SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms,
-            CASE WHEN length(payload) <= CAST($5 AS BIGINT) THEN payload END
+/// Describes the unexpired messages of `channels`, in byte order.
+pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Summary>, Error> {
+    let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms,
+            CASE WHEN length(payload) <= CAST($2 AS BIGINT) THEN payload END
         FROM mqtt_retained
-        WHERE channel COLLATE "C" >= $1 AND channel COLLATE "C" < $2 AND channel <> $3
-            AND (expires_ms IS NULL OR expires_ms > now_ms())
-        ORDER BY channel COLLATE "C" LIMIT $4"#;
-    // `char::MAX` is a noncharacter, which no name contains.
-    let (start, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
+        WHERE channel = ANY($1) AND (expires_ms IS NULL OR expires_ms > now_ms())";
     let summary = |row: &Row| {
         Ok(Summary {
             channel: row.get(0)?,
@@ -208,10 +198,13 @@ pub fn list(
             preview: (row.get::<Option<Vec<u8>>>(4)?).and_then(|raw| String::from_utf8(raw).ok()),
         })
     };
-    sql.query(select, &[&start, &end, &after, &limit, &MAX_PREVIEW_BYTES])?
+    let rows = sql.query(select, &[&channels, &MAX_PREVIEW_BYTES])?;
+    let mut summaries = rows
         .iter()
         .map(summary)
-        .collect()
+        .collect::<Result<Vec<_>, Error>>()?;
+    summaries.sort_unstable_by(|a, b| a.channel.cmp(&b.channel));
+    Ok(summaries)
 }
 
 /// Returns the time of each channel's last update or logged deletion.
