@@ -210,8 +210,8 @@ fn wildcards_find_retained_messages_of_all_servers(storage: &Storage) {
         ("a.*.y", &["a.1.y"]),
         ("*.*", &["b.x"]),
     ] {
-        let reply = operator.call(&format!("retained {pattern}")).json();
-        let rows = reply["retained"].as_array().unwrap().iter();
+        let reply = operator.call(&format!("retained {pattern}"));
+        let rows = reply.json()["retained"].as_array().unwrap().iter();
         let listed: Vec<_> = rows.map(|row| row["channel"].as_str().unwrap()).collect();
         assert_eq!(listed, expected);
 
@@ -300,6 +300,38 @@ fn fail_inserts(storage: &Storage, table: &str) {
     storage.sql(&format!(
         "CREATE TRIGGER outage BEFORE INSERT ON {table} BEGIN SELECT raise(ABORT, 'injected'); END"
     ));
+}
+
+#[test]
+fn large_qos0_retained_messages_are_saved_lazily() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut hub = storage.hub().start();
+    storage.sql("CREATE TABLE saved (channel TEXT)");
+    storage.sql(
+        "CREATE TRIGGER log BEFORE INSERT ON mqtt_retained
+        BEGIN INSERT INTO saved VALUES (NEW.channel); END",
+    );
+    let (mut camera, image) = (client(&hub), |n: usize| format!("{n:02}").repeat(25_000));
+    for n in 0..20 {
+        let body = [&text("image")[..], &[0], image(n).as_bytes()].concat();
+        camera.socket.send(packet(PUBLISH | RETAIN, &[&body]));
+        // Each of these forces a save.
+        assert!(camera.publish("motion", "on", true) < UNSPECIFIED_ERROR);
+    }
+    let saves = storage.sql("SELECT count(*) FROM saved WHERE channel = 'image'");
+    assert!(saves[0].parse::<u32>().unwrap() < 5, "{saves:?}");
+
+    // An acknowledged message is committed, whatever its size.
+    assert!(camera.publish("still", &image(0), true) < UNSPECIFIED_ERROR);
+    let select = "SELECT count(*) FROM saved WHERE channel = 'still'";
+    assert_eq!(storage.sql(select), ["1"]);
+
+    hub.terminate();
+    hub.wait_exit();
+    let hub = storage.hub().start();
+    let mut app = client(&hub);
+    app.subscribe("image", 0);
+    assert!(app.receive_and_ack() == format!("image {}", image(19)));
 }
 
 #[test]

@@ -48,8 +48,17 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a QoS 0 update is buffered. The history of non-durable channels uses the same delay.
+/// How long a QoS 0 update is buffered after an idle period.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
+/// The minimum interval between saves that nobody waits for, as for the history of non-durable
+/// channels. Even a tiny commit writes several pages.
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The size from which a message is *large*: it then accounts for most of the bytes that a save
+/// writes.
+const LARGE_MESSAGE_BYTES: usize = 32 << 10;
+/// How long a large QoS 0 update is buffered, so that only a few of a camera's images are written
+/// a second time, in addition to the channel's history.
+const LARGE_MESSAGE_DELAY: Duration = Duration::from_secs(10);
 /// How long a new subscription waits for a refresh before it is served from the possibly stale
 /// cache.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,6 +88,10 @@ struct State {
     /// The numbers of the updates that must not be saved yet.
     staged: BTreeSet<u64>,
     save_at: Option<Instant>,
+    /// When the large updates that nobody waits for are due. Earlier saves skip them.
+    save_large_at: Option<Instant>,
+    /// When the latest save began.
+    saved_at: Option<Instant>,
     /// The updates whose publishers wait for the next commit.
     awaited: Vec<AwaitedUpdate>,
     /// Dropped when the task has saved the buffer and refreshed the cache.
@@ -137,6 +150,24 @@ impl State {
             self.save_at = Some(now + delay);
         }
         is_earlier
+    }
+
+    /// Schedules a save for an update that nobody waits for. Returns `true` if the schedule has
+    /// changed.
+    fn save_in_background(&mut self, is_large: bool, now: Instant) -> bool {
+        if is_large {
+            let is_new = self.save_large_at.is_none();
+            self.save_large_at.get_or_insert(now + LARGE_MESSAGE_DELAY);
+            return is_new;
+        }
+        let pause = self.saved_at.map_or(Duration::ZERO, |at| {
+            (at + SAVE_INTERVAL).saturating_duration_since(now)
+        });
+        self.save_within(pause.max(WRITE_BEHIND_DELAY), now)
+    }
+
+    fn next_save(&self) -> Option<Instant> {
+        self.save_at.into_iter().chain(self.save_large_at).min()
     }
 
     fn add_waiter(&mut self) -> oneshot::Receiver<()> {
@@ -243,9 +274,9 @@ impl RetainedStore {
         if self.barrier.get().is_none() {
             state.cache.put_stored(&channel, message);
         } else if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
-            let now = Instant::now();
+            let (now, is_large) = (Instant::now(), is_large(message.as_deref()));
             state.cache.replace(&channel, message, now);
-            if state.save_within(WRITE_BEHIND_DELAY, now) {
+            if state.save_in_background(is_large, now) {
                 self.wake.notify(1);
             }
         }
@@ -407,6 +438,10 @@ fn to_retained(message: Message<'_>, owner: Tenant) -> Option<Arc<RetainedMessag
     (!message.payload.get().is_empty()).then(|| RetainedMessage::new(message.into_owned(), owner))
 }
 
+fn is_large(message: Option<&RetainedMessage>) -> bool {
+    message.is_some_and(|message| message.content.byte_len() >= LARGE_MESSAGE_BYTES)
+}
+
 /// The task that keeps the cache and the database consistent. Saves and refreshes never overlap.
 struct SyncTask {
     retained: Arc<RetainedStore>,
@@ -428,8 +463,11 @@ impl SyncTask {
             let (waiters, is_due) = {
                 let mut state = retained.state.lock();
                 let is_awaited = !state.waiters.is_empty() && !state.writes_failing;
+                if is_awaited && state.save_large_at.is_some() {
+                    state.save_large_at = Some(now.instant);
+                }
                 let is_due = state
-                    .save_at
+                    .next_save()
                     .is_some_and(|at| is_awaited || at <= now.instant);
                 (std::mem::take(&mut state.waiters), is_due)
             };
@@ -443,7 +481,7 @@ impl SyncTask {
             }
             drop(waiters);
 
-            let save_at = retained.state.lock().save_at;
+            let save_at = retained.state.lock().next_save();
             is_stale = poller.wait(save_at, woken).await.is_some();
         }
     }
@@ -452,7 +490,7 @@ impl SyncTask {
     fn expire(&mut self, now: Now) {
         let mut state = self.retained.state.lock();
         if state.cache.expire(now.unix_ms) {
-            state.save_within(WRITE_BEHIND_DELAY, now.instant);
+            state.save_in_background(false, now.instant);
             self.has_expired = true;
         }
     }
@@ -462,18 +500,23 @@ impl SyncTask {
     async fn save(&mut self) {
         let (retained, store) = (&self.retained, &self.engine.store);
         let (updates, awaited) = {
-            let state = &mut *retained.state.lock();
-            state.save_at = None;
+            let (state, now) = (&mut *retained.state.lock(), Instant::now());
+            (state.save_at, state.saved_at) = (None, Some(now));
+            state.save_large_at.take_if(|at| *at <= now);
+            let awaited = std::mem::take(&mut state.awaited);
+            let awaited_channels: HashSet<_> =
+                awaited.iter().map(|update| &update.channel).collect();
+
             let updates = state.cache.unsaved().filter_map(|(channel, updates)| {
                 let latest = updates
                     .iter()
                     .rfind(|update| !state.staged.contains(&update.number))?;
-                Some((channel.clone(), latest.clone()))
+                let can_wait = state.save_large_at.is_some()
+                    && is_large(latest.message.as_deref())
+                    && !awaited_channels.contains(channel);
+                (!can_wait).then(|| (channel.clone(), latest.clone()))
             });
-            (
-                updates.collect::<Arc<[_]>>(),
-                std::mem::take(&mut state.awaited),
-            )
+            (updates.collect::<Arc<[_]>>(), awaited)
         };
 
         let packet_ids = awaited
