@@ -18,6 +18,7 @@ use hubbub_hub::{Hub, Retention};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS};
 use hubbub_store::repository::channels::{self, StoredChannel};
+use hubbub_store::repository::usage::{self, Resource};
 use hubbub_store::{Error, Transaction};
 
 /// Makes a channel durable, as alerts and monitors require. It retains at least as much history as
@@ -44,7 +45,7 @@ pub(crate) fn make_durable(
         let total = hub.channels.metadata.permanent_count();
         let charged = tenant.is_limited().then(|| tenant.to_string());
         let own = match &charged {
-            Some(tenant) => channels::usage(sql, tenant, "")?.0,
+            Some(tenant) => usage::get(sql, Resource::Channels, tenant)?.own,
             None => 0,
         };
         if total >= MAX_PERMANENT_CHANNELS

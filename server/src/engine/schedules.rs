@@ -3,7 +3,7 @@
 //! Authorization is the caller's responsibility. Due messages are published by
 //! `crate::app::scheduler`.
 
-use super::{Engine, POLL_INTERVAL, Queue, Timer};
+use super::{Engine, Queue, Timer};
 use hubbub_hub::Principal;
 use hubbub_hub::quota::{Tenant, exceeded, memory, network};
 use hubbub_shared::message::Message;
@@ -11,13 +11,12 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
 use hubbub_store::repository::queue::{self, QueueId};
+use hubbub_store::repository::usage::{self, Resource};
 use hubbub_store::repository::{self, schedule};
 use hubbub_store::{Error, Sql};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Maximum number of rows that one listing query scans, which takes 1–2 ms.
 const PAGE_SIZE: usize = 1_000;
@@ -114,9 +113,6 @@ pub struct Schedules {
     /// The queue that holds the schedules.
     pub timers: Queue,
     engine: Engine,
-    /// The total size of all schedules in bytes, and the time at which it was read from the
-    /// database. This server's later changes are added to the total.
-    cached_total: Arc<Mutex<Option<(Instant, usize)>>>,
 }
 
 impl Schedules {
@@ -125,7 +121,6 @@ impl Schedules {
         Schedules {
             timers: engine.queue(schedule::QUEUE),
             engine: engine.clone(),
-            cached_total: Arc::default(),
         }
     }
 
@@ -151,7 +146,6 @@ impl Schedules {
         {
             return Err(memory::exhausted_error());
         }
-        let cached_total = self.cached_total.clone();
         let transaction = self.timers.transact(move |sql, queue| {
             queue::lock(sql, queue)?;
             if let Some(delay) = delay {
@@ -159,20 +153,9 @@ impl Schedules {
                 new_schedule.value.at_ms = new_schedule.due_ms;
             }
 
-            let mut tenant_bytes = queue::usage(
-                sql,
-                queue,
-                new_schedule.owner.as_deref().unwrap_or_default(),
-            )?
-            .bytes;
-            let cached = cached_total
-                .lock()
-                .filter(|(computed_at, _)| computed_at.elapsed() < POLL_INTERVAL);
-            let (computed_at, mut total_bytes) = match cached {
-                Some(cached) => cached,
-                None => (Instant::now(), schedule::total_bytes(sql)?),
-            };
-            *cached_total.lock() = Some((computed_at, total_bytes));
+            let owner = new_schedule.owner.as_deref();
+            let used = usage::get(sql, Resource::Schedules, owner.unwrap_or_default())?;
+            let (mut total_bytes, mut tenant_bytes) = (used.total, owner.map_or(0, |_| used.own));
             if let Some(old) = queue::get(sql, queue, &new_schedule.key)?
                 .map(Schedule::from_job)
                 .transpose()?
@@ -191,8 +174,6 @@ impl Schedules {
             }
 
             new_schedule.write(sql, queue)?;
-            // A rollback leaves the cached total wrong until it is next recomputed.
-            *cached_total.lock() = Some((computed_at, total_bytes + bytes));
             Ok(Ok((new_schedule.value.id, new_schedule.due_ms)))
         });
         transaction.await?
@@ -229,15 +210,9 @@ impl Schedules {
     /// Deletes a schedule. Returns `false` if it no longer exists or is already being published.
     pub async fn cancel(&self, schedule: &Schedule) -> Result<bool, ProtocolError> {
         let key = schedule.key.clone();
-        let is_deleted = self
-            .timers
+        self.timers
             .transact(move |sql, queue| queue::cancel_unleased(sql, queue, &key))
-            .await?;
-        let bytes = if is_deleted { schedule.bytes() } else { 0 };
-        if let Some((_, total)) = &mut *self.cached_total.lock() {
-            *total = total.saturating_sub(bytes);
-        }
-        Ok(is_deleted)
+            .await
     }
 
     /// Returns a page of schedules after `cursor` whose channels pass `filter`, ordered by due

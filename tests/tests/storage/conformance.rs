@@ -1,8 +1,9 @@
 //! Conformance tests for the store crate, run against SQLite and PostgreSQL without a server.
 
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId, Usage};
-use hubbub_store::repository::{channels, history};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, NewJob, QueueId};
+use hubbub_store::repository::usage::{self, Resource};
+use hubbub_store::repository::{alerts, channels, history, monitors, schedule};
 use hubbub_store::{Database, Durability, Error, Record, Transaction, Value, WriteIntent};
 use hubbub_tests::{Storage, on_every_store};
 use std::time::Duration;
@@ -14,6 +15,7 @@ on_every_store!(
     timer_is_replaced_and_canceled_by_key,
     jobs_are_deleted_with_owner_channel_or_queue,
     last_position_survives_message_deletion,
+    usage_counters_follow_their_rows,
 );
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -170,13 +172,6 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
     let id = queue_with(database, &jobs);
 
     commit(database, |sql| {
-        assert_eq!(
-            queue::usage(sql, id, "ann")?,
-            Usage {
-                jobs: 1,
-                bytes: jobs[0].bytes()
-            }
-        );
         queue::delete_by_owner(sql, "ann")?;
         channels::delete(sql, "ops")?;
         assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("c", 0)]);
@@ -217,4 +212,80 @@ fn last_position_survives_message_deletion(storage: &Storage) {
         2
     );
     assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
+}
+
+fn usage_counters_follow_their_rows(storage: &Storage) {
+    fn used(sql: &mut dyn Transaction, resource: Resource) -> Result<(usize, usize), Error> {
+        usage::get(sql, resource, "ann").map(|usage| (usage.own, usage.total))
+    }
+
+    let database = &mut *storage.open("alpha");
+    let owners = [("a", "ann"), ("b", "ann"), ("c", "bob")];
+    let intents = owners.map(|(channel, _)| WriteIntent {
+        channel: channel.to_owned(),
+        keys: Vec::new(),
+    });
+    let mut transaction = database.begin(Durability::Relaxed, &intents).unwrap();
+    let run = |sql: &mut dyn Transaction| -> Result<(), Error> {
+        let (timers, mut opened) = (queue::open(sql, schedule::QUEUE)?, Vec::new());
+        let timer = |channel, tenant| NewJob {
+            key: Some(channel),
+            owner: Some(tenant),
+            channel: Some(channel),
+            ..NewJob::default()
+        };
+        let charged_to = |tenant: &str| channels::Metadata {
+            is_permanent: true,
+            tenant: Some(tenant.to_owned()),
+            ..channels::Metadata::default()
+        };
+        for (channel, tenant) in owners {
+            channels::put(sql, channel, &charged_to(tenant))?;
+            schedule::put(sql, timers, channel, "", timer(channel, tenant))?;
+            let monitor = monitors::Monitor {
+                channel: channel.to_owned(),
+                tenant: tenant.to_owned(),
+                ..monitors::Monitor::default()
+            };
+            monitors::create(sql, &monitor)?;
+            let mut alert = alerts::Alert {
+                channel: channel.to_owned(),
+                tenant: tenant.to_owned(),
+                ..alerts::Alert::default()
+            };
+            alerts::create(sql, &mut alert)?;
+            opened.push(alert);
+        }
+
+        let bytes = NewJob::default().bytes();
+        let expect = |sql: &mut dyn Transaction, own, total| {
+            for resource in [Resource::Monitors, Resource::Alerts, Resource::Channels] {
+                assert_eq!(used(sql, resource)?, (own, total), "{resource:?}");
+            }
+            assert_eq!(
+                used(sql, Resource::Schedules)?,
+                (own * bytes, total * bytes)
+            );
+            Ok::<_, Error>(())
+        };
+        expect(sql, 2, 3)?;
+        channels::delete(sql, "a")?;
+        expect(sql, 1, 2)?;
+
+        channels::put(sql, "c", &charged_to("ann"))?;
+        assert_eq!(used(sql, Resource::Channels)?, (2, 2));
+        schedule::put(sql, timers, "c", "", timer("c", "ann"))?;
+        assert_eq!(used(sql, Resource::Schedules)?, (2 * bytes, 2 * bytes));
+        opened[1].resolved_ms = Some(1);
+        alerts::update(sql, &opened[1])?;
+        assert_eq!(used(sql, Resource::Alerts)?, (0, 1));
+
+        channels::delete(sql, "b")?;
+        channels::delete(sql, "c")?;
+        expect(sql, 0, 0)?;
+        let left = sql.query("SELECT tenant FROM quota_usage WHERE tenant <> '*'", &[])?;
+        assert_eq!(left, []);
+        Ok(())
+    };
+    run(&mut *transaction).unwrap();
 }

@@ -40,6 +40,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/028_search.sql"),
     include_str!("../migrations/029_people.sql"),
     include_str!("../migrations/030_durable_staging.sql"),
+    include_str!("../migrations/031_quota_usage.sql"),
     // Append here.
 ];
 

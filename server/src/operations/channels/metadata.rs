@@ -22,6 +22,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::reply::{Reply, TopicReply};
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::repository::monitors;
+use hubbub_store::repository::usage;
 use hubbub_store::{Error, Sql};
 use std::future::Future;
 
@@ -266,7 +267,16 @@ impl UpdatePlan {
             return Ok(metadata.map(ChannelChange::Put));
         }
         let usage = match &self.privileges.identity {
-            Some(identity) => Some(channels::usage(sql, &self.tenant.to_string(), identity)?),
+            Some(identity) => {
+                let tenant = self.tenant.to_string();
+                let charged = usage::get(sql, usage::Resource::Channels, &tenant)?.own;
+                let owned = if self.privileges.is_anonymous {
+                    channels::count_owned(sql, &tenant, identity)?
+                } else {
+                    0
+                };
+                Some((charged, owned))
+            }
             None => None,
         };
         Ok(self
@@ -342,8 +352,8 @@ impl UpdatePlan {
 
     /// Checks that the caller may create another channel.
     ///
-    /// `usage` holds the number of channels that are charged to the caller's tenant and the number
-    /// that the caller owns. It is `None` for an admin.
+    /// `usage` holds the number of channels that are charged to the caller's tenant and, if the
+    /// caller is anonymous, the number that it owns. It is `None` for an admin.
     fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
         let Some((charged, owned)) = usage else {

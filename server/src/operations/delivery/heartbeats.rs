@@ -18,6 +18,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::monitors::{self, Monitor, TIMER_QUEUE};
+use hubbub_store::repository::usage::{self, Resource, Usage};
 use hubbub_store::repository::{self, alerts, lock_hub};
 use hubbub_store::{Error, Transaction};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -268,7 +269,7 @@ fn write(
         monitors::update(sql, &monitor)?;
         monitor
     } else {
-        let [total, own] = monitors::usage(sql, &requested.tenant)?;
+        let Usage { total, own } = usage::get(sql, Resource::Monitors, &requested.tenant)?;
         if total >= MAX_MONITORS
             || editor.tenant.is_limited() && own >= MAX_MONITORS_PER_TENANT
             || !editor.tenant.may_hold(own + 1, total, MAX_MONITORS)

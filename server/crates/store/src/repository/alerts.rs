@@ -173,15 +173,6 @@ pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<V
     rows.iter().map(decode).collect()
 }
 
-/// Returns the number of unresolved alerts that are not charged to `exempt_tenant`, and the number
-/// that are charged to `tenant`. The cost is linear in their number.
-pub fn usage(sql: &mut dyn Sql, tenant: &str, exempt_tenant: &str) -> Result<[usize; 2], Error> {
-    let select = "SELECT count(*), count(CASE WHEN tenant = $1 THEN 1 END) FROM alert
-        WHERE resolved_ms IS NULL AND tenant <> $2";
-    let row = sql.query_one(select, &[&tenant, &exempt_tenant])?;
-    Ok([row.get(0)?, row.get(1)?])
-}
-
 /// Returns the number of open alerts and the number of acknowledged ones.
 pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     let select = "SELECT count(*) - count(acked_ms), count(acked_ms) FROM alert

@@ -162,12 +162,12 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
     }
 }
 
-/// Returns how many channels are charged to a tenant, and how many of these belong to `owner`.
-pub fn usage(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<(usize, usize), Error> {
-    let select = "SELECT count(*), count(CASE WHEN owner = $2 THEN 1 END) FROM channel
-        WHERE tenant = $1 AND name IS NOT NULL";
-    let row = sql.query_one(select, &[&tenant, &owner])?;
-    Ok((row.get(0)?, row.get(1)?))
+/// Returns how many of the channels that are charged to a tenant belong to `owner`. The cost is
+/// linear in the number of the former.
+pub fn count_owned(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<usize, Error> {
+    let select =
+        "SELECT count(*) FROM channel WHERE tenant = $1 AND owner = $2 AND name IS NOT NULL";
+    sql.query_one(select, &[&tenant, &owner])?.get(0)
 }
 
 /// Returns the names of an owner's channels, in alphabetical order.
@@ -270,8 +270,9 @@ pub fn set_retention(
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
 /// monitor. If the name is used again, sequence numbers continue from the deleted channel's last one.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
-    sql.reset_channel(name)?;
+    // This takes the hub lock, which must precede the locks on the usage counters.
     let version = feed::advance(sql, FEED)?;
+    sql.reset_channel(name)?;
     // The timestamps are used to purge the tombstone and to merge databases from earlier releases.
     let update = "UPDATE channel
         SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3

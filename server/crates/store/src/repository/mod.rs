@@ -21,6 +21,7 @@ pub mod schedule;
 pub mod search;
 pub mod silences;
 pub mod unread;
+pub mod usage;
 
 pub use feed::{Changes, FeedCursor};
 

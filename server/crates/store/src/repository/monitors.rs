@@ -73,14 +73,6 @@ pub fn channels(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-/// Returns the number of all monitors, and the number that are charged to `tenant`.
-pub fn usage(sql: &mut dyn Sql, tenant: &str) -> Result<[usize; 2], Error> {
-    let select = "SELECT (SELECT count(*) FROM monitor),
-        (SELECT count(*) FROM monitor WHERE tenant = $1)";
-    let row = sql.query_one(select, &[&tenant])?;
-    Ok([row.get(0)?, row.get(1)?])
-}
-
 /// Returns the number of monitors that are not down, and the number that are.
 pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     let select =

@@ -369,18 +369,6 @@ pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, E
         .map(|ms| Duration::from_millis(ms.max(0) as u64)))
 }
 
-/// Returns the size of an owner's jobs in a queue. The cost is linear in their number.
-pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Error> {
-    let select = "SELECT count(*), CAST(coalesce(sum(bytes), 0) AS BIGINT)
-        FROM job
-        WHERE owner = $1 AND queue = $2";
-    let row = sql.query_one(select, &[&owner, &queue])?;
-    Ok(Usage {
-        jobs: row.get(0)?,
-        bytes: row.get(1)?,
-    })
-}
-
 /// Counts the jobs in all queues whose names match a `LIKE` pattern. Stops counting at `limit`.
 pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64, Error> {
     let select = "SELECT count(*)

@@ -26,12 +26,13 @@ pub fn put(
     job: NewJob<'_>,
 ) -> Result<(), Error> {
     queue::enqueue(sql, queue, &[job])?;
-    let insert = "INSERT INTO schedule (job, id, sender, bytes)
-        SELECT id, $3, $4, bytes
+    let insert = "INSERT INTO schedule (job, id, sender, owner, bytes)
+        SELECT id, $3, $4, coalesce(owner, ''), bytes
         FROM job
         WHERE queue = $1 AND key = $2
         ON CONFLICT (job) DO UPDATE
-        SET id = excluded.id, sender = excluded.sender, bytes = excluded.bytes";
+        SET id = excluded.id, sender = excluded.sender, owner = excluded.owner,
+            bytes = excluded.bytes";
     sql.execute(insert, &[&queue, &job.key, &id, &sender])
         .map(drop)
 }
@@ -66,15 +67,6 @@ pub fn summaries(
         .iter()
         .map(decode)
         .collect()
-}
-
-/// Returns the total size of all schedules in bytes. The cost is linear in their number.
-pub fn total_bytes(sql: &mut dyn Sql) -> Result<usize, Error> {
-    sql.query_one(
-        "SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM schedule",
-        &[],
-    )?
-    .get(0)
 }
 
 /// Returns the distinct senders. This is a loose index scan, so the cost does not depend on the
