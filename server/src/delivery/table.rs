@@ -1,11 +1,14 @@
 //! An immutable snapshot of the routes, the silences and the signing keys, indexed for lookups.
+//!
+//! A new snapshot reads only the routes that have changed, and shares the others with the previous
+//! one.
 
 use super::route::{Endpoint, Path, Route, Source};
 use crate::auth::AccessControl;
 use hubbub_hub::{PatternTree, PrivateChannels};
 use hubbub_notify::{LinkKey, VapidKey};
 use hubbub_shared::names::Pattern;
-use hubbub_store::repository::routes::{self, RouteId};
+use hubbub_store::repository::routes::{self, RouteId, StoredRoute};
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::{Error, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -26,23 +29,24 @@ pub(crate) struct RouteTable {
     /// The key that signs acknowledgment links, once [`SigningKeys::store`] has run.
     pub link_key: Option<Arc<LinkKey>>,
     by_id: BTreeMap<RouteId, Arc<Route>>,
-    /// The routes from channels. Like `by_person`, this omits ended routes.
-    by_channel: PatternTree<PatternRoutes>,
-    by_person: HashMap<Box<str>, Vec<Arc<Route>>>,
+    /// The routes from channels, by pattern. Like `by_person`, this omits ended routes.
+    by_pattern: RoutesBySource,
+    by_person: RoutesBySource,
+    /// The keys of `by_pattern` that have wildcards.
+    wildcards: Arc<PatternTree<Wildcard>>,
     silences: Vec<(Pattern, Silence)>,
     /// The channels that a silence with wildcards does not cover. Not part of the snapshot.
     private: Arc<PrivateChannels>,
 }
 
-/// The routes whose source is one pattern.
-struct PatternRoutes {
-    pattern: Pattern,
-    routes: Vec<Arc<Route>>,
-}
+/// The routes of each source, oldest first. No list is empty.
+type RoutesBySource = HashMap<Arc<str>, Arc<Vec<Arc<Route>>>>;
 
-impl AsRef<Pattern> for PatternRoutes {
+struct Wildcard(Pattern);
+
+impl AsRef<Pattern> for Wildcard {
     fn as_ref(&self) -> &Pattern {
-        &self.pattern
+        &self.0
     }
 }
 
@@ -78,11 +82,12 @@ impl RouteTable {
         }
     }
 
-    /// Reads a table. Routes that are unchanged in `previous` are not parsed again.
+    /// Reads a table. Only the routes that have changed since `previous` are read, if that is known.
     pub(super) fn load(sql: &mut dyn Sql, previous: &RouteTable) -> Result<RouteTable, Error> {
         // Read the version first. If the rows are newer, the next refresh reads them again.
+        let version = routes::version(sql)?;
         let mut table = RouteTable {
-            version: Some(routes::version(sql)?),
+            version: Some(version),
             vapid_key: routes::signing_key(sql, VAPID_KEY)?
                 .and_then(|key| VapidKey::parse(&key).ok())
                 .map(Arc::new),
@@ -102,36 +107,91 @@ impl RouteTable {
             table.vapid_key = previous.vapid_key.clone();
         }
 
-        for stored in routes::all(sql)? {
+        let changed = match previous.version {
+            Some(since) => routes::changed_between(sql, since, version)?,
+            None => None,
+        };
+        let Some(changed) = changed else {
+            table.insert_all(routes::all(sql)?, previous);
+            table.index_wildcards();
+            return Ok(table);
+        };
+
+        table.by_id = previous.by_id.clone();
+        table.by_pattern = previous.by_pattern.clone();
+        table.by_person = previous.by_person.clone();
+        table.wildcards = previous.wildcards.clone();
+        for id in &changed {
+            table.remove(*id);
+        }
+        table.insert_all(routes::load(sql, &changed)?, previous);
+
+        let has_wildcards = |id: &RouteId| {
+            let route = table.get(*id).or(previous.get(*id));
+            route.is_some_and(|route| wildcard_source(route).is_some())
+        };
+        if changed.iter().any(has_wildcards) {
+            table.index_wildcards();
+        }
+        Ok(table)
+    }
+
+    /// Adds routes. Those that are unchanged in `previous` are not parsed again.
+    fn insert_all(&mut self, rows: Vec<StoredRoute>, previous: &RouteTable) {
+        for stored in rows {
             let id = stored.id;
             let route = match previous.get(id) {
                 Some(route) if route.definition == stored.definition => Ok(route.clone()),
                 _ => Route::parse(stored).map(Arc::new),
             };
             match route {
-                Ok(route) => drop(table.by_id.insert(id, route)),
+                Ok(route) => self.insert(route),
                 Err(error) => log::error!(route = id; "cannot load a route: {}", error.message),
             }
         }
-        table.build_indexes();
-        Ok(table)
     }
 
-    fn build_indexes(&mut self) {
-        let mut by_pattern = BTreeMap::<Pattern, Vec<Arc<Route>>>::new();
-        for route in self.by_id.values() {
-            if route.definition.is_ended {
-                continue;
+    fn insert(&mut self, route: Arc<Route>) {
+        if !route.definition.is_ended {
+            let (index, key) = self.index_of(&route.source);
+            let routes = Arc::make_mut(index.entry(key.into()).or_default());
+            let at = routes.partition_point(|other| other.id < route.id);
+            routes.insert(at, route.clone());
+        }
+        self.by_id.insert(route.id, route);
+    }
+
+    fn remove(&mut self, id: RouteId) {
+        let Some(route) = self.by_id.remove(&id) else {
+            return;
+        };
+        let (index, key) = self.index_of(&route.source);
+        if let Some(routes) = index.get_mut(key) {
+            Arc::make_mut(routes).retain(|other| other.id != id);
+            if routes.is_empty() {
+                index.remove(key);
             }
-            let routes = match &route.source {
-                Source::Channels(pattern) => by_pattern.entry(pattern.clone()).or_default(),
-                Source::Person(name) => self.by_person.entry(name.clone()).or_default(),
-            };
-            routes.push(route.clone());
         }
-        for (pattern, routes) in by_pattern {
-            self.by_channel.insert(PatternRoutes { pattern, routes });
+    }
+
+    /// Returns the index that lists the routes from `source`, and their key in it.
+    fn index_of<'a>(&mut self, source: &'a Source) -> (&mut RoutesBySource, &'a str) {
+        match source {
+            Source::Channels(pattern) => (&mut self.by_pattern, pattern.as_str()),
+            Source::Person(name) => (&mut self.by_person, name),
         }
+    }
+
+    fn index_wildcards(&mut self) {
+        let mut tree = PatternTree::default();
+        let patterns = self
+            .by_pattern
+            .values()
+            .filter_map(|routes| wildcard_source(&routes[0]));
+        for pattern in patterns {
+            tree.insert(Wildcard(pattern.clone()));
+        }
+        self.wildcards = Arc::new(tree);
     }
 
     /// Returns `true` if there are no routes.
@@ -155,7 +215,7 @@ impl RouteTable {
 
     /// Returns the routes from the account with this case-folded name.
     pub(crate) fn routes_of(&self, name: &str) -> &[Arc<Route>] {
-        self.by_person.get(name).map_or(&[], Vec::as_slice)
+        self.by_person.get(name).map_or(&[], |routes| routes)
     }
 
     /// Returns the paths out of the hub that begin with `first`.
@@ -173,14 +233,15 @@ impl RouteTable {
     /// and permissions. Paths to a person come first, so that they prevail over another path to the
     /// same destination.
     pub(crate) fn paths(&self, channel: &str) -> Vec<Path<'_>> {
-        let mut ids = Vec::new();
-        self.by_channel.for_each_match(channel, &mut |source| {
-            ids.extend(source.routes.iter().map(|route| route.id));
+        let mut sources = Vec::from_iter(self.by_pattern.get(channel));
+        self.wildcards.for_each_match(channel, &mut |wildcard| {
+            sources.extend(self.by_pattern.get(wildcard.0.as_str()));
         });
 
-        let mut paths: Vec<_> = ids
-            .iter()
-            .flat_map(|id| self.paths_through(&self.by_id[id]))
+        let mut paths: Vec<_> = sources
+            .into_iter()
+            .flat_map(|routes| routes.iter())
+            .flat_map(|route| self.paths_through(route))
             .collect();
         paths.sort_by_key(|path| (path.last.person().is_none(), path.first.id));
         paths
@@ -231,5 +292,13 @@ impl RouteTable {
             .filter(|(pattern, _)| self.private.matches(pattern, channel))
             .map(|(_, silence)| silence.until_ms)
             .max()
+    }
+}
+
+/// Returns a route's source if that is a pattern with wildcards.
+fn wildcard_source(route: &Route) -> Option<&Pattern> {
+    match &route.source {
+        Source::Channels(pattern) if pattern.has_wildcards() => Some(pattern),
+        _ => None,
     }
 }

@@ -10,6 +10,7 @@ on_every_store!(
     permanent_failures_become_dead_letters,
     backlog_is_bounded_and_delays_nobody_else,
     routing_loop_ends,
+    cache_reads_only_changed_routes_unless_the_log_has_a_gap,
 );
 
 fn temporary_failures_are_retried_with_the_same_id(storage: &Storage) {
@@ -170,4 +171,25 @@ fn alert_stays_ahead_of_the_backlog_of_a_busy_target() {
         (is_sent || !storage.sql(returned).is_empty()).then_some(())
     });
     assert_eq!(storage.sql(is_behind), NOTHING);
+}
+
+fn cache_reads_only_changed_routes_unless_the_log_has_a_gap(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    let (old, wide) = (f.webhook("a.old", "old", ""), f.webhook("b.*", "wide", ""));
+
+    // This edit bypasses the log, so it takes effect only when all routes are read again.
+    storage.sql("UPDATE route SET source = 'a.edited' WHERE source = 'a.old'");
+    let new = f.webhook("*.old", "new", "");
+    f.run(&format!("route delete {}", wide.id));
+    f.run("silence other 1h");
+    f.run("publish a.old first");
+    f.run("publish b.old second");
+    assert_eq!(f.sent(&old), ["message first"]);
+    assert_eq!(f.sent(&new), ["message first", "message second"]);
+
+    storage.sql("UPDATE hub SET routes_version = 7");
+    f.run("silence other off");
+    f.run("publish a.edited third");
+    assert_eq!(f.sent(&old), ["message third"]);
+    assert!(f.receiver.take("wide").is_empty());
 }

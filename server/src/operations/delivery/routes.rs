@@ -522,8 +522,7 @@ impl NewRoute {
                 (existing.id, false)
             }
             None => {
-                let usage = routes::count(sql, &definition.owner, &definition.source)?;
-                if let Err(error) = self.check_quota(usage) {
+                if let Err(error) = self.check_quota(sql, definition)? {
                     return Ok(Err(error));
                 }
                 keys.store(sql)?;
@@ -552,26 +551,34 @@ impl NewRoute {
             && (definition.is_device || stored.owner == definition.owner && is_same_step)
     }
 
-    fn check_quota(&self, [total, owned, from_source]: [usize; 3]) -> Result<()> {
+    fn check_quota(
+        &self,
+        sql: &mut dyn Sql,
+        definition: &Definition,
+    ) -> std::result::Result<Result<()>, Error> {
         // The last tenth of the capacity is reserved for admins.
         let capacity = if self.is_admin {
             MAX_ROUTES
         } else {
             MAX_ROUTES / 10 * 9
         };
-        let message = if total >= capacity {
+        let message = if routes::count(sql)? >= capacity {
             format!("the hub has reached its limit of {capacity} routes")
-        } else if !self.is_admin && owned >= MAX_ROUTES_PER_ACCOUNT {
+        } else if !self.is_admin
+            && routes::count_owned(sql, &definition.owner)? >= MAX_ROUTES_PER_ACCOUNT
+        {
             format!("an account may own at most {MAX_ROUTES_PER_ACCOUNT} routes")
-        } else if matches!(self.source, Source::Person(_)) && from_source >= MAX_ROUTES_PER_PERSON {
+        } else if matches!(self.source, Source::Person(_))
+            && routes::count_from_person(sql, definition)? >= MAX_ROUTES_PER_PERSON
+        {
             format!("a person may have at most {MAX_ROUTES_PER_PERSON} devices and other targets")
         } else {
-            return Ok(());
+            return Ok(Ok(()));
         };
-        Err(ProtocolError::new(
+        Ok(Err(ProtocolError::new(
             Code::TooMany,
             message + "; delete some with route delete",
-        ))
+        )))
     }
 }
 

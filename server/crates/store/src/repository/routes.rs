@@ -1,7 +1,8 @@
 //! Routes, and the keys with which they sign what they send.
 //!
 //! Each route has one [`queue`] of deliveries. Servers cache the routes. Every change to a
-//! definition updates [`version`], but changes to a route's [`Status`] do not.
+//! definition updates [`version`] and is logged for [`changed_between`], but changes to a route's
+//! [`Status`] are not.
 //!
 //! Functions that write require [`super::lock_hub`], which also orders the row locks of concurrent
 //! transactions.
@@ -13,6 +14,10 @@ use std::time::Duration;
 /// The name of the queue of timers that purge the deliveries of deleted routes. A timer's key is
 /// the route's id.
 pub const PURGE_QUEUE: &str = "route-purges";
+
+/// The number of changes that stay in the log. A connected server reads each change as it is made,
+/// and any other polls once a second.
+const LOGGED_CHANGES: i64 = 1_000;
 
 /// The id of a route, which is also the id of its queue.
 pub type RouteId = QueueId;
@@ -78,6 +83,32 @@ pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
     sql.query_one("SELECT routes_version FROM hub", &[])?.get(0)
 }
 
+/// Returns the routes that were created, changed or deleted between two values of [`version`].
+///
+/// Returns `None` if the log does not lead from one to the other, as after a long outage, a
+/// failover or a restore.
+pub fn changed_between(
+    sql: &mut dyn Sql,
+    from: i64,
+    to: i64,
+) -> Result<Option<Vec<RouteId>>, Error> {
+    let select = "SELECT previous, version, routes FROM route_change
+        WHERE id >= (SELECT id FROM route_change WHERE previous = $1 ORDER BY id DESC LIMIT 1)
+        ORDER BY id";
+    let (mut reached, mut changed) = (from, Vec::new());
+    for row in sql.query(select, &[&from])? {
+        if reached == to || row.get::<i64>(0)? != reached {
+            break;
+        }
+        let Ok(ids) = serde_json::from_str::<Vec<RouteId>>(row.get(2)?) else {
+            break;
+        };
+        changed.extend(ids);
+        reached = row.get(1)?;
+    }
+    Ok((reached == to).then_some(changed))
+}
+
 /// Returns all routes.
 pub fn all(sql: &mut dyn Sql) -> Result<Vec<StoredRoute>, Error> {
     sql.query(select!(""), &[])?.iter().map(decode).collect()
@@ -95,13 +126,22 @@ pub fn with_fingerprint(sql: &mut dyn Sql, fingerprint: &str) -> Result<Vec<Stor
     rows.iter().map(decode).collect()
 }
 
-/// Returns the number of all routes, of those that `owner` owns, and of those from `source`.
-pub fn count(sql: &mut dyn Sql, owner: &str, source: &str) -> Result<[usize; 3], Error> {
-    let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END),
-            count(CASE WHEN source = $2 THEN 1 END)
-        FROM route";
-    let row = sql.query_one(select, &[&owner, &source])?;
-    Ok([row.get(0)?, row.get(1)?, row.get(2)?])
+/// Returns the number of routes.
+pub fn count(sql: &mut dyn Sql) -> Result<usize, Error> {
+    sql.query_one("SELECT count(*) FROM route", &[])?.get(0)
+}
+
+/// Returns the number of routes that the principal `owner` owns.
+pub fn count_owned(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
+    let select = "SELECT count(*) FROM route WHERE owner = $1";
+    sql.query_one(select, &[&owner])?.get(0)
+}
+
+/// Returns the number of routes that have the same source as `route`, which leads from a person.
+pub fn count_from_person(sql: &mut dyn Sql, route: &Definition) -> Result<usize, Error> {
+    let select = "SELECT count(*) FROM route WHERE person = $1 AND source = $2";
+    sql.query_one(select, &[&route.person, &route.source])?
+        .get(0)
 }
 
 /// Returns the routes that the principal `owner` owns.
@@ -155,7 +195,7 @@ pub fn create(sql: &mut dyn Sql, route: &Definition) -> Result<RouteId, Error> {
             &route.token,
         ],
     )?;
-    bump_version(sql)?;
+    bump_version(sql, &[id])?;
     Ok(id)
 }
 
@@ -175,7 +215,7 @@ pub fn update(sql: &mut dyn Sql, id: RouteId, route: &Definition) -> Result<(), 
             &route.is_ended,
         ],
     )?;
-    bump_version(sql)
+    bump_version(sql, &[id])
 }
 
 /// Deletes routes. A timer in [`PURGE_QUEUE`] deletes their deliveries later.
@@ -189,7 +229,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<(), Error> {
         queue::set_timer(sql, PURGE_QUEUE, &id.to_string(), None, None)?;
     }
     super::alerts::cancel_deliveries(sql, ids)?;
-    bump_version(sql)
+    bump_version(sql, ids)
 }
 
 /// Returns the routes that [`remove_account`] transfers.
@@ -222,9 +262,10 @@ pub fn remove_account(
         sql.execute(disable, &[&owner, &error])?;
     }
 
-    let update = "UPDATE route SET owner = $2 WHERE owner = $1";
-    if sql.execute(update, &[&owner, &new_owner])? > 0 {
-        bump_version(sql)?;
+    let update = "UPDATE route SET owner = $2 WHERE owner = $1 RETURNING queue";
+    let transferred = ids(&sql.query(update, &[&owner, &new_owner])?)?;
+    if !transferred.is_empty() {
+        bump_version(sql, &transferred)?;
     }
     Ok(())
 }
@@ -342,15 +383,22 @@ pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result
     }
     let insert = "INSERT INTO signing_key (name, secret) VALUES ($1, $2)";
     sql.execute(insert, &[&name, &secret])?;
-    bump_version(sql)
+    bump_version(sql, &[])
 }
 
-pub(super) fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
+/// Advances [`version`], and logs the routes that have `changed`.
+pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[RouteId]) -> Result<(), Error> {
     // Add the current time instead of 1, so that a version that was lost in a failover or a restore
     // is not reused for different routes.
-    let update =
-        "UPDATE hub SET routes_version = (routes_version + now_ms()) % 1000000000000000 + 1";
-    sql.execute(update, &[]).map(drop)
+    let insert = "INSERT INTO route_change (previous, version, routes)
+        SELECT routes_version, (routes_version + now_ms()) % 1000000000000000 + 1, $1 FROM hub
+        RETURNING id, version";
+    let row = sql.query_one(insert, &[&serde_json::json!(changed).to_string()])?;
+    let (id, version): (i64, i64) = (row.get(0)?, row.get(1)?);
+    sql.execute("UPDATE hub SET routes_version = $1", &[&version])?;
+
+    let prune = "DELETE FROM route_change WHERE id <= $1";
+    sql.execute(prune, &[&(id - LOGGED_CHANGES)]).map(drop)
 }
 
 fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {

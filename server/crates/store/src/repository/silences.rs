@@ -57,7 +57,7 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
             &silence.until_ms,
         ],
     )?;
-    routes::bump_version(sql)
+    routes::bump_version(sql, &[])
 }
 
 /// Ends the silence with this pattern. Returns `false` if there is none.
@@ -66,5 +66,5 @@ pub fn delete(sql: &mut dyn Sql, pattern: &str) -> Result<bool, Error> {
     if sql.execute(delete, &[&pattern])? == 0 {
         return Ok(false);
     }
-    routes::bump_version(sql).map(|()| true)
+    routes::bump_version(sql, &[]).map(|()| true)
 }
