@@ -16,6 +16,7 @@ on_every_store!(
     jobs_are_deleted_with_owner_channel_or_queue,
     last_position_survives_message_deletion,
     usage_counters_follow_their_rows,
+    several_queues_are_filled_and_claimed_together,
 );
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -288,4 +289,22 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         Ok(())
     };
     run(&mut *transaction).unwrap();
+}
+
+fn several_queues_are_filled_and_claimed_together(storage: &Storage) {
+    commit(&mut *storage.open("alpha"), |sql| {
+        let [a, b, empty, gone] =
+            ["a", "b", "empty", "gone"].map(|name| queue::open(sql, name).unwrap());
+        queue::delete(sql, gone)?;
+        sql.enqueue_for_groups(&[a], &[job("1"), job("2")])?;
+        sql.enqueue_for_groups(&[b, gone, a], &[job("3")])?;
+        sql.enqueue_for_groups(&[b], &[job("4")])?;
+        sql.enqueue_for_groups(&[a], &[job("5")])?;
+
+        let claims = queue::claim_many(sql, &[(b, 9), (empty, 9), (a, 3)], usize::MAX, HOUR)?;
+        assert_eq!(summary(&claims[0]), [("3", 1), ("4", 1)]);
+        assert_eq!(claims[1], []);
+        assert_eq!(summary(&claims[2]), [("1", 1), ("2", 1), ("3", 1)]);
+        Ok(())
+    });
 }

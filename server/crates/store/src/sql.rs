@@ -37,15 +37,21 @@ pub trait Sql {
         sql: &'static str,
         rows: &[Vec<Param<'_>>],
     ) -> Result<Vec<u64>, Error> {
-        let execute_one = |row: &Vec<Param<'_>>| {
-            self.execute(
-                sql,
-                &row.iter()
-                    .map(|param| param as &dyn ToParam)
-                    .collect::<Vec<_>>(),
-            )
-        };
-        rows.iter().map(execute_one).collect()
+        rows.iter()
+            .map(|row| self.execute(sql, &as_dyn(row)))
+            .collect()
+    }
+
+    /// Runs a query once per parameter list, in one round trip, and returns the rows of each
+    /// execution.
+    fn query_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<Row>>, Error> {
+        rows.iter()
+            .map(|row| self.query(sql, &as_dyn(row)))
+            .collect()
     }
 
     /// Runs a statement and returns its first row, if any.
@@ -68,6 +74,10 @@ pub trait Sql {
             )
         })
     }
+}
+
+fn as_dyn<'a>(params: &'a [Param<'_>]) -> Vec<&'a dyn ToParam> {
+    params.iter().map(|param| param as &dyn ToParam).collect()
 }
 
 /// The SQL dialect of a backend.

@@ -13,7 +13,8 @@ use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::Error;
 use hubbub_store::repository::conversations::{self, Conversation};
-use hubbub_store::repository::queue::{self, ClaimLimits, Job};
+use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::routes::{self, RouteId};
 use hubbub_store::repository::{alerts, envelope};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,7 @@ pub(super) struct Claimed {
     pub notification: Notification,
 }
 
-/// The result of [`claim`].
+/// The result of [`claim`] for one route.
 pub(super) struct Claim {
     pub jobs: Vec<Claimed>,
     /// Whether the route may have more due jobs.
@@ -55,30 +56,54 @@ enum Decision {
     Cancel(Option<String>),
 }
 
-/// Claims up to `max_jobs` of a route's jobs, and returns those that should be sent now.
+/// Claims jobs for each of `requests`, which names a route and the number of jobs. Returns those
+/// that should be sent now, with the new state of the route's buckets.
 pub(super) fn claim(
     recorder: &mut Recorder<'_>,
     routes: &Routes,
-    route: &Arc<Route>,
-    max_jobs: usize,
-    buckets: &mut Buckets,
-) -> Result<Claim, Error> {
-    let is_personal = route.person().is_some();
-    if is_personal && !buckets.collapse(recorder.sql, route.id, recorder.now_ms)? {
-        return Ok(Claim {
-            jobs: Vec::new(),
-            has_more: true,
-        });
+    requests: &[(RouteId, usize, Buckets)],
+) -> Result<Vec<(RouteId, Claim, Buckets)>, Error> {
+    if requests.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ids: Vec<_> = requests.iter().map(|(route, ..)| *route).collect();
+    let (table, active) = (recorder.table, routes::active(recorder.sql, &ids)?);
+
+    let (mut claims, mut ready, mut queues) = (Vec::new(), Vec::new(), Vec::new());
+    for &(id, max_jobs, buckets) in requests {
+        let Some(route) = table.get(id).filter(|_| active.contains(&id)) else {
+            continue;
+        };
+        if route.person().is_some() && !buckets.collapse(recorder.sql, id, recorder.now_ms)? {
+            let claim = Claim {
+                jobs: Vec::new(),
+                has_more: true,
+            };
+            claims.push((id, claim, buckets));
+        } else {
+            ready.push((route, buckets));
+            queues.push((id, max_jobs));
+        }
     }
 
-    let limits = ClaimLimits {
-        max_jobs,
-        max_bytes: MAX_CLAIM_BYTES,
-        lease_duration: LEASE_DURATION,
-    };
-    let due = queue::claim(recorder.sql, route.id, limits)?;
+    let leased = queue::claim_many(recorder.sql, &queues, MAX_CLAIM_BYTES, LEASE_DURATION)?;
+    for ((route, mut buckets), due) in ready.into_iter().zip(leased) {
+        let claim = check_jobs(recorder, routes, route, &due, &mut buckets)?;
+        claims.push((route.id, claim, buckets));
+    }
+    Ok(claims)
+}
+
+/// Returns the leased jobs of a route that should be sent now, and disposes of the others.
+fn check_jobs(
+    recorder: &mut Recorder<'_>,
+    routes: &Routes,
+    route: &Arc<Route>,
+    due: &[Job],
+    buckets: &mut Buckets,
+) -> Result<Claim, Error> {
     let mut jobs = Vec::new();
-    for job in &due {
+    for job in due {
         let (delivery, message) = match envelope::decode::<Delivery>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
@@ -100,7 +125,7 @@ pub(super) fn claim(
             Decision::Postpone(delay) => drop(queue::postpone(recorder.sql, &[job.lease], delay)?),
             Decision::Cancel(reason) => recorder.cancel(&attempt, reason.as_deref())?,
             Decision::Send => {
-                if is_personal && job.attempts == 1 {
+                if route.person().is_some() && job.attempts == 1 {
                     buckets.charge(&delivery.subject, recorder.now_ms);
                 }
                 let notification = to_notification(recorder, route, job, delivery, message);

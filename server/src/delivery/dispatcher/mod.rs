@@ -96,15 +96,7 @@ impl Batch {
         let mut recorder = Recorder::new(sql, &table, &cache.access)?;
         recorder.record(&self.attempts)?;
 
-        let ids: Vec<_> = self.claims.iter().map(|(route, ..)| *route).collect();
-        let active = routes::active(recorder.sql, &ids)?;
-        let mut claims = Vec::new();
-        for &(id, max_jobs, mut buckets) in &self.claims {
-            if let Some(route) = table.get(id).filter(|_| active.contains(&id)) {
-                let claim = claim::claim(&mut recorder, cache, route, max_jobs, &mut buckets)?;
-                claims.push((id, claim, buckets));
-            }
-        }
+        let claims = claim::claim(&mut recorder, cache, &self.claims)?;
         Ok(BatchOutput {
             claims,
             wakeups: recorder.wakeups,

@@ -93,25 +93,25 @@ impl<'a> Recorder<'a> {
             .collect();
         queue::ack(self.sql, &accepted)?;
 
-        // The routes whose stored status already says that they work.
+        // The routes with a success that has yet to be stored.
         let mut working = BTreeSet::new();
         for (attempt, outcome) in attempts {
             let route = attempt.route.id;
             if let Some(target) = &outcome.moved_to {
                 self.move_route(route, target)?;
             }
-            if outcome.verdict != Verdict::Accepted {
-                working.remove(&route);
-                self.record_failure(attempt, outcome)?;
+            if outcome.verdict == Verdict::Accepted {
+                working.insert(route);
+                self.close(attempt, DeliveryState::Accepted, None)?;
                 continue;
             }
 
-            if working.insert(route) {
-                routes::record_success(self.sql, route)?;
+            if working.remove(&route) {
+                routes::record_success(self.sql, &[route])?;
             }
-            self.close(attempt, DeliveryState::Accepted, None)?;
+            self.record_failure(attempt, outcome)?;
         }
-        Ok(())
+        routes::record_success(self.sql, &Vec::from_iter(working))
     }
 
     /// Deletes a job that has become obsolete.

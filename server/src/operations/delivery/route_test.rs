@@ -87,7 +87,7 @@ pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
             stored.iter().try_for_each(|result| {
                 let route = result.route as i64;
                 if result.accepted {
-                    routes::record_success(sql, route)
+                    routes::record_success(sql, &[route])
                 } else {
                     routes::record_error(sql, route, &result.response, Duration::ZERO)
                 }

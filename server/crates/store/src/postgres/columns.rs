@@ -119,6 +119,26 @@ columns! {
 }
 
 columns! {
+    /// Jobs to add to the queues of groups and routes, unless these were deleted. `queues` is an
+    /// array literal, so that a payload is sent only once for all of its queues.
+    JobRows {
+        queues: String, key: Option<String>, owner: Option<String>, channel: Option<String>,
+        due_ms: Option<i64>, attempts: i64, bytes: i64, metadata: String, payload: Vec<u8>
+    }
+    "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes,
+        metadata, payload)
+    SELECT target.id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()), attempts, bytes,
+        metadata, payload
+    FROM unnest((SELECT $1::text[]), $2::text[], $3::text[], $4::text[], $5::bigint[],
+        $6::bigint[], $7::bigint[], $8::text[], $9::bytea[]) WITH ORDINALITY AS new
+        (queues, key, owner, channel, due_ms, attempts, bytes, metadata, payload, n),
+        unnest(queues::bigint[]) AS target (id)
+    WHERE (SELECT true FROM hubbub.queue WHERE queue.id = target.id)
+    ORDER BY n, target.id
+    ON CONFLICT DO NOTHING"
+}
+
+columns! {
     /// Ranges of idempotency keys to look up. A key consists of a prefix and a number. Stored
     /// ranges with the same prefix do not overlap, so at most one matching range starts before
     /// `first`.

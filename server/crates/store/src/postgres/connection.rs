@@ -8,9 +8,9 @@ use super::url::{Host, PostgresUrl};
 use super::{dialect, tls};
 use crate::sql::Dialect;
 use crate::{Error, ErrorKind, Param, Sql, ToParam};
-use futures::StreamExt;
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
+use futures::{StreamExt, TryStreamExt};
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
@@ -402,6 +402,22 @@ impl Sql for Connection {
                 .collect();
             requests.collect::<Vec<_>>().await.into_iter().collect()
         })
+    }
+
+    fn query_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<crate::Row>>, Error> {
+        let statement = &self.prepare(sql)?;
+        let results: Vec<Vec<Row>> = self.run(STATEMENT_TIMEOUT, |client| async move {
+            let query =
+                |row| async move { client.query_raw(statement, row).await?.try_collect().await };
+            let requests: FuturesOrdered<_> = rows.iter().map(query).collect();
+            requests.collect::<Vec<_>>().await.into_iter().collect()
+        })?;
+        let decode = |rows: &Vec<Row>| rows.iter().map(dialect::decode).collect();
+        results.iter().map(decode).collect()
     }
 }
 

@@ -8,7 +8,9 @@
 //! means permanent. The table `counted` holds each server's counters for each channel.
 
 use super::Session;
-use super::columns::{CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, MessageRows};
+use super::columns::{
+    CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, JobRows, MessageRows,
+};
 use super::connection::{Connection, Values};
 use crate::page::{from_columns, to_columns};
 use crate::repository::groups::GroupId;
@@ -22,7 +24,6 @@ use hubbub_shared::message::id::MessageId;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use tokio_postgres::Row;
-use tokio_postgres::types::ToSql;
 
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub(super) struct PostgresTransaction<'a> {
@@ -69,6 +70,7 @@ struct BufferedRows {
     may_conflict: bool,
     keys: DedupRows,
     counters: CounterRows,
+    jobs: JobRows,
 }
 
 /// Locks channel rows in id order.
@@ -290,6 +292,7 @@ impl<'a> PostgresTransaction<'a> {
             may_conflict,
             mut keys,
             mut counters,
+            mut jobs,
         } = std::mem::take(&mut self.rows);
         let messages = messages.take().map(|(sql, values)| {
             (
@@ -301,7 +304,7 @@ impl<'a> PostgresTransaction<'a> {
                 values,
             )
         });
-        let inserts = [messages, keys.take(), counters.take()];
+        let inserts = [messages, keys.take(), counters.take(), jobs.take()];
         inserts
             .into_iter()
             .flatten()
@@ -344,6 +347,14 @@ impl Sql for PostgresTransaction<'_> {
     ) -> Result<Vec<u64>, Error> {
         self.flush()?.execute_many(sql, rows)
     }
+
+    fn query_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Vec<crate::Row>>, Error> {
+        self.flush()?.query_many(sql, rows)
+    }
 }
 
 impl Transaction for PostgresTransaction<'_> {
@@ -373,38 +384,24 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn enqueue_for_groups(&mut self, groups: &[GroupId], jobs: &[NewJob<'_>]) -> Result<(), Error> {
-        fn column<T: ToSql + Sync + Send + 'static>(
-            jobs: &[NewJob<'_>],
-            value: impl Fn(&NewJob<'_>) -> T,
-        ) -> Box<dyn ToSql + Sync + Send> {
-            Box::new(jobs.iter().map(value).collect::<Vec<_>>())
-        }
-
-        if groups.is_empty() || jobs.is_empty() {
+        if groups.is_empty() {
             return Ok(());
         }
-        let insert = "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms,
-                due_ms, attempts, bytes, metadata, payload)
-            SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()),
-                attempts, bytes, metadata, payload
-            FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[],
-                $6::bigint[], $7::bigint[], $8::text[], $9::bytea[]) WITH ORDINALITY AS new
-                (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
-            WHERE id = ANY($1)
-            ORDER BY n, id
-            ON CONFLICT DO NOTHING";
-        let values: Values = vec![
-            Box::new(groups.to_vec()),
-            column(jobs, |job| job.key.map(str::to_owned)),
-            column(jobs, |job| job.owner.map(str::to_owned)),
-            column(jobs, |job| job.channel.map(str::to_owned)),
-            column(jobs, |job| job.due_ms),
-            column(jobs, |job| i64::from(job.attempts)),
-            column(jobs, |job| job.bytes() as i64),
-            column(jobs, |job| job.metadata.to_owned()),
-            column(jobs, |job| job.payload.to_vec()),
-        ];
-        self.deferred.push((insert, values));
+        let ids: Vec<_> = groups.iter().map(ToString::to_string).collect();
+        let queues = format!("{{{}}}", ids.join(","));
+        for job in jobs {
+            self.rows.jobs.push(
+                queues.clone(),
+                job.key.map(str::to_owned),
+                job.owner.map(str::to_owned),
+                job.channel.map(str::to_owned),
+                job.due_ms,
+                job.attempts.into(),
+                job.bytes() as i64,
+                job.metadata.to_owned(),
+                job.payload.to_vec(),
+            );
+        }
         Ok(())
     }
 

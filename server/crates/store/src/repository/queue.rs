@@ -7,7 +7,7 @@
 //! the database clock.
 
 use crate::{Error, Param, Row, Sql, ToParam};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 /// The quota bytes charged for each job in addition to its metadata and payload. Estimates the size
@@ -152,18 +152,40 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
 
 /// Leases jobs that are due, and returns them in the order of their due times, earliest first.
 pub fn claim(sql: &mut dyn Sql, queue: QueueId, limits: ClaimLimits) -> Result<Vec<Job>, Error> {
+    let mut claims = claim_many(
+        sql,
+        &[(queue, limits.max_jobs)],
+        limits.max_bytes,
+        limits.lease_duration,
+    )?;
+    Ok(claims.pop().unwrap_or_default())
+}
+
+/// Like [`claim`], for several distinct queues in two round trips. Each queue comes with its
+/// maximum number of jobs, and `max_bytes` applies to each. Returns the jobs of each queue.
+pub fn claim_many(
+    sql: &mut dyn Sql,
+    queues: &[(QueueId, usize)],
+    max_bytes: usize,
+    lease_duration: Duration,
+) -> Result<Vec<Vec<Job>>, Error> {
     let select = "SELECT id, bytes FROM job WHERE queue = $1 AND due_ms <= now_ms()
         ORDER BY due_ms, id LIMIT $2 FOR UPDATE SKIP LOCKED";
-    let (mut ids, mut bytes) = (Vec::<i64>::new(), 0);
-    for row in sql.query(select, &[&queue, &limits.max_jobs])? {
-        bytes += row.get::<usize>(1)?;
-        if bytes > limits.max_bytes && !ids.is_empty() {
-            break;
+    let params: Vec<_> = queues
+        .iter()
+        .map(|(queue, max_jobs)| vec![queue.to_param(), max_jobs.to_param()])
+        .collect();
+    let mut selected = Vec::new();
+    for rows in sql.query_many(select, &params)? {
+        let (mut ids, mut bytes) = (Vec::<i64>::new(), 0);
+        for row in rows {
+            bytes += row.get::<usize>(1)?;
+            if bytes > max_bytes && !ids.is_empty() {
+                break;
+            }
+            ids.push(row.get(0)?);
         }
-        ids.push(row.get(0)?);
-    }
-    if ids.is_empty() {
-        return Ok(Vec::new());
+        selected.push(ids);
     }
 
     let update = concat!(
@@ -173,10 +195,15 @@ pub fn claim(sql: &mut dyn Sql, queue: QueueId, limits: ClaimLimits) -> Result<V
         RETURNING ",
         columns!()
     );
-    let rows = sql.query(update, &[&ids, &millis(limits.lease_duration)])?;
-    let mut jobs = rows.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
-    jobs.sort_by_cached_key(|job| ids.iter().position(|id| *id == job.lease.job));
-    Ok(jobs)
+    let (ids, mut leased) = (selected.concat(), HashMap::new());
+    if !ids.is_empty() {
+        for row in sql.query(update, &[&ids, &millis(lease_duration)])? {
+            let job = decode(&row)?;
+            leased.insert(job.lease.job, job);
+        }
+    }
+    let in_order = |ids: &Vec<i64>| ids.iter().filter_map(|id| leased.remove(id)).collect();
+    Ok(selected.iter().map(in_order).collect())
 }
 
 /// Deletes completed jobs. Returns for each lease whether it was still valid.

@@ -8,7 +8,7 @@
 //! transactions.
 
 use super::queue::{self, QueueId};
-use crate::{Error, Row, Sql};
+use crate::{Error, Param, Row, Sql};
 use std::time::Duration;
 
 /// The name of the queue of timers that purge the deliveries of deleted routes. A timer's key is
@@ -318,12 +318,13 @@ pub fn excess_jobs(sql: &mut dyn Sql, route: RouteId, max_bytes: usize) -> Resul
     ids(&sql.query(select, &[&route, &max_bytes])?)
 }
 
-/// Records that the target accepted a delivery.
-pub fn record_success(sql: &mut dyn Sql, route: RouteId) -> Result<(), Error> {
+/// Records that the targets of `routes` have accepted a delivery.
+pub fn record_success(sql: &mut dyn Sql, routes: &[RouteId]) -> Result<(), Error> {
     let update = "UPDATE route SET success_ms = now_ms(), is_failing = false,
             is_failure_reported = false
         WHERE queue = $1";
-    sql.execute(update, &[&route]).map(drop)
+    let rows: Vec<_> = routes.iter().map(|id| vec![Param::Int(*id)]).collect();
+    sql.execute_many(update, &rows).map(drop)
 }
 
 /// Records a failed attempt, and stops the route's deliveries for `pause`.
