@@ -107,6 +107,18 @@ impl QueueProgress {
 }
 
 impl SessionWrite {
+    /// Returns the changes of a write that only records and releases QoS 2 packet IDs.
+    pub(super) fn as_packet_ids(&self) -> Option<(Fence, &[Change])> {
+        let SessionWrite::Change(_, fence, changes, _) = self else {
+            return None;
+        };
+        let is_packet_id = |change: &Change| change.packet_id().is_some();
+        changes
+            .iter()
+            .all(is_packet_id)
+            .then_some((*fence, &changes[..]))
+    }
+
     fn rows(&self) -> usize {
         match self {
             SessionWrite::Enqueue(batch) => batch.messages.len() * batch.targets.len(),

@@ -30,7 +30,12 @@ pub(super) fn commit(
     writes: &[SessionWrite],
     limits: &Limits,
 ) -> Result<HashSet<i64>, Error> {
-    let (mut stale_tokens, mut full_queues) = (HashSet::new(), HashSet::new());
+    let packet_ids: Vec<_> = writes
+        .iter()
+        .filter_map(SessionWrite::as_packet_ids)
+        .collect();
+    let mut stale_tokens = sessions::apply_packet_ids(sql, &packet_ids)?;
+    let mut full_queues = HashSet::new();
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
     // Each payload is decoded once for all its targets.
     let payloads = writes.iter().map(|write| match write {
@@ -95,6 +100,7 @@ pub(super) fn commit(
                 let added = redeliveries::add(sql, owner, principal, &jobs, fits)?;
                 dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
+            SessionWrite::Change(..) if write.as_packet_ids().is_some() => {}
             // Defer deletions until the queues are updated, because deleting a session redelivers
             // the messages left in its queue.
             SessionWrite::Change(_, fence, changes, _)

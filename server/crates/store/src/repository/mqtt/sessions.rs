@@ -10,9 +10,9 @@ use super::{redeliveries, session_queue};
 use crate::repository::feed::{self, Changes, FeedCursor, Version};
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, NewJob, QueueId};
-use crate::{Error, Reader, Row, Sql};
+use crate::{Error, Param, Reader, Row, Sql};
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 pub(crate) const FEED: &str = "sessions";
 /// A version lower than that of any subscription.
@@ -29,7 +29,7 @@ pub const PACKET_BYTES: usize = 32;
 pub type SessionId = QueueId;
 
 /// A connection's exclusive write access to a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fence {
     pub session: SessionId,
     /// The fencing token.
@@ -136,6 +136,15 @@ impl Change {
             self,
             Change::Receive(_) | Change::Release(_) | Change::RetainedSent
         )
+    }
+
+    /// Returns the packet id that the change records or releases, and `true` if it records it.
+    pub fn packet_id(&self) -> Option<(u16, bool)> {
+        match *self {
+            Change::Receive(packet) => Some((packet, true)),
+            Change::Release(packet) => Some((packet, false)),
+            _ => None,
+        }
     }
 
     /// Returns `true` if the change deletes the session.
@@ -306,6 +315,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
         )?;
     }
 
+    write_packet_ids(sql, &[(fence, changes)])?;
     for change in changes {
         match change {
             Change::Subscribe(Subscription {
@@ -347,18 +357,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                     WHERE session = $1 AND lacks_retained";
                 sql.execute(update, &[&id])?;
             }
-            Change::Receive(packet) => {
-                let insert = "INSERT INTO mqtt_received (session, packet)
-                    VALUES ($1, $2)
-                    ON CONFLICT DO NOTHING";
-                sql.execute(insert, &[&id, packet])?;
-            }
-            Change::Release(packet) => {
-                sql.execute(
-                    "DELETE FROM mqtt_received WHERE session = $1 AND packet = $2",
-                    &[&id, packet],
-                )?;
-            }
+            Change::Receive(_) | Change::Release(_) => {}
             Change::Detach { expiry_s: 0, .. } | Change::Delete => {
                 return version.map_or(Ok(false), |version| remove(sql, version, id));
             }
@@ -375,6 +374,34 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
         }
     }
     Ok(true)
+}
+
+/// Like [`apply`] for many sessions at once, in a constant number of round trips. Applies only the
+/// changes that have a [`Change::packet_id`]. Returns the fencing tokens that are stale.
+pub fn apply_packet_ids(
+    sql: &mut dyn Sql,
+    changes: &[(Fence, &[Change])],
+) -> Result<HashSet<i64>, Error> {
+    if changes.is_empty() {
+        return Ok(HashSet::new());
+    }
+    lock_hub(sql)?;
+    let ids: Vec<_> = changes.iter().map(|(fence, _)| fence.session).collect();
+    let rows = sql.query(
+        "SELECT id, token FROM mqtt_session WHERE id = ANY($1)",
+        &[&ids],
+    )?;
+    let current = rows
+        .iter()
+        .map(decode_fence)
+        .collect::<Result<HashSet<_>, _>>()?;
+
+    let (valid, stale): (Vec<_>, Vec<_>) = changes
+        .iter()
+        .copied()
+        .partition(|(fence, _)| current.contains(fence));
+    write_packet_ids(sql, &valid)?;
+    Ok(stale.iter().map(|(fence, _)| fence.token).collect())
 }
 
 /// Deletes the session of a claimed [`EXPIRIES`] job, unless its client has reconnected in the
@@ -496,6 +523,31 @@ pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<S
     );
     let rows = sql.query(select, &[&name, &limit])?;
     load_sessions(sql, &rows, ALL_VERSIONS)
+}
+
+/// Records and releases packet ids. Of several changes to one id, the last one applies.
+fn write_packet_ids(sql: &mut dyn Sql, changes: &[(Fence, &[Change])]) -> Result<(), Error> {
+    let mut latest = BTreeMap::new();
+    for (fence, changes) in changes {
+        for (packet, is_received) in changes.iter().filter_map(Change::packet_id) {
+            latest.insert((fence.session, packet), is_received);
+        }
+    }
+
+    let (mut received, mut released) = (Vec::new(), Vec::new());
+    for ((session, packet), is_received) in latest {
+        let rows = if is_received {
+            &mut received
+        } else {
+            &mut released
+        };
+        rows.push(vec![Param::Int(session), Param::Int(packet.into())]);
+    }
+    let insert =
+        "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+    sql.execute_many(insert, &received)?;
+    let delete = "DELETE FROM mqtt_received WHERE session = $1 AND packet = $2";
+    sql.execute_many(delete, &released).map(drop)
 }
 
 fn detach(
