@@ -196,7 +196,12 @@ impl SyncTask {
                         || batch.hold.is_some() && batch.targets.iter().any(is_offline)
                 }
                 SessionWrite::Progress(..) | SessionWrite::Redeliver(_) => false,
-                SessionWrite::Change(.., pending) => pending.is_some(),
+                // A recorded packet ID matters only until its `PUBREC` arrives. A lost release
+                // would discard the next message with that ID.
+                SessionWrite::Change(_, _, changes, pending) => {
+                    let is_receive = |change: &Change| matches!(change, Change::Receive(_));
+                    pending.is_some() && !changes.iter().all(is_receive)
+                }
             });
 
             let writes = Arc::new(Mutex::new(writes));
