@@ -47,6 +47,9 @@ pub(super) struct QueueEntry {
     /// Whether the stored copy has an outdated packet ID or release state.
     #[serde(skip)]
     pub is_dirty: bool,
+    /// When a persistent session queued the entry, until the client first acknowledges it.
+    #[serde(skip)]
+    pub queued_at: Option<Instant>,
     /// When the entry will be stored, unless it is acknowledged first.
     #[serde(skip)]
     pub store_at: Option<Instant>,

@@ -41,6 +41,9 @@ const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 /// How long to delay storing a message whose publisher is waiting: roughly one LAN round trip. If
 /// the subscriber acknowledges the message in that time, it is never stored.
 const ACK_WAIT: Duration = Duration::from_millis(2);
+/// Replaces [`ACK_WAIT`] while a subscriber keeps acknowledging within that time. An occasional
+/// late acknowledgment then causes no write, and the timer fires less often.
+const RESPONSIVE_ACK_WAIT: Duration = Duration::from_millis(20);
 
 /// The minimum payload size for which a QoS 0 message is deferred if the outbox is nearly full.
 /// Smaller messages skip the check, because it takes a lock.
@@ -136,6 +139,9 @@ pub(super) struct Outbound {
     pending_removals: Vec<EntryId>,
     /// When the queue's unsaved changes (its *progress*) are next due to be saved.
     save_at: Option<Instant>,
+    /// Whether the client's latest acknowledgment arrived within [`ACK_WAIT`], and no message has
+    /// had to be stored since.
+    is_responsive: bool,
 }
 
 impl Outbound {
@@ -154,6 +160,7 @@ impl Outbound {
             cursor: None,
             pending_removals: Vec::new(),
             save_at: None,
+            is_responsive: false,
         }
     }
 
@@ -169,6 +176,7 @@ impl Outbound {
                 entry.is_stored = true;
                 entry.is_dirty = false;
                 entry.store_at = None;
+                self.is_responsive = false;
                 progress.add.push(entry.clone());
             } else if entry.is_stored && std::mem::take(&mut entry.is_dirty) {
                 progress.update.push(entry.clone());
@@ -516,13 +524,13 @@ impl Session {
         turn.congested |= bytes > max / 2;
         turn.consume_budget(MESSAGE_COST / 4 + item.payload.len());
         if self.is_persistent() && entry.delivery.qos > 0 {
-            let at = turn.now.instant
-                + if entry.hold.is_some() {
-                    ACK_WAIT
-                } else {
-                    WRITE_BEHIND_DELAY
-                };
-            entry.store_at = Some(at);
+            let delay = match (&entry.hold, outbound.is_responsive) {
+                (Some(_), true) => RESPONSIVE_ACK_WAIT,
+                (Some(_), false) => ACK_WAIT,
+                (None, _) => WRITE_BEHIND_DELAY,
+            };
+            let at = turn.now.instant + delay;
+            (entry.queued_at, entry.store_at) = (Some(turn.now.instant), Some(at));
             self.schedule_save(outbound, at);
         }
         Some(entry.with_message(channel, item))
@@ -582,9 +590,15 @@ impl Session {
         let Some(outbound) = &mut self.state.lock().outbound else {
             return true;
         };
+        let now = turn.now.instant;
+        let is_prompt = |queued_at: Instant| now.duration_since(queued_at) < ACK_WAIT;
         match outbound.queue.ack(kind, packet_id, code) {
-            Some(AckOutcome::Done(entry)) => self.complete_entry(outbound, &entry, turn),
+            Some(AckOutcome::Done(entry)) => {
+                outbound.is_responsive = entry.queued_at.map_or(outbound.is_responsive, is_prompt);
+                self.complete_entry(outbound, &entry, turn);
+            }
             Some(AckOutcome::Released(entry)) => {
+                outbound.is_responsive = entry.queued_at.take().is_some_and(is_prompt);
                 entry.release_hold();
                 entry.is_dirty = true;
                 // Until the release is saved, a crash would cause a stored message to be delivered
@@ -594,7 +608,7 @@ impl Session {
                 } else {
                     WRITE_BEHIND_DELAY
                 };
-                self.schedule_save(outbound, turn.now.instant + delay);
+                self.schedule_save(outbound, now + delay);
             }
             Some(AckOutcome::WrongAckType) => return false,
             None => {}
