@@ -41,6 +41,11 @@ pub struct Connect<'a> {
 impl Connect<'_> {
     /// Connects to the hub's client listener and waits for `CONNACK`.
     pub fn connect(self, hub: &Hub) -> Mqtt {
+        self.connect_on(hub.socket())
+    }
+
+    /// Sends `CONNECT` on an existing connection and waits for `CONNACK`.
+    pub fn connect_on(self, socket: Socket) -> Mqtt {
         // The Password, Clean Start and Will flags.
         let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
         // Protocol version, flags, keep-alive, property length, and Session Expiry Interval (0x11).
@@ -63,7 +68,7 @@ impl Connect<'_> {
         });
 
         let mut client = Mqtt {
-            socket: hub.socket(),
+            socket,
             session_present: false,
             code: 0,
         };
@@ -105,6 +110,28 @@ pub struct Message {
     pub flags: u8,
     /// The packet identifier, or zero for QoS 0.
     pub packet_id: [u8; 2],
+}
+
+impl Message {
+    /// Decodes a packet from its first byte and its body. Panics unless it is a `PUBLISH`.
+    #[track_caller]
+    pub fn decode(kind: u8, body: &[u8]) -> Message {
+        assert_eq!(kind & 0xf0, 0x30, "{}", body.escape_ascii());
+        let (topic, rest) = body[2..].split_at(u16::from_be_bytes([body[0], body[1]]).into());
+        let (packet_id, rest) = if kind & 6 > 0 {
+            ([rest[0], rest[1]], &rest[2..])
+        } else {
+            ([0; 2], rest)
+        };
+        let text = [topic, &rest[1 + usize::from(rest[0])..]]
+            .map(String::from_utf8_lossy)
+            .join(" ");
+        Message {
+            text,
+            flags: kind & 0x0f,
+            packet_id,
+        }
+    }
 }
 
 impl Mqtt {
@@ -163,21 +190,7 @@ impl Mqtt {
     #[track_caller]
     pub fn message(&mut self) -> Message {
         let (kind, body) = self.packet();
-        assert_eq!(kind & 0xf0, 0x30, "{}", body.escape_ascii());
-        let (topic, rest) = body[2..].split_at(u16::from_be_bytes([body[0], body[1]]).into());
-        let (packet_id, rest) = if kind & 6 > 0 {
-            ([rest[0], rest[1]], &rest[2..])
-        } else {
-            ([0; 2], rest)
-        };
-        let text = [topic, &rest[1 + usize::from(rest[0])..]]
-            .map(String::from_utf8_lossy)
-            .join(" ");
-        Message {
-            text,
-            flags: kind & 0x0f,
-            packet_id,
-        }
+        Message::decode(kind, &body)
     }
 
     /// Reads a message, acknowledges it if it has QoS 1, and returns its [text](Message::text).
@@ -215,8 +228,13 @@ pub struct Nats {
 impl Nats {
     /// Connects and sends `CONNECT`. An empty `token` connects anonymously.
     pub fn connect(hub: &Hub, token: &str) -> Nats {
+        Nats::connect_on(Socket::connect(hub.protocol_addr("nats")), token)
+    }
+
+    /// Like [`Nats::connect`], on an existing connection.
+    pub fn connect_on(socket: Socket, token: &str) -> Nats {
         let mut nats = Nats {
-            socket: Socket::connect(hub.protocol_addr("nats")),
+            socket,
             info: Value::Null,
         };
         nats.next_info();

@@ -1,0 +1,180 @@
+//! Samples the resources of the servers and the database, and decides whether each levels off.
+//!
+//! The first third of a run is for warming up. A series *grows* if its level in the last third
+//! exceeds its level in the middle third by more than 5 % plus a constant for its [`Unit`]. The
+//! level is the 90th percentile, which ignores spikes and the phase of a sawtooth.
+
+use crate::rig::{Rig, STEADY};
+use hubbub_tests::cluster::NAMES;
+use hubbub_tests::{Hub, Storage};
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The tables that the hub retains for longer than a run, whatever its options, and why. Their
+/// growth is reported but is not a failure. They still count toward the size of the database.
+const LONG_RETENTION: [(&str, &str); 5] = [
+    ("rows: account_name", "names stay reserved after deletion"),
+    ("rows: acl_change", "logs the last 1,000 changes"),
+    ("rows: channel (deleted)", "tombstones last 30 days"),
+    (
+        "rows: channel (durable)",
+        "a durable channel stays until it is deleted",
+    ),
+    ("rows: mqtt_deletion", "logs the last 10,000 changes"),
+];
+
+/// The kinds of channels, whose rows are counted separately because their lifetimes differ.
+const CHANNEL_KINDS: [(&str, &str); 3] = [
+    ("deleted", "deleted_ms IS NOT NULL"),
+    ("durable", "deleted_ms IS NULL AND kept"),
+    ("other", "deleted_ms IS NULL AND NOT kept"),
+];
+
+/// What a series measures.
+#[derive(Clone, Copy, Serialize)]
+pub(crate) enum Unit {
+    /// Bytes that are allocated or stored.
+    Bytes,
+    /// Bytes of resident memory.
+    ResidentBytes,
+    /// Bytes of PostgreSQL's write-ahead log.
+    WalBytes,
+    /// Descriptors, threads or database connections.
+    Handles,
+    Rows,
+}
+
+impl Unit {
+    /// Returns the increase that is noise for any level.
+    fn slack(self) -> u64 {
+        match self {
+            Unit::Bytes => 256 << 10,
+            Unit::ResidentBytes => 1 << 20,
+            // One segment.
+            Unit::WalBytes => 16 << 20,
+            Unit::Handles => 5,
+            Unit::Rows => 50,
+        }
+    }
+
+    pub(crate) fn format(self, value: u64) -> String {
+        match self {
+            Unit::Handles | Unit::Rows => value.to_string(),
+            _ => format!("{:.2} MiB", value as f64 / f64::from(1 << 20)),
+        }
+    }
+}
+
+/// The samples of one resource, and their evaluation.
+#[derive(Serialize)]
+pub(crate) struct Trend {
+    pub name: String,
+    pub unit: Unit,
+    /// The level in each third of the run.
+    pub levels: [u64; 3],
+    pub grows: bool,
+    /// Why growth is expected, if it is.
+    pub long_retention: Option<&'static str>,
+    samples: Vec<u64>,
+}
+
+/// The samples so far, by the name of the resource.
+#[derive(Default)]
+pub(crate) struct Resources {
+    series: BTreeMap<String, (Unit, Vec<u64>)>,
+}
+
+impl Resources {
+    /// Adds one sample to every series. Panics if a server has exited.
+    pub(crate) fn sample(&mut self, rig: &Rig) {
+        for (server, hub) in rig.cluster.hubs().iter().enumerate() {
+            let note = if server == STEADY { "" } else { " (restarts)" };
+            self.sample_server(&format!("{}{note}", NAMES[server]), hub);
+        }
+        self.sample_database(&rig.storage);
+    }
+
+    pub(crate) fn into_trends(self) -> Vec<Trend> {
+        let evaluate = |(name, (unit, samples)): (String, (Unit, Vec<u64>))| {
+            let count = samples.len();
+            let levels = [0, 1, 2].map(|n| level(&samples[n * count / 3..(n + 1) * count / 3]));
+            let exception = LONG_RETENTION.iter().find(|(series, _)| *series == name);
+            Trend {
+                name,
+                unit,
+                levels,
+                grows: levels[2] > levels[1] + levels[1] / 20 + unit.slack(),
+                long_retention: exception.map(|(_, reason)| *reason),
+                samples,
+            }
+        };
+        self.series.into_iter().map(evaluate).collect()
+    }
+
+    fn sample_server(&mut self, server: &str, hub: &Hub) {
+        let process = hub.process();
+        let stats = hub.operator().call("stats");
+        let heap = stats.json()["memory_bytes"].as_u64();
+        for (name, unit, value) in [
+            ("heap", Unit::Bytes, heap.expect("stats has memory_bytes")),
+            ("resident memory", Unit::ResidentBytes, process.rss()),
+            ("descriptors", Unit::Handles, process.descriptors() as u64),
+            ("threads", Unit::Handles, process.threads() as u64),
+        ] {
+            self.push(format!("{server}: {name}"), unit, value);
+        }
+    }
+
+    fn sample_database(&mut self, storage: &Storage) {
+        let tables = if storage.postgres_url().is_some() {
+            let row = storage.sql(
+                "SELECT pg_database_size(current_database()), (SELECT sum(size) FROM pg_ls_waldir()),
+                    (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')",
+            );
+            let columns = [
+                ("size", Unit::Bytes),
+                ("write-ahead log", Unit::WalBytes),
+                ("connections", Unit::Handles),
+            ];
+            for ((name, unit), value) in columns.into_iter().zip(row[0].split('|')) {
+                self.push(format!("database: {name}"), unit, parse(value));
+            }
+            storage.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'hubbub'")
+        } else {
+            let size = |name| std::fs::metadata(storage.path().join(name)).map_or(0, |m| m.len());
+            let (file, log) = (size("hubbub.db"), size("hubbub.db-wal"));
+            // The file has its own series, so that a large log cannot hide its growth.
+            self.push("database: size".into(), Unit::Bytes, file);
+            self.push("database: size with WAL".into(), Unit::Bytes, file + log);
+            storage.sql("SELECT name FROM sqlite_schema WHERE type = 'table'")
+        };
+
+        let count = |table: &String| format!("SELECT '{table}', count(*) FROM \"{table}\"");
+        let count_channels = |(kind, condition)| {
+            format!("SELECT 'channel ({kind})', count(*) FROM channel WHERE {condition}")
+        };
+        let counts = tables.iter().filter(|table| *table != "channel").map(count);
+        let counts: Vec<String> = counts.chain(CHANNEL_KINDS.map(count_channels)).collect();
+        let rows = storage.sql(&counts.join(" UNION ALL "));
+        assert!(!rows.is_empty(), "failed to count the rows of {tables:?}");
+        for (table, count) in rows.iter().filter_map(|row| row.split_once('|')) {
+            self.push(format!("rows: {table}"), Unit::Rows, parse(count));
+        }
+    }
+
+    fn push(&mut self, name: String, unit: Unit, value: u64) {
+        let (_, samples) = self.series.entry(name).or_insert((unit, Vec::new()));
+        samples.push(value);
+    }
+}
+
+/// Returns the 90th percentile, or 0 without samples.
+fn level(samples: &[u64]) -> u64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort_unstable();
+    sorted.get(sorted.len() * 9 / 10).copied().unwrap_or(0)
+}
+
+fn parse(number: &str) -> u64 {
+    number.parse().expect("the query returns numbers")
+}
