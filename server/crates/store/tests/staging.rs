@@ -345,7 +345,8 @@ fn sentence(seed: u64) -> String {
 
 /// Simulates ten messages per second in total, spread across 200 channels whose history is already
 /// full. Commits every two seconds, until the staging table has filled up and been merged and
-/// indexed once.
+/// indexed once. A real server writes more, which the `disk` benchmark measures: it also syncs, its
+/// free pages are scattered, and the kernel writes whole blocks.
 #[test]
 #[cfg(target_os = "linux")]
 fn slow_publishing_writes_under_two_kilobytes_per_message() {

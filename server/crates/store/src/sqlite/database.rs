@@ -21,7 +21,7 @@ const MAX_FULL_CHECK_BYTES: u64 = 32 << 20;
 /// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 64 MiB.
 ///
 /// The page size applies only to a new file. Even a tiny commit writes four or five pages, so
-/// halving the default was measured to save a quarter of the disk writes at low traffic. It costs a
+/// halving the default was measured to save a tenth of the disk writes at low traffic. It costs a
 /// third more CPU time to write a large message.
 const SETTINGS: &str = "
 PRAGMA page_size = 2048;
