@@ -1,4 +1,4 @@
-//! Compares `hubbubd` with nats-server (also with JetStream), redis-server, mosquitto, nchan, and a
+//! Compares `hubbubd` with nats-server, Redis, Mosquitto, ntfy, Nchan, PostgreSQL on its own, and a
 //! minimal relay that approximates the kernel's limit.
 //!
 //! ```text
@@ -19,19 +19,17 @@ mod report;
 mod scenarios;
 mod script;
 mod server;
-mod svg;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use peers::{BASELINES, PEERS, Peer};
-use report::{Outcome, Report, RunInfo};
-use scenarios::{SCENARIOS, Scenario};
-use server::Deployment;
+use peers::{PEERS, Peer, Role};
+use report::{Report, RunInfo};
+use scenarios::Scenario;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
 
-/// Run the same scenarios against hubbubd, nats-server, redis-server and mosquitto, and compare the
-/// results.
+/// Run the same scenarios against hubbubd and other servers, and compare the results.
 #[derive(Parser)]
 #[command(
     name = "peers",
@@ -41,20 +39,20 @@ struct Options {
     /// Run only these scenarios (comma-separated; see --list). A trailing * matches a prefix.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     rows: Vec<String>,
-    /// Run only these servers, with the same syntax as --rows.
+    /// Run these servers instead of each scenario's usual ones, with the same syntax as --rows.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     peers: Vec<String>,
     /// Number of rounds; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Duration of each run in seconds. CPU time has a resolution of 10 ms, so values below 1 are
-    /// imprecise.
-    #[arg(long, default_value_t = 2.0, value_parser = parse_seconds)]
+    /// Duration of each run in seconds; durable runs take six times as long. CPU time has a
+    /// resolution of 10 ms, so values below 1 are imprecise.
+    #[arg(long, default_value_t = 1.5, value_parser = parse_seconds)]
     seconds: f64,
     /// Another build of hubbubd to measure in the same rounds, for comparison.
     #[arg(long, value_name = "PATH")]
     before: Option<PathBuf>,
-    /// Smoke test: one round of 0.3 s, without the slow scenarios.
+    /// Smoke test: one round of 0.3 s.
     #[arg(long)]
     quick: bool,
     /// List the scenarios and servers, then exit.
@@ -63,9 +61,6 @@ struct Options {
     /// Write all results to this JSON file.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
-    /// Plot throughput and CPU time against the number of subscribers and channels.
-    #[arg(long, value_name = "PATH")]
-    svg: Option<PathBuf>,
     /// Run as the minimal relay (internal).
     #[arg(long, hide = true, value_name = "PORT")]
     relay_port: Option<u16>,
@@ -93,15 +88,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();
-    let result = match options.relay_port {
-        Some(port) => relay::run(port).map(|()| true),
-        None if options.list => {
-            list();
-            Ok(true)
-        }
-        None => compare(options),
-    };
-    match result {
+    match run(options) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -111,145 +98,161 @@ fn main() -> ExitCode {
     }
 }
 
-fn list() {
-    println!("scenarios:");
-    for scenario in SCENARIOS {
-        let titles: Vec<_> = scenario.rows.iter().map(|row| row.title).collect();
-        println!("  {:<14} {}", scenario.key, titles.join("; "));
+/// Does what the options ask for. Returns `false` if a run failed.
+fn run(mut options: Options) -> Result<bool> {
+    if let Some(port) = options.relay_port {
+        return relay::run(port).map(|()| true);
     }
-    println!("servers:");
-    for peer in PEERS {
-        println!("  {:<14} {}", peer.key, peer.title);
+    let file_limit = server::raise_file_limit()?;
+    let scenarios = scenarios::all(scenarios::max_clients(file_limit));
+    if options.list {
+        list(&scenarios);
+        return Ok(true);
     }
-}
 
-/// Runs the selected scenarios and prints the report. Returns `false` if any run failed.
-fn compare(mut options: Options) -> Result<bool> {
+    // Cargo starts a benchmark in its package's directory. Paths are relative to the workspace.
+    if let Some(package) = std::env::var_os("CARGO_MANIFEST_DIR") {
+        std::env::set_current_dir(Path::new(&package).join(".."))?;
+    }
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.3);
     }
-    let mut scenarios = select("scenario", SCENARIOS, |s| s.key, &options.rows)?;
-    if options.quick && options.rows.is_empty() {
-        scenarios.retain(|scenario| !scenario.slow);
-    }
-    ensure!(
-        server::has_two_cores(),
-        "cores 0 and 1 are required, for the servers and the load generator"
-    );
-    server::raise_file_limit(
-        scenarios
-            .iter()
-            .map(|s| s.max_open_files(options.seconds))
-            .max()
-            .unwrap_or(0),
-    )?;
 
-    let mut available = Vec::new();
-    let mut missing = Vec::new();
-    for peer in select("server", PEERS, |p| p.key, &options.peers)? {
-        if !scenarios
-            .iter()
-            .any(|scenario| peer.features.contains(&scenario.needs))
-        {
-            continue;
-        }
-        match server::find(peer) {
-            Ok(program) => available.push((peer, program)),
-            Err(error) => missing.push(format!("{}: {error}", peer.title)),
-        }
-    }
-    if let Some(program) = &options.before {
-        // Add the `--before` build once for each hub configuration that is being measured.
-        let is_selected = |peer: &&Peer| {
-            let is_same = |p: &Peer| {
-                std::ptr::addr_eq(p.protocol, peer.protocol) && p.features == peer.features
-            };
-            available.iter().any(|(p, _)| is_same(p))
-        };
-        let before: Vec<_> = BASELINES
-            .iter()
-            .filter(is_selected)
-            .map(|peer| (peer, program.clone()))
-            .collect();
-        available.extend(before);
-    }
-
-    for line in &missing {
-        eprintln!("missing: {line}");
-    }
-    ensure!(!available.is_empty(), "no servers to measure");
-    server::pin(server::LOAD_CORE)?;
-
-    let versions = available
-        .iter()
-        .map(|(p, program)| (p.key, server::version(p, program)))
-        .collect();
-    let run_info = RunInfo::collect(options.rounds, options.seconds, versions, missing);
-    let mut report = Report::new(
-        run_info,
-        &scenarios,
-        &available.iter().map(|(p, _)| *p).collect::<Vec<_>>(),
-    );
-
-    let background_load = server::BackgroundLoad::start()?;
-    for round in 0..options.rounds {
-        for scenario in &scenarios {
-            for offset in 0..available.len() {
-                // Rotate the order of the servers in each round.
-                let index = (offset + round as usize) % available.len();
-                let (peer, program) = &available[index];
-                eprint!(
-                    "\r\x1b[Kround {} of {}: {} {}",
-                    round + 1,
-                    options.rounds,
-                    scenario.key,
-                    peer.key
-                );
-                let outcome = measure(scenario, peer, program, options.seconds);
-                if let Outcome::Failed(error) = &outcome {
-                    eprintln!("\r\x1b[K{} {}: {error}", scenario.key, peer.key);
-                }
-                report.add(scenario, peer, outcome);
-            }
-        }
-    }
-
-    eprint!("\r\x1b[K");
-    report.run_info.background_load = background_load.utilization()?;
-    print!("{}", report.table());
+    let report = compare(&options, &scenarios, file_limit)?;
+    print!("{}", report::text(&report));
     if let Some(path) = &options.json {
-        std::fs::write(path, report.json()?)
-            .with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    if let Some(path) = &options.svg {
-        std::fs::write(path, svg::plot(&report))
+        std::fs::write(path, serde_json::to_string_pretty(&report)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(!report.has_failures())
 }
 
-fn measure(scenario: &Scenario, peer: &Peer, program: &Path, seconds: f64) -> Outcome {
-    if !peer.features.contains(&scenario.needs) {
-        return Outcome::Unsupported;
+fn list(scenarios: &[Scenario]) {
+    for suite in scenarios.chunk_by(|a, b| a.suite.title == b.suite.title) {
+        println!(
+            "{} ({}):",
+            suite[0].suite.title,
+            suite[0].suite.peers.join(", ")
+        );
+        for scenario in suite {
+            let note = if scenario.is_optional {
+                " (only with --rows)"
+            } else {
+                ""
+            };
+            println!("  {:<18} {}{note}", scenario.key, scenario.title);
+        }
     }
-    let deployment = match Deployment::start(peer, program, scenario.needs) {
-        Ok(deployment) => deployment,
-        Err(error) => return Outcome::Failed(format!("{error:#}")),
-    };
-    match scenario.run(&deployment, peer.protocol, seconds) {
-        Ok(Some(samples)) => Outcome::Measured(samples),
-        Ok(None) => Outcome::Unsupported,
-        Err(error) => Outcome::Failed(format!("{error:#}; {}", deployment.log_tail())),
+    println!("Servers:");
+    for peer in PEERS {
+        println!("  {:<18} {}", peer.key, peer.title);
     }
 }
 
+/// Runs the selected scenarios in alternating rounds.
+fn compare(options: &Options, scenarios: &[Scenario], file_limit: u64) -> Result<Report> {
+    let mut scenarios = select("scenario", scenarios, |s| s.key, &options.rows)?;
+    scenarios.retain(|scenario| !scenario.is_optional || !options.rows.is_empty());
+    ensure!(
+        server::has_two_cores(),
+        "cores 0 and 1 are required, for the servers and the load generator"
+    );
+    for scenario in &scenarios {
+        let needed = scenario.max_open_files(options.seconds);
+        ensure!(
+            needed <= file_limit,
+            "{} needs {needed} open files, and {file_limit} are allowed: raise `ulimit -Hn`",
+            scenario.key
+        );
+    }
+
+    let mut report = Report::new(RunInfo::collect(options.rounds, options.seconds));
+    let participants = find_participants(options, &scenarios, &mut report.run)?;
+    for line in &report.run.missing {
+        eprintln!("missing: {line}");
+    }
+    ensure!(
+        participants.iter().any(|servers| !servers.is_empty()),
+        "no servers to measure"
+    );
+    server::pin(server::LOAD_CORE)?;
+
+    let start = Instant::now();
+    let background_load = server::BackgroundLoad::start()?;
+    for round in 0..options.rounds {
+        for (scenario, servers) in scenarios.iter().zip(&participants) {
+            // Rotate the order of the servers in each round.
+            for (peer, program) in servers
+                .iter()
+                .cycle()
+                .skip(round as usize)
+                .take(servers.len())
+            {
+                let run = format!("{} {}", scenario.key, peer.key);
+                eprint!("\r\x1b[Kround {} of {}: {run}", round + 1, options.rounds);
+                let outcome = scenario.run(peer, program, options.seconds);
+                if let Err(error) = &outcome {
+                    eprintln!("\r\x1b[K{run}: {error:#}");
+                }
+                report.add(scenario, peer, &outcome);
+            }
+        }
+    }
+
+    eprint!("\r\x1b[K");
+    report.run.background_load = background_load.utilization()?;
+    report.run.elapsed_seconds = start.elapsed().as_secs();
+    Ok(report)
+}
+
+/// Returns the installed servers that take part in each scenario, with their executables. Records
+/// their versions, and the missing servers, in `run`.
+fn find_participants(
+    options: &Options,
+    scenarios: &[&Scenario],
+    run: &mut RunInfo,
+) -> Result<Vec<Vec<(Peer, PathBuf)>>> {
+    let mut participants = vec![Vec::new(); scenarios.len()];
+    for peer in select("server", PEERS, |p| p.key, &options.peers)? {
+        let takes_part = |scenario: &&Scenario| {
+            let is_selected = !options.peers.is_empty() || scenario.suite.peers.contains(&peer.key);
+            is_selected && scenario.supports(peer)
+        };
+        if !scenarios.iter().any(takes_part) {
+            continue;
+        }
+        let program = match server::find(peer) {
+            Ok(program) => program,
+            Err(error) => {
+                run.missing.push(format!("{}: {error}", peer.title));
+                continue;
+            }
+        };
+        if peer.role != Role::Kernel {
+            let version = server::version(peer, &program);
+            run.versions.insert(peer.program.to_owned(), version);
+        }
+
+        let mut builds = vec![(*peer, program)];
+        if let (Role::Hub, Some(before)) = (peer.role, &options.before) {
+            builds.push((peer.as_baseline(), before.clone()));
+        }
+        for (scenario, servers) in scenarios.iter().zip(&mut participants) {
+            if takes_part(scenario) {
+                servers.extend_from_slice(&builds);
+            }
+        }
+    }
+    Ok(participants)
+}
+
 /// Returns the items of `table` that match `names`, or all items if `names` is empty.
-fn select<T>(
+fn select<'a, T>(
     kind: &str,
-    table: &'static [T],
+    table: &'a [T],
     key: fn(&T) -> &str,
     names: &[String],
-) -> Result<Vec<&'static T>> {
+) -> Result<Vec<&'a T>> {
     let is_match = |name: &String, item: &T| match name.strip_suffix('*') {
         Some(prefix) => key(item).starts_with(prefix),
         None => key(item) == name,

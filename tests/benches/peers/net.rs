@@ -9,11 +9,11 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with, sockopt};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,15 @@ const INTEREST: EventFlags = EventFlags::IN
     .union(EventFlags::OUT)
     .union(EventFlags::RDHUP)
     .union(EventFlags::ET);
+
+/// The number of connections from each loopback address. One address has too few ports for the
+/// largest scenario.
+const CONNECTIONS_PER_ADDRESS: usize = 10_000;
+
+/// The first source port on the additional loopback addresses, below the ephemeral range. The
+/// kernel would take milliseconds to choose each port once earlier runs have left most of the
+/// ephemeral ones in `TIME_WAIT`.
+const FIRST_SOURCE_PORT: u16 = 2_000;
 
 /// The epoll token of the listener.
 const LISTENER_TOKEN: u64 = u64::MAX;
@@ -88,6 +97,7 @@ impl Net {
     pub(crate) fn dial(&mut self, addr: SocketAddr) -> io::Result<usize> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
+        bind_source(&socket, self.conns.len())?;
         match connect(&socket, &addr) {
             Ok(()) | Err(Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
@@ -377,6 +387,25 @@ impl Conn {
         unread.drain(..offset);
         self.inbox = unread;
         Ok(())
+    }
+}
+
+/// Binds the socket of connection `index` to an additional loopback address, if it needs one.
+fn bind_source(socket: &OwnedFd, index: usize) -> io::Result<()> {
+    let (host, offset) = (
+        index / CONNECTIONS_PER_ADDRESS,
+        index % CONNECTIONS_PER_ADDRESS,
+    );
+    if host == 0 {
+        return Ok(());
+    }
+    let address = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + host as u32);
+    let source = SocketAddr::from((address, FIRST_SOURCE_PORT + offset as u16));
+    sockopt::set_socket_reuseaddr(socket, true)?;
+    match bind(socket, &source) {
+        // If another program listens on this port, the connection uses an ephemeral one.
+        Ok(()) | Err(Errno::ADDRINUSE) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -29,6 +29,13 @@ const TMPFS_MAGIC: i64 = 0x0102_1994;
 /// How long a server may take to accept its first connection.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The interval at which a server's CPU time is sampled, to find out whether it is idle.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The CPU time per [`IDLE_INTERVAL`] above which a server is busy: more than one clock tick.
+const BUSY_SECONDS: f64 = 0.015;
+/// How long a server may stay busy after its load has ended.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A running server process. It is killed on drop.
 pub(crate) struct Server {
     child: Child,
@@ -192,9 +199,31 @@ impl Server {
         Ok(())
     }
 
-    /// Returns the CPU time in seconds, at clock tick resolution.
+    /// Returns the CPU time in seconds, at clock tick resolution. It includes exited children, such
+    /// as those in which Redis rewrites its log.
     fn cpu(&self) -> Result<f64> {
-        cpu_seconds(&self.child.id().to_string())
+        cpu_field_seconds(&self.child.id().to_string(), 4)
+    }
+
+    /// Waits until the server is idle, and then makes PostgreSQL write a checkpoint. Returns the
+    /// time that this work took.
+    pub(crate) fn finish_deferred_work(&self) -> Result<Duration> {
+        let mut busy = Duration::ZERO;
+        loop {
+            let before = self.cpu()?;
+            std::thread::sleep(IDLE_INTERVAL);
+            if self.cpu()? - before < BUSY_SECONDS {
+                break;
+            }
+            busy += IDLE_INTERVAL;
+            ensure!(busy < IDLE_TIMEOUT, "the server stays busy without load");
+        }
+
+        let start = Instant::now();
+        if let Some([primary, _]) = &self.database {
+            primary.sql("postgres", "CHECKPOINT");
+        }
+        Ok(busy + start.elapsed())
     }
 
     /// Returns the resident set size in bytes.
@@ -217,12 +246,12 @@ impl Server {
         Ok(statfs(self.dir.path())?.f_type == TMPFS_MAGIC)
     }
 
-    /// Returns the size of the server's files, or of its message table in PostgreSQL.
+    /// Returns the size of the server's files, or of its tables in PostgreSQL.
     pub(crate) fn bytes_on_disk(&self) -> Result<u64> {
         if let Some([primary, _]) = &self.database {
-            return Ok(primary
-                .sql("postgres", "SELECT pg_table_size('hubbub.message')")
-                .parse()?);
+            let query = "SELECT sum(pg_table_size(oid)) FROM pg_class
+                WHERE relnamespace = 'hubbub'::regnamespace AND relkind = 'r'";
+            return Ok(primary.sql("postgres", query).parse()?);
         }
 
         let mut bytes = 0;
@@ -268,7 +297,7 @@ impl Drop for Server {
 }
 
 /// Starts a primary and a synchronous replica, which may use both cores.
-fn start_postgres() -> Result<[Postgres; 2]> {
+pub(crate) fn start_postgres() -> Result<[Postgres; 2]> {
     let mut both = CpuSet::new();
     both.set(SERVER_CORE);
     both.set(LOAD_CORE);
@@ -347,8 +376,12 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Kernel {
         return std::env::current_exe().map_err(|e| e.to_string());
     }
-    if peer.features.contains(&Feature::Postgres) && !postgres::is_installed() {
-        return Err("PostgreSQL is not installed: apt install postgresql".to_owned());
+    if peer.features.contains(&Feature::Postgres) {
+        let dir =
+            postgres::bin_dir().ok_or("PostgreSQL is not installed: apt install postgresql")?;
+        if peer.role == Role::Database {
+            return Ok(dir.join(peer.program));
+        }
     }
     if peer.role == Role::Hub {
         return build_hub(peer).map_err(|e| format!("{e:#}"));
@@ -361,7 +394,7 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
         .ok_or_else(|| format!("{} is not installed: {}", peer.program, peer.install))
         .and_then(|program| match version(peer, &program) {
             installed if parse_version(&installed) < peer.min_version => {
-                Err(format!("{installed} is too old: {}", peer.install))
+                Err(format!("version {installed} is too old: {}", peer.install))
             }
             _ => Ok(program),
         })
@@ -404,12 +437,8 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
     Ok(target.join("release").join(peer.program))
 }
 
-/// Returns the first line of a program's version output that contains a digit.
+/// Returns a program's version number, such as `2.15.1`.
 pub(crate) fn version(peer: &Peer, program: &Path) -> String {
-    if peer.role == Role::Kernel {
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        return format!("Linux {}", release.trim());
-    }
     let output = Command::new(program)
         .args(peer.version)
         .stdin(Stdio::null())
@@ -419,20 +448,20 @@ pub(crate) fn version(peer: &Peer, program: &Path) -> String {
     };
     // nginx prints its version to standard error.
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let line = text
-        .lines()
-        .find(|l| l.contains(|c: char| c.is_ascii_digit()));
-    line.unwrap_or("unknown").trim().to_owned()
+    version_number(&text).to_owned()
+}
+
+/// Returns the first sequence of digits and dots in `text` that has a dot between digits.
+pub(crate) fn version_number(text: &str) -> &str {
+    text.split(|c: char| !c.is_ascii_digit() && c != '.')
+        .map(|word| word.trim_matches('.'))
+        .find(|word| word.contains('.'))
+        .unwrap_or("unknown")
 }
 
 /// Returns the major and minor numbers in `version`. Missing numbers are zero.
 pub(crate) fn parse_version(version: &str) -> [u32; 2] {
-    let start = version
-        .find(|c: char| c.is_ascii_digit())
-        .unwrap_or(version.len());
-    let mut numbers = version[start..]
-        .split('.')
-        .map(|number| number.parse().unwrap_or(0));
+    let mut numbers = version.split('.').map(|number| number.parse().unwrap_or(0));
     [0; 2].map(|_: u32| numbers.next().unwrap_or(0))
 }
 
@@ -448,15 +477,9 @@ pub(crate) fn has_two_cores() -> bool {
     sched_getaffinity(None).is_ok_and(|cores| cores.is_set(SERVER_CORE) && cores.is_set(LOAD_CORE))
 }
 
-/// Raises the limit on open files to the hard limit, which must be at least `needed`. Child
-/// processes inherit it.
-pub(crate) fn raise_file_limit(needed: u64) -> Result<()> {
+/// Raises the limit on open files to the hard limit, and returns it. Child processes inherit it.
+pub(crate) fn raise_file_limit() -> Result<u64> {
     let limit = getrlimit(Resource::Nofile);
-    let maximum = limit.maximum.unwrap_or(u64::MAX);
-    ensure!(
-        maximum >= needed,
-        "{needed} open files are needed and {maximum} allowed: raise `ulimit -Hn`"
-    );
     setrlimit(
         Resource::Nofile,
         Rlimit {
@@ -464,7 +487,7 @@ pub(crate) fn raise_file_limit(needed: u64) -> Result<()> {
             maximum: limit.maximum,
         },
     )?;
-    Ok(())
+    Ok(limit.maximum.unwrap_or(u64::MAX))
 }
 
 /// Writes a self-signed certificate and its key to `file`, and returns a client configuration that

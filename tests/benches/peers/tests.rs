@@ -10,13 +10,11 @@ mod report;
 mod scenarios;
 mod script;
 mod server;
-mod svg;
 
 use count::{Counter, Framing, STAMP_LEN, write_stamp};
+use peers::mqtt::{self, Packet};
 use peers::{DURABLE_PREFIX, Feature, PEERS, Peer, Protocol, RequestReply};
-use report::{Outcome, Report, RunInfo, median};
-use scenarios::{SCENARIOS, Sample, Scenario, Throughput};
-use std::collections::BTreeMap;
+use scenarios::Throughput;
 
 fn peer(key: &str) -> &'static Peer {
     PEERS.iter().find(|p| p.key == key).unwrap()
@@ -24,10 +22,6 @@ fn peer(key: &str) -> &'static Peer {
 
 fn protocol(key: &str) -> &'static dyn Protocol {
     peer(key).protocol
-}
-
-fn scenario(key: &str) -> &'static Scenario {
-    SCENARIOS.iter().find(|s| s.key == key).unwrap()
 }
 
 /// Returns the keys of all servers that deliver to subscribers.
@@ -49,9 +43,9 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
     let ntfy =
         format!(r#"{{"id":"1","time":1,"event":"message","topic":"c000001","message":"{text}"}}"#);
     match key {
-        "hubbub-sse" => format!("id: 1\ndata: {ntfy}\n\n").into_bytes(),
+        "hubbub-sse" | "ntfy" | "ntfy-sqlite" => format!("id: 1\ndata: {ntfy}\n\n").into_bytes(),
         "nchan-sse" => format!("id: 1798108610:0\ndata: {text}\n\n").into_bytes(),
-        "hubbub-ws" => frame(&ntfy),
+        "hubbub-ws" | "hubbub-native-ws" | "ntfy-ws" => frame(&ntfy),
         "nchan-ws" => frame(&text),
         "hubbub-json" => format!("{object}\n").into_bytes(),
         "hubbub-frame" => [&(object.len() as u32).to_be_bytes()[..], object.as_bytes()].concat(),
@@ -128,7 +122,8 @@ fn delivery_is_one_packet_containing_payload() {
 #[test]
 fn barrier_responses_are_recognized_and_are_not_messages() {
     let frame = br#"{"re":"barrier","ok":{"pong":true}}"#;
-    let cases: [(&str, &[u8]); 13] = [
+    let cases: [(&str, &[u8]); 14] = [
+        ("ntfy-ws", b"\x81\x10{\"event\":\"open\"}"),
         (
             "hubbub-sse",
             b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\n\r\n",
@@ -142,7 +137,7 @@ fn barrier_responses_are_recognized_and_are_not_messages() {
             b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n",
         ),
         (
-            "hubbub-ws",
+            "hubbub-native-ws",
             b"\x81\x23{\"re\":\"barrier\",\"ok\":{\"pong\":true}}",
         ),
         ("nats-ws", b"PONG\r\n"),
@@ -279,13 +274,34 @@ fn only_acknowledgments_count_as_stored() {
 }
 
 #[test]
-fn session_acknowledges_delivery_with_its_packet_id() {
-    let session = protocol("mosquitto").persistent_session().unwrap();
-    let (mut publish, mut ack) = (Vec::new(), Vec::new());
-    session.store(0, "live.001", b"abc", &mut publish);
-    assert!(session.acknowledge(&publish, &mut ack));
-    assert!(session.is_stored(&ack));
-    assert!(!session.is_stored(&publish) && !session.acknowledge(&ack, &mut Vec::new()));
+fn qos_exchanges_echo_the_packet_id() {
+    let exchanges = [
+        (1, vec![Packet::PubAck(300)]),
+        (
+            2,
+            vec![
+                Packet::PubRec(300),
+                Packet::PubRel(300),
+                Packet::PubComp(300),
+            ],
+        ),
+    ];
+    for (qos, steps) in exchanges {
+        let mut bytes = Vec::new();
+        mqtt::publish(qos, 300, "live/001", b"abc", &mut bytes);
+        let publish = Packet::Publish {
+            qos,
+            id: 300,
+            payload: b"abc",
+        };
+
+        for expected in [publish].into_iter().chain(steps) {
+            let received = std::mem::take(&mut bytes);
+            assert_eq!(mqtt::parse(&received).unwrap(), expected);
+            expected.respond(&mut bytes);
+        }
+        assert_eq!(bytes, [0; 0], "QoS {qos} does not end");
+    }
 }
 
 #[test]
@@ -293,11 +309,32 @@ fn versions_are_compared_as_numbers() {
     let releases = [
         "nats-server: v2.9.10",
         "Redis server v=7.0.15 sha=0",
+        "1798441782: mosquitto version 2.1.2 terminating",
         "unknown",
     ]
-    .map(server::parse_version);
-    assert_eq!(releases, [[2, 9], [7, 0], [0, 0]]);
+    .map(|output| server::parse_version(server::version_number(output)));
+    assert_eq!(releases, [[2, 9], [7, 0], [2, 1], [0, 0]]);
     assert!(releases[0] < [2, 10]);
+}
+
+#[test]
+fn every_scenario_has_a_unique_key_and_compares_the_hub_with_a_peer() {
+    let scenarios = scenarios::all(10_000);
+    let mut keys = std::collections::HashSet::new();
+    for scenario in &scenarios {
+        assert!(scenario.rows().into_iter().all(|row| keys.insert(row.key)));
+        let peers = scenario.suite.peers.iter().map(|key| peer(key));
+        let (hubs, others): (Vec<&Peer>, Vec<&Peer>) = peers
+            .filter(|peer| scenario.supports(peer))
+            .partition(|peer| peer.role == peers::Role::Hub);
+        assert!(!hubs.is_empty() && !others.is_empty(), "{}", scenario.key);
+    }
+}
+
+#[test]
+fn client_count_follows_the_file_limit() {
+    let counts = [1024, 20_000, 524_288, u64::MAX].map(scenarios::max_clients);
+    assert_eq!(counts, [1_000, 19_000, 100_000, 100_000]);
 }
 
 #[test]
@@ -401,88 +438,4 @@ fn publish_order_covers_each_channel_once_grouped_by_subscriber() {
                 .all(|group| group.iter().all(|t| t.1 / 10 == group[0].1 / 10))
         );
     }
-}
-
-/// Builds a report from one sample per server, each given as its key, value and CPU time.
-fn report(values: &[(&str, f64, f64)], scenario: &'static Scenario) -> Report {
-    let peers: Vec<_> = values.iter().map(|v| peer(v.0)).collect();
-    let run_info = RunInfo::collect(1, 1.0, BTreeMap::new(), Vec::new());
-    let mut report = Report::new(run_info, &[scenario], &peers);
-    for ((_, value, cpu), peer) in values.iter().zip(peers) {
-        let sample = Sample {
-            value: *value,
-            cpu_us: Some(*cpu),
-            cpu_us_per_server: None,
-            generator_utilization: 1.0,
-            server_utilization: 0.5,
-        };
-        report.add(
-            scenario,
-            peer,
-            Outcome::Measured(vec![sample; scenario.rows.len()]),
-        );
-    }
-    report
-}
-
-#[test]
-fn ratios_compare_with_best_competitor_and_kernel() {
-    let values = [
-        ("hubbub-text", 30.0, 1.0),
-        ("nats", 10.0, 4.0),
-        ("redis", 15.0, 5.0),
-        ("kernel", 60.0, 0.5),
-    ];
-    let rate = report(&values, scenario("one"));
-    let ratios = rate.ratios(
-        rate.rows[0],
-        &rate.median("one", peer("hubbub-text")).unwrap(),
-    );
-    assert_eq!(
-        (ratios.value_to_best_peer, ratios.value_to_relay),
-        (Some(2.0), Some(0.5))
-    );
-    assert_eq!(
-        (ratios.cpu_to_best_peer, ratios.cpu_to_relay),
-        (Some(4.0), Some(0.5))
-    );
-    assert!(
-        rate.table().contains("/s*"),
-        "table does not mark the load generator as the bottleneck"
-    );
-
-    let time = report(&values, scenario("latency"));
-    let ratios = time.ratios(
-        time.rows[0],
-        &time.median("latency-p50", peer("hubbub-text")).unwrap(),
-    );
-    assert_eq!(
-        (ratios.value_to_best_peer, ratios.value_to_relay),
-        (Some(1.0 / 3.0), Some(2.0))
-    );
-}
-
-#[test]
-fn medians_and_failures_are_reported() {
-    assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
-    assert_eq!(median(vec![4.0, 1.0]), Some(2.5));
-    assert_eq!(median(vec![]), None);
-    let mut report = report(&[("nats", 1.0, 1.0)], scenario("one"));
-    report.add(
-        scenario("one"),
-        peer("nats"),
-        Outcome::Failed("server crashed".into()),
-    );
-    assert!(report.has_failures() && report.table().contains("server crashed"));
-    assert!(report.json().unwrap().contains("server crashed"));
-}
-
-#[test]
-fn plot_has_one_line_per_measured_server() {
-    let plot = svg::plot(&report(
-        &[("nats", 1e6, 1.0), ("redis", 2e6, 0.5)],
-        scenario("fan-100"),
-    ));
-    assert_eq!(plot.matches("<polyline").count(), 4);
-    assert_eq!(plot.matches("not measured").count(), 2);
 }

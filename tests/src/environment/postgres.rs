@@ -22,7 +22,7 @@ pub struct Postgres {
 
 /// Returns the directory with the PostgreSQL programs, from `PATH` or Debian's versioned
 /// directories.
-fn bin_dir() -> Option<&'static Path> {
+pub fn bin_dir() -> Option<&'static Path> {
     static BIN_DIR: OnceLock<Option<PathBuf>> = OnceLock::new();
     let find = || {
         let debian_versions = fs::read_dir("/usr/lib/postgresql")
@@ -46,11 +46,6 @@ fn bin_dir() -> Option<&'static Path> {
         dirs.into_iter().rev().find(has_all)
     };
     BIN_DIR.get_or_init(find).as_deref()
-}
-
-/// Returns `true` if PostgreSQL is installed.
-pub fn is_installed() -> bool {
-    bin_dir().is_some()
 }
 
 fn require() -> Option<&'static Path> {

@@ -1,8 +1,7 @@
-//! Configurations of the hub and of nchan in which subscribers use server-sent events or a
-//! WebSocket.
+//! HTTP publishing and streaming, and the configurations of the hub and of Nchan that use it.
 //!
-//! Both servers accept publishes as `POST /CHANNEL`. nginx is configured with the same stream paths
-//! as the hub.
+//! All servers accept publishes as `POST /CHANNEL`, and stream server-sent events or WebSocket
+//! frames. The hub has the same paths as ntfy, and nginx is configured with them.
 
 use super::{Feature, Launch, Peer, Protocol, Role, hubbub};
 use crate::count::Framing;
@@ -10,27 +9,43 @@ use memchr::{memchr2, memmem};
 use std::io;
 use std::process::Command;
 
+pub(super) const NTFY_SSE: Http = Http {
+    stream: "sse",
+    payload_prefix: br#""message":""#,
+    awaits_open_event: false,
+};
+
+pub(super) const NTFY_WEBSOCKET: Http = Http {
+    stream: "ws",
+    awaits_open_event: true,
+    ..NTFY_SSE
+};
+
 pub(super) const HUB_SSE: Peer = Peer {
     key: "hubbub-sse",
-    title: "hubbubd, SSE",
+    title: "Hubbub, HTTP",
     features: &[Feature::Http],
-    protocol: &Http {
-        stream: "sse",
-        payload_prefix: br#""message":""#,
-    },
+    protocol: &NTFY_SSE,
     ..hubbub::TEXT_PEER
 };
 
 pub(super) const HUB_WEBSOCKET: Peer = Peer {
     key: "hubbub-ws",
-    title: "hubbubd, WebSocket",
+    title: "Hubbub, WebSocket",
+    protocol: &NTFY_WEBSOCKET,
+    ..HUB_SSE
+};
+
+pub(super) const HUB_NATIVE_WEBSOCKET: Peer = Peer {
+    key: "hubbub-native-ws",
+    title: "Hubbub, JSON over WebSocket",
     protocol: &WebSocket,
     ..HUB_SSE
 };
 
 pub(super) const NCHAN_SSE: Peer = Peer {
     key: "nchan-sse",
-    title: "nchan, SSE",
+    title: "Nchan",
     role: Role::Competitor,
     program: "nginx",
     install: "apt install libnginx-mod-nchan",
@@ -41,15 +56,17 @@ pub(super) const NCHAN_SSE: Peer = Peer {
     protocol: &Http {
         stream: "sse",
         payload_prefix: b"data: ",
+        awaits_open_event: false,
     },
 };
 
 pub(super) const NCHAN_WEBSOCKET: Peer = Peer {
     key: "nchan-ws",
-    title: "nchan, WebSocket",
+    title: "Nchan, WebSocket",
     protocol: &Http {
         stream: "ws",
         payload_prefix: b"",
+        awaits_open_event: false,
     },
     ..NCHAN_SSE
 };
@@ -99,11 +116,6 @@ fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()>
 /// with nats-server.
 struct WebSocket;
 
-const WS_SUBSCRIBER: Http = Http {
-    stream: "ws",
-    payload_prefix: br#""message":""#,
-};
-
 impl Protocol for WebSocket {
     fn handshake(&self, name: &str, out: &mut Vec<u8>) {
         // Only publishers have names that start with `p`.
@@ -115,7 +127,7 @@ impl Protocol for WebSocket {
     fn hello(&self, _name: &str, _out: &mut Vec<u8>) {}
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
-        WS_SUBSCRIBER.subscribe(channels, out);
+        NTFY_WEBSOCKET.subscribe(channels, out);
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
@@ -133,7 +145,7 @@ impl Protocol for WebSocket {
     }
 
     fn packet_len(&self, unread: &[u8]) -> Option<usize> {
-        WS_SUBSCRIBER.packet_len(unread)
+        NTFY_WEBSOCKET.packet_len(unread)
     }
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
@@ -146,7 +158,7 @@ impl Protocol for WebSocket {
     }
 
     fn payload<'a>(&self, packet: &'a [u8]) -> Option<&'a [u8]> {
-        WS_SUBSCRIBER.payload(packet)
+        NTFY_WEBSOCKET.payload(packet)
     }
 }
 
@@ -162,11 +174,14 @@ pub(super) fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
     }
 }
 
-struct Http {
+pub(super) struct Http {
     /// The last segment of a stream's path.
     stream: &'static str,
     /// The bytes that precede the payload in a message.
     payload_prefix: &'static [u8],
+    /// Whether only the `open` event confirms a subscription. ntfy completes the WebSocket
+    /// handshake before it subscribes the client.
+    awaits_open_event: bool,
 }
 
 impl Protocol for Http {
@@ -192,10 +207,14 @@ impl Protocol for Http {
     }
 
     fn is_barrier(&self, packet: &[u8]) -> bool {
-        let is_stream = || memmem::find(packet, b"text/event-stream").is_some();
-        packet.starts_with(b"HTTP/1.1 404")
-            || packet.starts_with(b"HTTP/1.1 101")
-            || is_response(packet) && is_stream()
+        let contains = |needle: &[u8]| memmem::find(packet, needle).is_some();
+        let is_subscribed = if self.awaits_open_event {
+            contains(br#""event":"open""#)
+        } else {
+            packet.starts_with(b"HTTP/1.1 101")
+                || is_response(packet) && contains(b"text/event-stream")
+        };
+        is_subscribed || packet.starts_with(b"HTTP/1.1 404")
     }
 
     fn packet_len(&self, unread: &[u8]) -> Option<usize> {

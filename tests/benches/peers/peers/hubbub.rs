@@ -12,14 +12,23 @@ use memchr::memmem;
 use std::io;
 use std::process::Command;
 
-pub(super) const TEXT_PEER: Peer = peer("hubbub-text", "hubbubd, text", &Text);
-pub(super) const JSON_PEER: Peer = peer("hubbub-json", "hubbubd, JSON", &Json { frames: false });
-pub(super) const FRAME_PEER: Peer = peer("hubbub-frame", "hubbubd, frames", &Json { frames: true });
+pub(super) const TEXT_PEER: Peer = peer("hubbub-text", "Hubbub, text", &Text);
+pub(super) const JSON_PEER: Peer = peer("hubbub-json", "Hubbub, JSON", &Json { frames: false });
+pub(super) const FRAME_PEER: Peer = peer("hubbub-frame", "Hubbub, frames", &Json { frames: true });
 pub(super) const POSTGRES_PEER: Peer = Peer {
     key: "hubbub-postgres",
-    title: "hubbubd, PostgreSQL",
+    title: "Hubbub, PostgreSQL",
     features: &[Feature::Durable, Feature::Postgres],
     ..JSON_PEER
+};
+
+/// The baseline for [`POSTGRES_PEER`]: the same database, without the hub.
+pub(super) const INSERTS_PEER: Peer = Peer {
+    key: "postgres-inserts",
+    title: "bare INSERTs",
+    role: Role::Database,
+    program: "postgres",
+    ..POSTGRES_PEER
 };
 
 pub(super) const MQTT_PEER: Peer = Peer {
@@ -27,13 +36,9 @@ pub(super) const MQTT_PEER: Peer = Peer {
         Feature::PubSub,
         Feature::Binary,
         Feature::Durable,
-        Feature::Sessions,
+        Feature::Mqtt,
     ],
-    ..peer(
-        "hubbub-mqtt",
-        "hubbubd, MQTT",
-        super::mosquitto::PEER.protocol,
-    )
+    ..peer("hubbub-mqtt", "Hubbub, MQTT", &super::mqtt::Mqtt)
 };
 pub(super) const NATS_PEER: Peer = Peer {
     configure: |command, launch| {
@@ -41,7 +46,7 @@ pub(super) const NATS_PEER: Peer = Peer {
         configure(command, &Launch { port: 0, ..*launch })
     },
     features: &[Feature::PubSub, Feature::Binary, Feature::Cluster],
-    ..peer("hubbub-nats", "hubbubd, NATS", super::nats::PEER.protocol)
+    ..peer("hubbub-nats", "Hubbub, NATS", super::nats::PEER.protocol)
 };
 
 const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Protocol) -> Peer {

@@ -6,10 +6,13 @@ mod http;
 mod hubbub;
 mod kernel;
 mod mosquitto;
+pub(crate) mod mqtt;
 mod nats;
+mod ntfy;
 mod redis;
 
 use crate::count::Framing;
+use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
@@ -17,6 +20,7 @@ use std::process::Command;
 pub(crate) use kernel::BARRIER as KERNEL_BARRIER;
 
 /// A server under test, with one configuration and protocol.
+#[derive(Clone, Copy)]
 pub(crate) struct Peer {
     /// The name in `--peers` and in the JSON output.
     pub key: &'static str,
@@ -49,8 +53,8 @@ pub(crate) enum Feature {
     Cluster,
     /// Acknowledgment of a publish once the message is stored.
     Durable,
-    /// Delivery to persistent sessions, which acknowledge each message.
-    Sessions,
+    /// MQTT with QoS 1 and 2, persistent sessions and retained messages.
+    Mqtt,
     /// Storage in PostgreSQL, with a synchronous replica.
     Postgres,
     /// Publish/subscribe over TLS.
@@ -85,12 +89,15 @@ pub(crate) struct Pair<'a> {
 }
 
 /// How a server is treated in the report's ratios.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Role {
     /// The hub under test.
     Hub,
     /// A server that the hub is compared with.
     Competitor,
+    /// PostgreSQL without a server in front of it. The hub is compared with it, as with a competitor.
+    Database,
     /// The minimal relay, which approximates the kernel's limit.
     Kernel,
     /// Another build of the hub, selected with `--before`.
@@ -105,70 +112,41 @@ pub(crate) const PEERS: &[Peer] = &[
     hubbub::TEXT_PEER,
     hubbub::JSON_PEER,
     hubbub::FRAME_PEER,
-    hubbub::MQTT_PEER,
     hubbub::NATS_PEER,
+    hubbub::MQTT_PEER,
+    hubbub::POSTGRES_PEER,
+    http::HUB_SSE,
+    http::HUB_WEBSOCKET,
+    http::HUB_NATIVE_WEBSOCKET,
     nats::PEER,
     nats::TLS_PEER,
+    nats::WEBSOCKET_PEER,
     redis::PEER,
     mosquitto::PEER,
-    kernel::PEER,
-    hubbub::POSTGRES_PEER,
+    ntfy::PEER,
+    ntfy::SQLITE_PEER,
+    ntfy::WEBSOCKET_PEER,
+    http::NCHAN_SSE,
+    http::NCHAN_WEBSOCKET,
     nats::SYNCED_PEER,
     redis::SYNCED_PEER,
     nats::LAZY_SYNC_PEER,
     redis::LAZY_SYNC_PEER,
-    http::HUB_SSE,
-    http::HUB_WEBSOCKET,
-    http::NCHAN_SSE,
-    http::NCHAN_WEBSOCKET,
-    nats::WEBSOCKET_PEER,
+    hubbub::INSERTS_PEER,
+    kernel::PEER,
 ];
 
-/// The hub configurations that are also measured with the `--before` build.
-pub(crate) const BASELINES: &[Peer] = &[
-    Peer {
-        key: "before-text",
-        title: "before, text",
-        role: Role::Baseline,
-        ..hubbub::TEXT_PEER
-    },
-    Peer {
-        key: "before-json",
-        title: "before, JSON",
-        role: Role::Baseline,
-        ..hubbub::JSON_PEER
-    },
-    Peer {
-        key: "before-frame",
-        title: "before, frames",
-        role: Role::Baseline,
-        ..hubbub::FRAME_PEER
-    },
-    Peer {
-        key: "before-mqtt",
-        title: "before, MQTT",
-        role: Role::Baseline,
-        ..hubbub::MQTT_PEER
-    },
-    Peer {
-        key: "before-postgres",
-        title: "before, PostgreSQL",
-        role: Role::Baseline,
-        ..hubbub::POSTGRES_PEER
-    },
-    Peer {
-        key: "before-sse",
-        title: "before, SSE",
-        role: Role::Baseline,
-        ..http::HUB_SSE
-    },
-    Peer {
-        key: "before-ws",
-        title: "before, WebSocket",
-        role: Role::Baseline,
-        ..http::HUB_WEBSOCKET
-    },
-];
+impl Peer {
+    /// Returns this configuration of the hub, labeled as the `--before` build.
+    pub(crate) fn as_baseline(&self) -> Peer {
+        Peer {
+            key: self.key.replace("hubbub", "before").leak(),
+            title: self.title.replace("Hubbub", "before").leak(),
+            role: Role::Baseline,
+            ..*self
+        }
+    }
+}
 
 /// Encodes and parses one protocol.
 ///
@@ -229,11 +207,6 @@ pub(crate) trait Protocol {
     fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         None
     }
-
-    /// Returns the encoding of persistent sessions, if the protocol has one.
-    fn persistent_session(&self) -> Option<&dyn PersistentSession> {
-        None
-    }
 }
 
 /// The request/reply part of a protocol.
@@ -269,19 +242,6 @@ pub(crate) trait DurablePublish {
     /// Returns `true` if `packet` acknowledges that a message was stored.
     fn is_stored(&self, packet: &[u8]) -> bool;
 }
-
-/// The persistent session part of a protocol. The session's client is named [`SESSION_NAME`].
-pub(crate) trait PersistentSession: DurablePublish {
-    /// Encodes a subscription to all channels that start with `prefix`, whose deliveries must be
-    /// acknowledged.
-    fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
-
-    /// If `packet` is a delivery, encodes its acknowledgment and returns `true`.
-    fn acknowledge(&self, packet: &[u8], out: &mut Vec<u8>) -> bool;
-}
-
-/// The name of the client with a persistent session.
-pub(crate) const SESSION_NAME: &str = "sess";
 
 /// The prefix of durable channel names.
 pub(crate) const DURABLE_PREFIX: &str = "stored.";

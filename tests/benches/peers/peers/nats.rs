@@ -72,7 +72,7 @@ pub(super) const WEBSOCKET_PEER: Peer = Peer {
 
 /// Limits high enough that a slow client is never disconnected. The load generator bounds the data
 /// in flight.
-const LIMITS: &str = "max_pending: 1GB\nwrite_deadline: \"60s\"\nmax_connections: 100000\n";
+const LIMITS: &str = "max_pending: 1GB\nwrite_deadline: \"60s\"\nmax_connections: 200000\n";
 
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
     let Launch {

@@ -10,7 +10,7 @@ use std::process::Command;
 
 pub(super) const PEER: Peer = Peer {
     key: "redis",
-    title: "redis-server",
+    title: "Redis",
     role: Role::Competitor,
     program: "redis-server",
     install: "apt install redis-server",
@@ -23,7 +23,7 @@ pub(super) const PEER: Peer = Peer {
 
 pub(super) const SYNCED_PEER: Peer = Peer {
     key: "redis-always",
-    title: "redis-server, appendfsync always",
+    title: "Redis, appendfsync always",
     configure: |command, launch| configure_aof(command, launch, "always"),
     features: &[Feature::Durable],
     ..PEER
@@ -31,7 +31,7 @@ pub(super) const SYNCED_PEER: Peer = Peer {
 
 pub(super) const LAZY_SYNC_PEER: Peer = Peer {
     key: "redis-later",
-    title: "redis-server, deferred sync",
+    title: "Redis, deferred sync",
     role: Role::WeakerDurability,
     configure: |command, launch| configure_aof(command, launch, "everysec"),
     features: &[Feature::Durable],
@@ -51,7 +51,7 @@ fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> i
         "--appendonly",
         "no",
     ]);
-    command.args(["--maxclients", "12000", "--tcp-backlog", "4096"]);
+    command.args(["--maxclients", "200000", "--tcp-backlog", "4096"]);
     command
         .args(["--client-output-buffer-limit", "pubsub 0 0 0"])
         .arg("--dir")

@@ -1,7 +1,7 @@
 //! Connection churn: clients connect and disconnect at a fixed rate while messages flow.
 //!
-//! Measures the achieved connection rate, the time to subscribe, and the message latency. The load
-//! is open-loop.
+//! Measures the CPU time per client, the time to subscribe, and the message latency. The load is
+//! open-loop.
 
 use super::latency::{MESSAGE_INTERVAL, percentile};
 use super::{Bench, CHURN_DURATION_FACTOR, Measurement, Sample, channel_name, subscriber_name};
@@ -120,29 +120,10 @@ impl Bench<'_> {
             subscribed_at.map_or(f64::MAX, |at| (at - arrivals.due(n)).as_secs_f64())
         });
         let mut waits: Vec<f64> = waits.map(|seconds| seconds * 1e6).collect();
-        let elapsed = arrivals
-            .subscribed_at
-            .iter()
-            .flatten()
-            .max()
-            .map_or(f64::MAX, |at| (*at - arrivals.start).as_secs_f64());
-        let without_cpu = Sample {
-            cpu_us: None,
-            ..sample
-        };
         Ok(vec![
-            Sample {
-                value: clients as f64 / elapsed,
-                ..sample
-            },
-            Sample {
-                value: percentile(&mut waits, PERCENTILE),
-                ..without_cpu
-            },
-            Sample {
-                value: percentile(&mut latencies, PERCENTILE),
-                ..without_cpu
-            },
+            Sample::of(sample.cpu_us.unwrap_or_default()),
+            Sample::of(percentile(&mut waits, PERCENTILE)),
+            Sample::of(percentile(&mut latencies, PERCENTILE)),
         ])
     }
 }

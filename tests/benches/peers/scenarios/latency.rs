@@ -5,8 +5,7 @@
 
 use super::churn::Arrivals;
 use super::{
-    Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name,
-    subscriber_name,
+    Bench, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name, subscriber_name,
 };
 use crate::count::{STAMP_LEN, read_stamp, write_stamp};
 use crate::peers::Protocol;
@@ -15,23 +14,15 @@ use std::time::{Duration, Instant};
 
 pub(super) const MESSAGE_INTERVAL: Duration = Duration::from_micros(500);
 
-/// The reported percentiles, in row order.
-const PERCENTILES: [f64; 3] = [0.50, 0.99, 0.999];
-
 impl Bench<'_> {
     pub(super) fn latency(mut self) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         let first_seq = self.warm_up(protocol)?;
         // Run longer than other scenarios, because tail percentiles need many samples.
-        let count = (self.seconds * 2.5 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
-        let measurement = Measurement::start(self.deployment)?;
+        let count = (self.seconds * 2.0 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
         let mut latencies_us = self.send_paced(count, first_seq, None)?;
-        let (_, sample) = measurement.finish(self.deployment, count)?;
-        Ok(PERCENTILES
-            .map(|p| Sample {
-                value: percentile(&mut latencies_us, p),
-                ..sample
-            })
+        Ok([0.50, 0.99]
+            .map(|fraction| Sample::of(percentile(&mut latencies_us, fraction)))
             .to_vec())
     }
 

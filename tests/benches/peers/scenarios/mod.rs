@@ -1,49 +1,72 @@
-//! The scenario table and the code that scenarios share.
+//! The scenarios: their parameters, the rows that they add to the report, and how to run them.
 //!
 //! A scenario runs against a fresh server and yields one sample for each of its rows.
 
+mod bench;
+mod catalog;
 mod churn;
 mod cluster;
 mod durable;
+mod inserts;
 mod latency;
 mod many_clients;
+mod mqtt;
 mod posts;
 mod request_reply;
 mod throughput;
 
-use crate::net::{Conn, Net, READ_BYTES};
-use crate::peers::{Feature, Protocol};
-use crate::server::{Deployment, cpu_seconds};
-use anyhow::Result;
-use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+pub(crate) use catalog::all;
 
-/// A benchmark scenario and the report rows that it produces.
+use crate::net::{Net, READ_BYTES};
+use crate::peers::{Feature, Peer, Protocol, Role};
+use crate::server::Deployment;
+use anyhow::{Result, anyhow};
+use bench::{
+    Bench, CONNECT_CONCURRENCY, Measurement, PAYLOAD_LEN, TIMEOUT, channel_name, filler,
+    for_each_packet, publisher_name, stamped, subscriber_name,
+};
+use catalog::Suite;
+use mqtt::Qos;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// The duration of a churn run relative to other runs. It needs longer to reach a steady state.
+const CHURN_DURATION_FACTOR: f64 = 2.0;
+
+/// The number of wildcard subscriptions that each additional client holds.
+const MAX_SUBSCRIPTIONS: usize = 1000;
+
+/// The files that a server may need in addition to its clients' sockets.
+const SPARE_FILES: u64 = 200;
+
+/// A workload, and the suite that it belongs to.
 pub(crate) struct Scenario {
     /// The name in `--rows`.
     pub key: &'static str,
+    pub title: String,
     pub kind: Kind,
-    pub rows: &'static [Row],
-    /// Whether `--quick` skips the scenario.
-    pub slow: bool,
-    /// The feature that a server must have.
-    pub needs: Feature,
+    pub suite: Suite,
+    /// Whether the scenario runs only if `--rows` selects it.
+    pub is_optional: bool,
 }
 
 /// One row of the report.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Row {
     /// The name in the JSON output.
-    pub key: &'static str,
-    pub title: &'static str,
+    pub key: String,
+    pub title: String,
+    /// The title of the suite.
+    pub suite: String,
     pub unit: Unit,
     /// The operation by which CPU time is divided, such as `message`. Empty if the row has no CPU
     /// time.
-    pub per: &'static str,
+    pub per: String,
 }
 
 /// The unit of a row's values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Unit {
     /// Operations per second; higher is better.
     Rate,
@@ -73,14 +96,20 @@ pub(crate) enum Kind {
     ManyClients {
         clients: usize,
     },
+    /// One publisher, which sends its next message when all subscribers have received the last.
+    Broadcast {
+        clients: usize,
+    },
     /// Publishers that each wait until their message is stored.
     Durable {
         clients: usize,
     },
-    /// Like `Durable`, but on non-durable channels, to one persistent session that acknowledges
-    /// each message.
-    Session {
-        clients: usize,
+    /// MQTT publishers and one subscriber, with QoS 1 or 2.
+    Qos(Qos),
+    /// An MQTT subscription to wildcard filters that match none of the retained topics.
+    Retained {
+        topics: u16,
+        filters: usize,
     },
     /// HTTP publishers that each wait for the response, without subscribers.
     Posts {
@@ -105,7 +134,7 @@ pub(crate) struct Throughput {
 }
 
 /// The result of one run for one row.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Sample {
     pub value: f64,
     /// The servers' total CPU time per operation, in microseconds.
@@ -119,576 +148,72 @@ pub(crate) struct Sample {
     pub server_utilization: f64,
 }
 
-/// The default payload size in bytes.
-const PAYLOAD_LEN: usize = 128;
-
-const fn throughput(
-    key: &'static str,
-    rows: &'static [Row],
-    publishers: usize,
-    channels: usize,
-    subscribers: usize,
-    payload: usize,
-) -> Scenario {
-    let config = Throughput {
-        publishers,
-        channels,
-        subscribers,
-        payload,
-        wildcards: 0,
-        is_binary: false,
-    };
-    Scenario {
-        key,
-        kind: Kind::Throughput(config),
-        rows,
-        slow: false,
-        needs: Feature::PubSub,
+impl From<Throughput> for Kind {
+    fn from(config: Throughput) -> Kind {
+        Kind::Throughput(config)
     }
 }
 
-const fn with_wildcards(scenario: Scenario, wildcards: usize) -> Scenario {
-    match scenario.kind {
-        Kind::Throughput(config) => Scenario {
-            kind: Kind::Throughput(Throughput {
-                wildcards,
-                ..config
-            }),
-            ..scenario
-        },
-        _ => scenario,
+impl Sample {
+    /// Returns a sample without CPU time.
+    pub(crate) fn of(value: f64) -> Sample {
+        Sample {
+            value,
+            ..Sample::default()
+        }
     }
 }
 
-/// Returns a throughput scenario with binary payloads, one publisher and one channel.
-const fn binary(
-    key: &'static str,
-    rows: &'static [Row],
-    subscribers: usize,
-    payload: usize,
-) -> Scenario {
-    let config = Throughput {
-        publishers: 1,
-        channels: 1,
-        subscribers,
-        payload,
-        wildcards: 0,
-        is_binary: true,
-    };
-    Scenario {
-        key,
-        kind: Kind::Throughput(config),
-        rows,
-        slow: false,
-        needs: Feature::Binary,
-    }
+/// Returns how many clients the `crowd` scenario connects if a process may open `file_limit`
+/// files: a multiple of 1,000, up to 100,000.
+pub(crate) fn max_clients(file_limit: u64) -> usize {
+    (file_limit.saturating_sub(SPARE_FILES) / 1000).clamp(1, 100) as usize * 1000
 }
-
-/// Runs `scenario` on a two-node cluster, with publishers and callers on one server, and
-/// subscribers and services on the other.
-const fn clustered(scenario: Scenario) -> Scenario {
-    Scenario {
-        needs: Feature::Cluster,
-        ..scenario
-    }
-}
-
-/// Runs `scenario` with all clients on TLS.
-const fn over_tls(scenario: Scenario) -> Scenario {
-    Scenario {
-        needs: Feature::Tls,
-        ..scenario
-    }
-}
-
-/// Returns a scenario that publishes with HTTP requests. Without `keep_alive`, each request uses a
-/// new connection.
-const fn posts(
-    key: &'static str,
-    rows: &'static [Row],
-    clients: usize,
-    keep_alive: bool,
-) -> Scenario {
-    let kind = Kind::Posts {
-        clients,
-        keep_alive,
-    };
-    over_http(Scenario {
-        key,
-        kind,
-        rows,
-        slow: false,
-        needs: Feature::PubSub,
-    })
-}
-
-/// Runs `scenario` over HTTP.
-const fn over_http(scenario: Scenario) -> Scenario {
-    Scenario {
-        needs: Feature::Http,
-        ..scenario
-    }
-}
-
-const fn durable(key: &'static str, clients: usize, rows: &'static [Row]) -> Scenario {
-    Scenario {
-        key,
-        kind: Kind::Durable { clients },
-        rows,
-        slow: false,
-        needs: Feature::Durable,
-    }
-}
-
-const fn session(key: &'static str, clients: usize, rows: &'static [Row]) -> Scenario {
-    Scenario {
-        key,
-        kind: Kind::Session { clients },
-        rows,
-        slow: false,
-        needs: Feature::Sessions,
-    }
-}
-
-const fn slow(scenario: Scenario) -> Scenario {
-    Scenario {
-        slow: true,
-        ..scenario
-    }
-}
-
-macro_rules! rows {
-    ($($key:literal $title:literal $unit:ident $per:literal),*) => {
-        &[$(Row { key: $key, title: $title, unit: Unit::$unit, per: $per }),*]
-    };
-}
-
-/// All scenarios, in report order.
-///
-/// The numeric arguments of [`throughput`] are the numbers of publishers, channels, subscribers and
-/// payload bytes. In a title, `1 → 10` means one publisher and ten subscribers. In a key, `nobody`
-/// means no subscribers, `crowd` many clients, `cross` two servers, and `kept` HTTP keep-alive.
-pub(crate) const SCENARIOS: &[Scenario] = &[
-    throughput(
-        "fan-10",
-        rows!["fan-10" "fan-out 1 → 10" Rate "delivery"],
-        1,
-        1,
-        10,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "fan-100",
-        rows!["fan-100" "fan-out 1 → 100" Rate "delivery"],
-        1,
-        1,
-        100,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "fan-1000",
-        rows!["fan-1000" "fan-out 1 → 1,000" Rate "delivery"],
-        1,
-        1,
-        1000,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "one",
-        rows!["one" "1 → 1" Rate "message"],
-        1,
-        1,
-        1,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "many",
-        rows!["many" "10 publishers → 100 channels" Rate "message"],
-        10,
-        100,
-        100,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "nobody",
-        rows!["nobody" "publish without subscribers" Rate "message"],
-        1,
-        1,
-        0,
-        PAYLOAD_LEN,
-    ),
-    Scenario {
-        key: "request",
-        kind: Kind::RequestReply { in_flight: 100 },
-        rows: rows!["request" "request/reply, 100 in flight" Rate "request"],
-        slow: false,
-        needs: Feature::PubSub,
-    },
-    throughput(
-        "one-16",
-        rows!["one-16" "1 → 1, 16 B" Rate "message"],
-        1,
-        1,
-        1,
-        16,
-    ),
-    throughput(
-        "one-4k",
-        rows!["one-4k" "1 → 1, 4 KiB" Rate "message"],
-        1,
-        1,
-        1,
-        4 << 10,
-    ),
-    throughput(
-        "one-64k",
-        rows!["one-64k" "1 → 1, 64 KiB" Rate "message"],
-        1,
-        1,
-        1,
-        64 << 10,
-    ),
-    throughput(
-        "fan-100-16",
-        rows!["fan-100-16" "fan-out 1 → 100, 16 B" Rate "delivery"],
-        1,
-        1,
-        100,
-        16,
-    ),
-    throughput(
-        "fan-100-4k",
-        rows!["fan-100-4k" "fan-out 1 → 100, 4 KiB" Rate "delivery"],
-        1,
-        1,
-        100,
-        4 << 10,
-    ),
-    throughput(
-        "fan-100-64k",
-        rows!["fan-100-64k" "fan-out 1 → 100, 64 KiB" Rate "delivery"],
-        1,
-        1,
-        100,
-        64 << 10,
-    ),
-    binary(
-        "binary-one",
-        rows!["binary-one" "1 → 1, binary" Rate "message"],
-        1,
-        PAYLOAD_LEN,
-    ),
-    binary(
-        "binary-4k",
-        rows!["binary-4k" "1 → 1, 4 KiB, binary" Rate "message"],
-        1,
-        4 << 10,
-    ),
-    binary(
-        "binary-256k",
-        rows!["binary-256k" "1 → 1, 256 KiB, binary" Rate "message"],
-        1,
-        256 << 10,
-    ),
-    binary(
-        "binary-fan-100",
-        rows!["binary-fan-100" "fan-out 1 → 100, 4 KiB, binary" Rate "delivery"],
-        100,
-        4 << 10,
-    ),
-    Scenario {
-        key: "latency",
-        kind: Kind::Latency,
-        rows: rows![
-            "latency-p50" "latency at 2,000/s, p50" Micros "message",
-            "latency-p99" "latency at 2,000/s, p99" Micros "message",
-            "latency-p999" "latency at 2,000/s, p99.9" Micros "message"
-        ],
-        slow: false,
-        needs: Feature::PubSub,
-    },
-    Scenario {
-        key: "crowd",
-        kind: Kind::ManyClients { clients: 10_000 },
-        rows: rows![
-            "crowd-connect" "10,000 clients connect and subscribe" Millis "client",
-            "crowd-memory" "memory per connection, 10,000 idle clients" Kib "",
-            "crowd-reach" "one message to 10,000 subscribers" Millis "delivery"
-        ],
-        slow: false,
-        needs: Feature::PubSub,
-    },
-    Scenario {
-        key: "churn",
-        kind: Kind::Churn { per_second: 1_000 },
-        rows: rows![
-            "churn-rate" "churn: 1,000 clients/s with 2,000 messages/s" Rate "client",
-            "churn-in-p99" "churn: time to subscribe, p99" Micros "",
-            "churn-latency-p99" "churn: message latency, p99" Micros ""
-        ],
-        slow: false,
-        needs: Feature::PubSub,
-    },
-    clustered(throughput(
-        "cross-1",
-        rows!["cross-1" "two servers: 1 → 1" Rate "message"],
-        1,
-        1,
-        1,
-        PAYLOAD_LEN,
-    )),
-    clustered(throughput(
-        "cross-10",
-        rows!["cross-10" "two servers: 1 → 10" Rate "message"],
-        1,
-        1,
-        10,
-        PAYLOAD_LEN,
-    )),
-    clustered(throughput(
-        "cross-100",
-        rows!["cross-100" "two servers: 1 → 100" Rate "message"],
-        1,
-        1,
-        100,
-        PAYLOAD_LEN,
-    )),
-    clustered(throughput(
-        "cross-many",
-        rows!["cross-many" "two servers: 10 publishers → 100 channels" Rate "message"],
-        10,
-        100,
-        100,
-        PAYLOAD_LEN,
-    )),
-    clustered(throughput(
-        "cross-nobody",
-        rows!["cross-nobody" "two servers: publish without subscribers" Rate "message"],
-        1,
-        1,
-        0,
-        PAYLOAD_LEN,
-    )),
-    clustered(Scenario {
-        key: "cross-request",
-        kind: Kind::RequestReply { in_flight: 100 },
-        rows: rows!["cross-request" "two servers: request/reply, 100 in flight" Rate "request"],
-        slow: false,
-        needs: Feature::PubSub,
-    }),
-    clustered(Scenario {
-        key: "cross-latency",
-        kind: Kind::Latency,
-        rows: rows![
-            "cross-latency-p50" "two servers: latency at 2,000/s, p50" Micros "message",
-            "cross-latency-p99" "two servers: latency at 2,000/s, p99" Micros "message",
-            "cross-latency-p999" "two servers: latency at 2,000/s, p99.9" Micros "message"
-        ],
-        slow: false,
-        needs: Feature::PubSub,
-    }),
-    over_tls(throughput(
-        "tls-fan-100",
-        rows!["tls-fan-100" "fan-out 1 → 100 over TLS" Rate "delivery"],
-        1,
-        1,
-        100,
-        PAYLOAD_LEN,
-    )),
-    over_tls(throughput(
-        "tls-one",
-        rows!["tls-one" "1 → 1 over TLS" Rate "message"],
-        1,
-        1,
-        1,
-        PAYLOAD_LEN,
-    )),
-    over_tls(throughput(
-        "tls-nobody",
-        rows!["tls-nobody" "publish without subscribers over TLS" Rate "message"],
-        1,
-        1,
-        0,
-        PAYLOAD_LEN,
-    )),
-    over_tls(Scenario {
-        key: "tls-request",
-        kind: Kind::RequestReply { in_flight: 100 },
-        rows: rows!["tls-request" "request/reply over TLS, 100 in flight" Rate "request"],
-        slow: false,
-        needs: Feature::PubSub,
-    }),
-    over_http(throughput(
-        "http-one",
-        rows!["http-one" "1 → 1 stream" Rate "message"],
-        1,
-        1,
-        1,
-        PAYLOAD_LEN,
-    )),
-    over_http(throughput(
-        "http-fan-100",
-        rows!["http-fan-100" "1 → 100 streams" Rate "delivery"],
-        1,
-        1,
-        100,
-        PAYLOAD_LEN,
-    )),
-    over_http(Scenario {
-        key: "http-crowd",
-        kind: Kind::ManyClients { clients: 10_000 },
-        rows: rows![
-            "http-crowd-connect" "opening 10,000 streams" Millis "stream",
-            "http-crowd-memory" "memory per stream, 10,000 idle streams" Kib "",
-            "http-crowd-reach" "one message to 10,000 streams" Millis "delivery"
-        ],
-        slow: false,
-        needs: Feature::PubSub,
-    }),
-    posts(
-        "http-kept",
-        rows!["http-kept" "POST, 1 client" Rate "message"],
-        1,
-        true,
-    ),
-    posts(
-        "http-kept-64",
-        rows!["http-kept-64" "POST, 64 clients" Rate "message"],
-        64,
-        true,
-    ),
-    posts(
-        "http-new",
-        rows!["http-new" "POST, 1 client, new connections" Rate "message"],
-        1,
-        false,
-    ),
-    posts(
-        "http-new-64",
-        rows!["http-new-64" "POST, 64 clients, new connections" Rate "message"],
-        64,
-        false,
-    ),
-    slow(throughput(
-        "fan-10000",
-        rows!["fan-10000" "fan-out 1 → 10,000" Rate "delivery"],
-        1,
-        1,
-        10_000,
-        PAYLOAD_LEN,
-    )),
-    throughput(
-        "chan-10",
-        rows!["chan-10" "1 → 10 channels" Rate "message"],
-        1,
-        10,
-        10,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "chan-1e3",
-        rows!["chan-1e3" "1 → 1,000 channels" Rate "message"],
-        1,
-        1_000,
-        10,
-        PAYLOAD_LEN,
-    ),
-    slow(with_wildcards(
-        throughput(
-            "chan-wild",
-            rows!["chan-wild" "1 → 1,000 channels, 100,000 wildcards" Rate "message"],
-            1,
-            1_000,
-            10,
-            PAYLOAD_LEN,
-        ),
-        100_000,
-    )),
-    throughput(
-        "chan-1000-nobody",
-        rows!["chan-1000-nobody" "1 → 1,000 channels, no subscribers" Rate "message"],
-        1,
-        1_000,
-        0,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "chan-10000-nobody",
-        rows!["chan-10000-nobody" "1 → 10,000 channels, no subscribers" Rate "message"],
-        1,
-        10_000,
-        0,
-        PAYLOAD_LEN,
-    ),
-    throughput(
-        "chan-1e5",
-        rows!["chan-1e5" "1 → 100,000 channels" Rate "message"],
-        1,
-        100_000,
-        100,
-        PAYLOAD_LEN,
-    ),
-    slow(throughput(
-        "chan-1e6",
-        rows!["chan-1e6" "1 → 1,000,000 channels" Rate "message"],
-        1,
-        1_000_000,
-        1000,
-        PAYLOAD_LEN,
-    )),
-    durable(
-        "stored-1",
-        1,
-        rows![
-            "stored-1" "durable, 1 publisher" Rate "message",
-            "stored-1-p50" "durable, 1 publisher, p50" Micros "message",
-            "stored-1-p99" "durable, 1 publisher, p99" Micros "message"
-        ],
-    ),
-    durable(
-        "stored-64",
-        64,
-        rows![
-            "stored-64" "durable, 64 publishers" Rate "message",
-            "stored-64-p50" "durable, 64 publishers, p50" Micros "message",
-            "stored-64-p99" "durable, 64 publishers, p99" Micros "message"
-        ],
-    ),
-    durable(
-        "stored-1024",
-        1024,
-        rows![
-            "stored-1024" "durable, 1,024 publishers" Rate "message",
-            "stored-1024-p50" "durable, 1,024 publishers, p50" Micros "message",
-            "stored-1024-p99" "durable, 1,024 publishers, p99" Micros "message"
-        ],
-    ),
-    session(
-        "qos1-1",
-        1,
-        rows!["qos1-1" "QoS 1, 1 publisher → persistent session" Rate "message"],
-    ),
-    session(
-        "qos1-64",
-        64,
-        rows!["qos1-64" "QoS 1, 64 publishers → persistent session" Rate "message"],
-    ),
-];
-
-/// The time without progress after which a run fails. Also the limit for setting up a group of
-/// connections.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The duration of a churn run relative to other runs. It needs longer to reach a steady state.
-const CHURN_DURATION_FACTOR: f64 = 3.0;
-
-/// The hub's limit on subscriptions per client.
-const MAX_SUBSCRIPTIONS: usize = 1000;
-
-/// The number of concurrent connection attempts, unless connecting is being measured.
-const CONNECT_CONCURRENCY: usize = 100;
 
 impl Scenario {
+    /// Returns the rows of the report, in the order of the samples from [`Scenario::run`].
+    pub(crate) fn rows(&self) -> Vec<Row> {
+        let row = |key_suffix, title_suffix, unit, per: &str| Row {
+            key: format!("{}{key_suffix}", self.key),
+            title: format!("{}{title_suffix}", self.title),
+            suite: self.suite.title.to_owned(),
+            unit,
+            per: per.to_owned(),
+        };
+        let rate = |per| row("", "", Unit::Rate, per);
+        let is_cluster = self.suite.needs == Feature::Cluster;
+
+        match self.kind {
+            Kind::Throughput(config)
+                if config.channels == 1 && config.subscribers > 1 && !is_cluster =>
+            {
+                vec![rate("delivery")]
+            }
+            Kind::Broadcast { .. } => vec![rate("delivery")],
+            Kind::Throughput(_) | Kind::Qos(_) | Kind::Posts { .. } => vec![rate("message")],
+            Kind::RequestReply { .. } => vec![rate("request")],
+            Kind::Retained { .. } => vec![row("", "", Unit::Micros, "")],
+            Kind::Latency => vec![
+                row("-p50", ": p50", Unit::Micros, ""),
+                row("-p99", ": p99", Unit::Micros, ""),
+            ],
+            Kind::Churn { .. } => vec![
+                row("-cpu", ": CPU time per client", Unit::Micros, ""),
+                row("-in-p99", ": time to subscribe, p99", Unit::Micros, ""),
+                row("-latency-p99", ": message latency, p99", Unit::Micros, ""),
+            ],
+            Kind::ManyClients { .. } => vec![
+                row("-connect", ": connect all", Unit::Millis, "client"),
+                row("-memory", ": memory for each", Unit::Kib, ""),
+                row("-reach", ": one message to all", Unit::Millis, "delivery"),
+            ],
+            Kind::Durable { .. } => vec![
+                rate("message"),
+                row("-p99", ": latency, p99", Unit::Micros, ""),
+            ],
+        }
+    }
+
     /// Returns an upper bound on the files that the generator or the server has open.
     pub(crate) fn max_open_files(&self, seconds: f64) -> u64 {
         let connections = match self.kind {
@@ -696,214 +221,79 @@ impl Scenario {
                 config.publishers + config.subscribers + config.wildcards / MAX_SUBSCRIPTIONS
             }
             Kind::ManyClients { clients }
+            | Kind::Broadcast { clients }
             | Kind::Durable { clients }
-            | Kind::Session { clients }
-            | Kind::Posts { clients, .. } => clients + 2,
-            Kind::RequestReply { .. } | Kind::Latency => 2,
+            | Kind::Posts { clients, .. } => clients,
+            Kind::Qos(config) => config.publishers,
+            Kind::RequestReply { .. } | Kind::Latency | Kind::Retained { .. } => 2,
             // The generator does not release the descriptors of closed connections.
             Kind::Churn { per_second } => {
-                (per_second as f64 * CHURN_DURATION_FACTOR * seconds) as usize + 2
+                (per_second as f64 * CHURN_DURATION_FACTOR * seconds) as usize
             }
         };
-        connections as u64 + 100
+        connections as u64 + SPARE_FILES
     }
 
-    /// Runs the scenario and returns one sample per row, or `None` if the protocol does not support
-    /// it.
-    pub(crate) fn run(
+    /// Returns `true` if `peer` and its protocol have the features that the scenario needs.
+    pub(crate) fn supports(&self, peer: &Peer) -> bool {
+        peer.features.contains(&self.suite.needs)
+            && match self.kind {
+                Kind::RequestReply { .. } => peer.protocol.request_reply().is_some(),
+                Kind::Durable { .. } => peer.protocol.durable_publish().is_some(),
+                Kind::Posts { .. } => peer.protocol.acks_publish(),
+                _ => true,
+            }
+    }
+
+    /// Starts `program`, runs the scenario against it, and returns one sample per row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does not start, stops responding, or loses or corrupts a message.
+    pub(crate) fn run(&self, peer: &Peer, program: &Path, seconds: f64) -> Result<Vec<Sample>> {
+        if let (Kind::Durable { clients }, Role::Database) = (self.kind, peer.role) {
+            return inserts::run(clients, seconds);
+        }
+        let deployment = Deployment::start(peer, program, self.suite.needs)?;
+        self.run_on(&deployment, peer.protocol, seconds)
+            .map_err(|error| anyhow!("{error:#}; {}", deployment.log_tail()))
+    }
+
+    fn run_on(
         &self,
         deployment: &Deployment,
         protocol: &dyn Protocol,
         seconds: f64,
-    ) -> Result<Option<Vec<Sample>>> {
-        let net = Net::new(deployment.tls.clone())?;
+    ) -> Result<Vec<Sample>> {
         let bench = Bench {
             deployment,
             protocol,
             seconds,
-            net,
+            net: Net::new(deployment.tls.clone())?,
             buffer: vec![0; READ_BYTES],
         };
-        match self.kind {
-            Kind::Throughput(config) => bench.throughput(&config).map(|sample| Some(vec![sample])),
-            Kind::RequestReply { in_flight } => match protocol.request_reply() {
-                Some(request_reply) => bench
-                    .request_reply(request_reply, in_flight)
-                    .map(|sample| Some(vec![sample])),
-                None => Ok(None),
-            },
-            Kind::Latency => bench.latency().map(Some),
-            Kind::Churn { per_second } => bench.churn(per_second).map(Some),
-            Kind::ManyClients { clients } => bench.many_clients(clients).map(Some),
-            Kind::Durable { clients } => match protocol.durable_publish() {
-                Some(durable_publish) => bench.durable(durable_publish, clients).map(Some),
-                None => Ok(None),
-            },
-            Kind::Session { clients } => match protocol.persistent_session() {
-                Some(persistent_session) => bench
-                    .session(persistent_session, clients)
-                    .map(|sample| Some(vec![sample])),
-                None => Ok(None),
-            },
+        let unsupported = || anyhow!("the protocol does not support this scenario");
+
+        Ok(match self.kind {
+            Kind::Throughput(config) => vec![bench.throughput(&config)?],
+            Kind::RequestReply { in_flight } => {
+                let request_reply = protocol.request_reply().ok_or_else(unsupported)?;
+                vec![bench.request_reply(request_reply, in_flight)?]
+            }
+            Kind::Latency => bench.latency()?,
+            Kind::Churn { per_second } => bench.churn(per_second)?,
+            Kind::ManyClients { clients } => bench.many_clients(clients)?,
+            Kind::Broadcast { clients } => vec![bench.broadcast(clients)?],
+            Kind::Durable { clients } => {
+                let durable_publish = protocol.durable_publish().ok_or_else(unsupported)?;
+                bench.durable(durable_publish, clients)?
+            }
+            Kind::Qos(config) => vec![bench.qos(&config)?],
+            Kind::Retained { topics, filters } => vec![bench.retained(topics, filters)?],
             Kind::Posts {
                 clients,
                 keep_alive,
-            } if protocol.acks_publish() => bench
-                .posts(clients, keep_alive)
-                .map(|sample| Some(vec![sample])),
-            Kind::Posts { .. } => Ok(None),
-        }
-    }
-}
-
-/// The state of one scenario run against one deployment.
-struct Bench<'a> {
-    deployment: &'a Deployment,
-    protocol: &'a dyn Protocol,
-    seconds: f64,
-    net: Net,
-    buffer: Vec<u8>,
-}
-
-impl Bench<'_> {
-    /// Returns the address that publishers and callers connect to.
-    fn publisher_addr(&self) -> SocketAddr {
-        self.deployment.first().addr
-    }
-
-    /// Returns the address that subscribers and services connect to.
-    fn subscriber_addr(&self) -> SocketAddr {
-        self.deployment.last().addr
-    }
-
-    /// Connects `count` clients, which get consecutive indices, and waits until the server has
-    /// processed their setup.
-    ///
-    /// `encode_setup` appends the commands that each client sends after its greeting.
-    fn connect(
-        &mut self,
-        addr: SocketAddr,
-        count: usize,
-        concurrency: usize,
-        name: impl Fn(usize) -> String,
-        encode_setup: impl Fn(usize, &mut Vec<u8>),
-    ) -> Result<()> {
-        let protocol = self.protocol;
-        let first = self.net.conns.len();
-        let ready = Cell::new(0);
-        let mut dialed = 0;
-        // The setup that each client sends once its handshake is complete.
-        let deferred_setup = RefCell::new(Vec::<Option<Vec<u8>>>::new());
-
-        self.net.run_until(
-            "setting up connections",
-            TIMEOUT,
-            &mut self.buffer,
-            |index, conn, data| {
-                for_each_packet(protocol, conn, data, |conn, packet| {
-                    ready.set(ready.get() + usize::from(protocol.is_barrier(packet)));
-                    let setup = index
-                        .checked_sub(first)
-                        .and_then(|n| deferred_setup.borrow_mut().get_mut(n)?.take());
-                    Ok(conn.send_all(&setup.unwrap_or_default())?)
-                })
-            },
-            |net| {
-                // Dial in small batches, so that responses are read in between.
-                let limit = count
-                    .min(ready.get() + concurrency)
-                    .min(dialed + CONNECT_CONCURRENCY);
-                while dialed < limit {
-                    let index = net.dial(addr)?;
-                    let (mut handshake, mut setup) = (Vec::new(), Vec::new());
-                    protocol.handshake(&name(dialed), &mut handshake);
-                    protocol.hello(&name(dialed), &mut setup);
-                    encode_setup(dialed, &mut setup);
-                    protocol.barrier(&mut setup);
-                    net.conns[index].send_all(if handshake.is_empty() {
-                        &setup
-                    } else {
-                        &handshake
-                    })?;
-                    deferred_setup
-                        .borrow_mut()
-                        .push((!handshake.is_empty()).then_some(setup));
-                    dialed += 1;
-                }
-                Ok(ready.get() == count)
-            },
-        )
-    }
-}
-
-/// Returns the filler for a payload of `payload` bytes. It follows the stamp, which holds the
-/// publisher's index and the sequence number.
-fn filler(payload: usize) -> Vec<u8> {
-    (b'a'..=b'z')
-        .cycle()
-        .take(payload - crate::count::STAMP_LEN)
-        .collect()
-}
-
-fn channel_name(number: usize) -> String {
-    format!("c{number:06}")
-}
-
-/// Returns a four-byte name. Protocols recognize publishers by the `p` prefix.
-fn publisher_name(number: usize) -> String {
-    format!("p{number:03}")
-}
-
-fn subscriber_name(_: usize) -> String {
-    "subs".into()
-}
-
-/// The wall clock and CPU times at the start of a measurement.
-struct Measurement {
-    started: Instant,
-    server_cpu: [f64; 2],
-    load_cpu: f64,
-}
-
-impl Measurement {
-    fn start(deployment: &Deployment) -> Result<Measurement> {
-        Ok(Measurement {
-            server_cpu: deployment.cpu()?,
-            load_cpu: cpu_seconds("self")?,
-            started: Instant::now(),
+            } => vec![bench.posts(clients, keep_alive)?],
         })
     }
-
-    /// Returns the elapsed seconds, and a sample whose `value` the caller must set.
-    fn finish(self, deployment: &Deployment, operations: u64) -> Result<(f64, Sample)> {
-        let wall = self.started.elapsed().as_secs_f64();
-        let (now, load) = (deployment.cpu()?, cpu_seconds("self")? - self.load_cpu);
-        let cpu_per_server = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
-        let server = cpu_per_server[0] + cpu_per_server[1];
-        let cpu_us = Some(server * 1e6 / operations as f64);
-        let cpu_us_per_server = deployment
-            .is_cluster()
-            .then(|| cpu_per_server.map(|seconds| seconds * 1e6 / operations as f64));
-        Ok((
-            wall,
-            Sample {
-                value: 0.0,
-                cpu_us,
-                cpu_us_per_server,
-                generator_utilization: load / wall,
-                server_utilization: server / wall,
-            },
-        ))
-    }
-}
-
-/// Passes each complete packet (message, reply or control traffic) received on `conn` to
-/// `on_packet`.
-fn for_each_packet(
-    protocol: &dyn Protocol,
-    conn: &mut Conn,
-    data: &[u8],
-    on_packet: impl FnMut(&mut Conn, &[u8]) -> Result<()>,
-) -> Result<()> {
-    conn.for_each_packet(data, |unread| protocol.packet_len(unread), on_packet)
 }

@@ -27,11 +27,7 @@ impl Bench<'_> {
         let measurement = Measurement::start(self.deployment)?;
         let completed =
             self.post_for(clients, keep_alive, Duration::from_secs_f64(self.seconds))?;
-        let (wall, sample) = measurement.finish(self.deployment, completed)?;
-        Ok(Sample {
-            value: completed as f64 / wall,
-            ..sample
-        })
+        measurement.rate(self.deployment, completed)
     }
 
     /// Publishes for `duration`, waits for the remaining responses, and returns the number of
