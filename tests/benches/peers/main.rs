@@ -61,6 +61,16 @@ struct Options {
     /// Write all results to this JSON file.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
+    /// Rewrite the generated sections of this results page, and its chart.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["rows", "peers", "before"])]
+    page: Option<PathBuf>,
+    /// Read the results from a file that --json wrote, instead of measuring.
+    #[arg(
+        long,
+        value_name = "PATH",
+        conflicts_with_all = ["rows", "peers", "rounds", "seconds", "before", "quick", "json"]
+    )]
+    from_json: Option<PathBuf>,
     /// Run as the minimal relay (internal).
     #[arg(long, hide = true, value_name = "PORT")]
     relay_port: Option<u16>,
@@ -118,11 +128,24 @@ fn run(mut options: Options) -> Result<bool> {
         (options.rounds, options.seconds) = (1, 0.3);
     }
 
-    let report = compare(&options, &scenarios, file_limit)?;
+    if let Some(path) = &options.page {
+        report::check_page(path)?;
+    }
+
+    let report = match &options.from_json {
+        Some(path) => std::fs::read_to_string(path)
+            .map_err(Into::into)
+            .and_then(|text| Report::from_json(&text))
+            .with_context(|| format!("cannot read {}", path.display()))?,
+        None => compare(&options, &scenarios, file_limit)?,
+    };
     print!("{}", report::text(&report));
     if let Some(path) = &options.json {
         std::fs::write(path, serde_json::to_string_pretty(&report)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    if let Some(path) = &options.page {
+        report::write_page(path, &report)?;
     }
     Ok(!report.has_failures())
 }

@@ -1,7 +1,7 @@
 //! Unit tests for the benchmark's parsing, counting and reporting.
 //!
 //! They are a separate target because a benchmark with `harness = false` cannot contain tests.
-#![allow(dead_code, clippy::unwrap_used)]
+#![allow(dead_code, unused_imports, clippy::unwrap_used)]
 
 mod count;
 mod net;

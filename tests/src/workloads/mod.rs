@@ -16,7 +16,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The latency limit documented in `docs/internals/benchmarks.md`.
+/// The latency limit documented in `docs/internals/component-benchmarks.md`.
 const LATENCY_LIMIT: Duration = Duration::from_millis(100);
 /// The latency limit during a fan-out of maximum-size messages.
 const BULK_LATENCY_LIMIT: Duration = Duration::from_millis(300);

@@ -2,6 +2,8 @@
 //!
 //! A [`Report`] is also the format of the `--json` file, so it holds everything that is rendered.
 
+mod chart;
+mod page;
 #[cfg(test)]
 #[allow(
     dead_code,
@@ -10,12 +12,14 @@
 )]
 mod tests;
 mod text;
+mod verdict;
 
+pub(crate) use page::{check_page, write_page};
 pub(crate) use text::text;
 
 use crate::peers::{Peer, Role};
 use crate::scenarios::{Row, Sample, Scenario, Unit};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -143,6 +147,21 @@ impl Report {
         }
     }
 
+    /// Parses the contents of a `--json` file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is malformed or has another format version.
+    pub(crate) fn from_json(text: &str) -> Result<Report> {
+        let json: serde_json::Value = serde_json::from_str(text)?;
+        let version = &json["run"]["format_version"];
+        ensure!(
+            *version == FORMAT_VERSION,
+            "expected format version {FORMAT_VERSION}, found {version}"
+        );
+        Ok(serde_json::from_value(json)?)
+    }
+
     /// Records the outcome of one run: a sample for each of the scenario's rows, or an error.
     pub(crate) fn add(&mut self, scenario: &Scenario, peer: &Peer, outcome: &Result<Vec<Sample>>) {
         for (n, row) in scenario.rows().into_iter().enumerate() {
@@ -159,6 +178,11 @@ impl Report {
                 Err(error) => entry.failures.push(format!("{error:#}")),
             }
         }
+    }
+
+    /// Returns the rows of each suite.
+    fn suites(&self) -> impl Iterator<Item = &[RowResults]> {
+        self.rows.chunk_by(|a, b| a.row.suite == b.row.suite)
     }
 
     pub(crate) fn has_failures(&self) -> bool {
@@ -278,4 +302,12 @@ fn format_number(value: f64) -> String {
         .filter(|limit| value < **limit)
         .count();
     format!("{value:.decimals$}")
+}
+
+fn format_ratio(ratio: f64) -> String {
+    match ratio {
+        ..0.1 => format!("{ratio:.3}"),
+        0.1..10.0 => format!("{ratio:.2}"),
+        _ => format!("{ratio:.0}"),
+    }
 }

@@ -87,3 +87,93 @@ fn medians_and_failures_are_reported() {
             .contains("server crashed")
     );
 }
+
+#[test]
+fn loss_list_names_every_losing_row_and_no_other() {
+    let mut report = empty_report();
+    let nats = ("nats", 100.0, 2.0);
+    // A win, and a tie.
+    add(&mut report, "fan-100", &[("hubbub-text", 200.0, 1.0), nats]);
+    add(&mut report, "fan-1000", &[("hubbub-text", 99.9, 2.0), nats]);
+    // Only the rate loses, and only to the second server.
+    add(
+        &mut report,
+        "one",
+        &[("hubbub-text", 150.0, 1.0), nats, ("redis", 200.0, 3.0)],
+    );
+    // Only the CPU time loses, in two of three protocols.
+    let hubs = [
+        ("hubbub-text", 200.0, 1.0),
+        ("hubbub-json", 200.0, 2.5),
+        ("hubbub-mqtt", 200.0, 4.0),
+    ];
+    add(&mut report, "many", &[&hubs[..], &[nats]].concat());
+    // Lower is better.
+    add(
+        &mut report,
+        "retained",
+        &[("hubbub-mqtt", 500.0, 1.0), ("mosquitto", 50.0, 1.0)],
+    );
+    // A rate that the load generator limited does not count.
+    add(&mut report, "one-4k", &[nats]);
+    add_outcome(
+        &mut report,
+        "one-4k",
+        "hubbub-text",
+        &load_limited(90.0, 1.0),
+    );
+    // Neither the relay nor a server with weaker guarantees is a competitor.
+    let unequal = [("kernel", 900.0, 0.1), ("redis-later", 900.0, 0.1)];
+    add(
+        &mut report,
+        "one-64k",
+        &[&hubs[..1], &[nats], &unequal].concat(),
+    );
+    // A failed round is a loss, even if the other rounds win.
+    add(&mut report, "request", &[hubs[0], nats]);
+    add_outcome(
+        &mut report,
+        "request",
+        "hubbub-text",
+        &Err(anyhow::anyhow!("crashed")),
+    );
+
+    assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
+    let losses = page::losses(&report);
+    let lines: Vec<_> = losses.lines().collect();
+    assert_eq!(lines[0], "Hubbub loses in 4 of 8 rows.");
+    assert_eq!(
+        lines[4..],
+        [
+            "| request/reply, 100 in flight |  | text: failed |  |  |  |",
+            "| 200 wildcard filters, 4,000 retained topics | time | 500 µs (MQTT) | 50.0 µs (Mosquitto) | 0.10 |  |",
+            "| 10 publishers → 100 channels | CPU time per message | 4.00 µs (MQTT) | 2.00 µs (nats-server) | 0.50 | JSON |",
+            "| 1 → 1 | rate | 150 /s (text) | 200 /s (Redis) | 0.75 |  |",
+        ]
+    );
+}
+
+#[test]
+fn saved_report_rewrites_only_the_generated_sections() {
+    let published = include_str!("../../../../docs/internals/benchmarks.md");
+    let mut report = empty_report();
+    add(
+        &mut report,
+        "one",
+        &[("hubbub-text", 50.0, 4.0), ("nats", 100.0, 2.0)],
+    );
+    let saved = Report::from_json(&serde_json::to_string(&report).unwrap()).unwrap();
+
+    let page = page::render(published.to_owned(), &saved).unwrap();
+    assert!(page.contains("| 1 → 1 | 50.0 /s (4.00) | 100 /s (2.00) | **0.50** |"));
+    assert!(page.contains("a single round of 1 s") && page.contains("too short"));
+    let ending = |page: &str| page.rsplit("<!-- /generated -->").next().map(str::to_owned);
+    assert_eq!(ending(&page), ending(published));
+    assert_eq!(page::render(page.clone(), &report).unwrap(), page);
+    assert!(chart::chart(&saved).unwrap().contains("0.50 × nats-server"));
+
+    // A missing end marker must not swallow the text up to the next section.
+    let unterminated = page.replacen("<!-- /generated -->", "", 1);
+    assert!(page::render(unterminated, &report).is_err());
+    assert!(Report::from_json(r#"{"run":{"format_version":2}}"#).is_err());
+}

@@ -84,7 +84,9 @@ fn binary() -> Vec<Scenario> {
         needs: Feature::Binary,
         peers: &["hubbub-nats", "hubbub-mqtt", "nats", "mosquitto"],
     };
-    let binary = |subscribers, payload| Throughput { is_binary: true, ..text(subscribers, payload) };
+    let binary = |subscribers, payload| {
+        Throughput { is_binary: true, ..text(subscribers, payload) }
+    };
     vec![
         suite.scenario("binary-one", "binary 1 → 1", binary(1, PAYLOAD_LEN)),
         suite.scenario("binary-4k", "binary 1 → 1, 4 KiB", binary(1, 4 << 10)),

@@ -1,0 +1,254 @@
+//! Rewrites the generated sections of the results page, and its chart.
+//!
+//! A section named `NAME` lies between the lines `<!-- generated: NAME -->` and
+//! `<!-- /generated -->`. The rest of the page is written by hand, and is left unchanged.
+
+use super::chart::chart;
+use super::verdict::Verdict;
+use super::{Entry, Metric, Report, RowResults, format_number, format_ratio, format_value};
+use crate::scenarios::Unit;
+use anyhow::{Context, Result};
+use std::fs;
+use std::path::Path;
+
+/// The chart's path, relative to the page.
+const CHART: &str = "../images/performance.svg";
+
+const END_MARKER: &str = "<!-- /generated -->";
+
+/// Checks that the page exists and has all sections, so that a long run is not wasted.
+pub(crate) fn check_page(path: &Path) -> Result<()> {
+    render_file(path, &Report::new(super::RunInfo::collect(1, 0.0))).map(drop)
+}
+
+/// Writes `report` to the page at `path`, and to its chart.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read or written, or if the page lacks a section.
+pub(crate) fn write_page(path: &Path, report: &Report) -> Result<()> {
+    let files = [
+        (path.with_file_name(CHART), chart(report)?),
+        (path.to_owned(), render_file(path, report)?),
+    ];
+    for (path, text) in files {
+        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn render_file(path: &Path, report: &Report) -> Result<String> {
+    let page = fs::read_to_string(path).map_err(Into::into);
+    page.and_then(|page| render(page, report))
+        .with_context(|| format!("cannot update {}", path.display()))
+}
+
+/// Returns `page` with the contents of its generated sections replaced.
+pub(super) fn render(mut page: String, report: &Report) -> Result<String> {
+    let chart = format!("![Hubbub's ratio to the best other server in each workload]({CHART})");
+    let sections = [
+        ("run", format!("{chart}\n\n{}", describe_run(report))),
+        ("losses", losses(report)),
+        ("tables", tables(report)),
+    ];
+    for (name, text) in sections {
+        let marker = format!("<!-- generated: {name} -->\n");
+        let start = page
+            .find(&marker)
+            .with_context(|| format!("missing {}", marker.trim()))?;
+        let start = start + marker.len();
+        let length = page[start..]
+            .find(END_MARKER)
+            .filter(|length| !page[start..start + length].contains("<!-- generated:"))
+            .with_context(|| format!("the section {name} does not end with {END_MARKER}"))?;
+        page.replace_range(start..start + length, &format!("\n{text}\n\n"));
+    }
+    Ok(page)
+}
+
+/// Lists the duration, the machine and the versions, and whatever limits the run's validity.
+fn describe_run(report: &Report) -> String {
+    let run = &report.run;
+    let versions = run
+        .versions
+        .iter()
+        .map(|(program, v)| format!("{program} {v}"));
+    let mut lines = vec![
+        format!(
+            "- **Run:** {}, {} per workload, {} minutes in total.",
+            run.date,
+            run.describe_rounds(),
+            run.elapsed_seconds.div_ceil(60)
+        ),
+        format!(
+            "- **Machine:** two cores of {}, Linux {}.",
+            run.cpu, run.kernel
+        ),
+        format!(
+            "- **Versions:** {}.",
+            versions.collect::<Vec<_>>().join(", ")
+        ),
+    ];
+
+    if run.rounds < 3 || run.seconds < 1.0 {
+        lines.push("- **Warning:** This run is too short for reliable figures.".to_owned());
+    }
+    lines.extend(
+        run.load_warning()
+            .map(|text| format!("- **Warning:** {text}")),
+    );
+    lines.extend(
+        run.missing
+            .iter()
+            .map(|text| format!("- **Not measured:** {text}")),
+    );
+    lines.join("\n")
+}
+
+/// Lists every row in which a configuration of the hub loses or failed, worst first.
+pub(super) fn losses(report: &Report) -> String {
+    let mut losses = Vec::new();
+    for results in &report.rows {
+        let failed = names(results.failed_hubs());
+        let mut verdicts = results.verdicts();
+        verdicts.retain(Verdict::is_loss);
+
+        if !failed.is_empty() {
+            let behind = names(verdicts.iter().map(|verdict| verdict.hub));
+            let failed = format!("{failed}: failed");
+            losses.push((
+                0.0,
+                table_row([results.row.title.as_str(), "", &failed, "", "", &behind]),
+            ));
+        } else if let [worst, others @ ..] = &verdicts[..] {
+            losses.push((worst.ratio, loss_row(results, worst, others)));
+        }
+    }
+    if losses.is_empty() {
+        return format!("Hubbub loses in none of the {} rows.", report.rows.len());
+    }
+
+    losses.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let summary = format!(
+        "Hubbub loses in {} of {} rows.",
+        losses.len(),
+        report.rows.len()
+    );
+    let columns = [
+        "Workload",
+        "Measure",
+        "Hubbub",
+        "Best other server",
+        "Ratio",
+        "Also behind",
+    ];
+    let rows = losses.into_iter().map(|(_, row)| row);
+    format!("{summary}\n\n{}", table(&columns, rows))
+}
+
+fn loss_row(results: &RowResults, worst: &Verdict<'_>, others: &[Verdict<'_>]) -> String {
+    let row = &results.row;
+    let (measure, unit) = match (worst.metric, row.unit) {
+        (Metric::Cpu, _) => (format!("CPU time per {}", row.per), Unit::Micros),
+        (Metric::Value, Unit::Rate) => ("rate".to_owned(), row.unit),
+        (Metric::Value, Unit::Kib) => ("memory".to_owned(), row.unit),
+        (Metric::Value, Unit::Micros | Unit::Millis) => ("time".to_owned(), row.unit),
+    };
+    let cell = |entry: &Entry| {
+        let figure = entry.figure(worst.metric).unwrap_or_default();
+        format!("{} ({})", format_value(figure, unit), names([entry]))
+    };
+    table_row([
+        row.title.as_str(),
+        &measure,
+        &cell(worst.hub),
+        &cell(worst.best),
+        &format_ratio(worst.ratio),
+        &names(others.iter().map(|verdict| verdict.hub)),
+    ])
+}
+
+/// Joins the titles of servers. The hub's are shortened to their protocol.
+fn names<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> String {
+    let names = entries
+        .into_iter()
+        .map(|entry| entry.title.trim_start_matches("Hubbub, "));
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// Returns a heading and a table for each suite.
+fn tables(report: &Report) -> String {
+    let tables = report.suites().map(|suite| {
+        let mut servers: Vec<&Entry> = Vec::new();
+        for entry in suite.iter().flat_map(|row| &row.results) {
+            if !servers.iter().any(|known| known.peer == entry.peer) {
+                servers.push(entry);
+            }
+        }
+
+        let titles = servers.iter().map(|server| server.title.as_str());
+        let columns: Vec<_> = ["Workload"]
+            .into_iter()
+            .chain(titles)
+            .chain(["Ratio"])
+            .collect();
+        let rows = suite.iter().map(|results| {
+            let mut cells = vec![results.row.title.clone()];
+            cells.extend(
+                servers
+                    .iter()
+                    .map(|server| result_cell(results, &server.peer)),
+            );
+            cells.push(ratio_cell(results));
+            table_row(cells.iter().map(String::as_str))
+        });
+        format!("### {}\n\n{}", suite[0].row.suite, table(&columns, rows))
+    });
+    tables.collect::<Vec<_>>().join("\n\n")
+}
+
+fn result_cell(results: &RowResults, peer: &str) -> String {
+    let Some(entry) = results.results.iter().find(|entry| entry.peer == peer) else {
+        return "n/a".to_owned();
+    };
+    let Some(median) = entry.median else {
+        return "failed".to_owned();
+    };
+
+    let mut cell = format_value(median.value, results.row.unit);
+    if results.is_load_limited(entry) {
+        cell += "†";
+    }
+    if let Some(cpu_us) = median.cpu_us {
+        cell += &format!(" ({})", format_number(cpu_us));
+    }
+    if !entry.failures.is_empty() {
+        cell += ", failed in some rounds";
+    }
+    cell
+}
+
+/// Returns the ratio of the hub's weakest and strongest configuration, with losses in bold.
+fn ratio_cell(results: &RowResults) -> String {
+    let format = |verdict: &Verdict<'_>| {
+        let bold = if verdict.is_loss() { "**" } else { "" };
+        format!("{bold}{}{bold}", format_ratio(verdict.ratio))
+    };
+    match &results.verdicts()[..] {
+        [] => String::new(),
+        [only] => format(only),
+        [worst, .., best] => format!("{} to {}", format(worst), format(best)),
+    }
+}
+
+fn table(columns: &[&str], rows: impl Iterator<Item = String>) -> String {
+    let head = [
+        table_row(columns.iter().copied()),
+        "|---".repeat(columns.len()) + "|",
+    ];
+    head.into_iter().chain(rows).collect::<Vec<_>>().join("\n")
+}
+
+fn table_row<'a>(cells: impl IntoIterator<Item = &'a str>) -> String {
+    format!("| {} |", cells.into_iter().collect::<Vec<_>>().join(" | "))
+}

@@ -1,0 +1,63 @@
+//! Decides for each row how the hub compares with the best other server.
+//!
+//! The rule is deliberately strict: every configuration of the hub is compared with the best
+//! server, by the row's value and by CPU time, and the lower ratio counts.
+
+use super::{COMPETITORS, Entry, Metric, RowResults};
+use crate::peers::Role;
+
+/// The lowest ratio that is displayed as 1.00.
+const TIE: f64 = 0.995;
+
+/// How one configuration of the hub compares with the best other server in one row.
+pub(super) struct Verdict<'a> {
+    pub hub: &'a Entry,
+    pub best: &'a Entry,
+    /// The metric in which the hub does worst.
+    pub metric: Metric,
+    /// How many times better the hub is. Below 1, it loses.
+    pub ratio: f64,
+}
+
+impl Verdict<'_> {
+    pub(super) fn is_loss(&self) -> bool {
+        self.ratio < TIE
+    }
+}
+
+impl RowResults {
+    /// Returns the configurations of the hub that failed in at least one round.
+    pub(super) fn failed_hubs(&self) -> impl Iterator<Item = &Entry> {
+        self.hubs().filter(|hub| !hub.failures.is_empty())
+    }
+
+    fn hubs(&self) -> impl Iterator<Item = &Entry> {
+        self.results.iter().filter(|entry| entry.role == Role::Hub)
+    }
+
+    /// Returns a verdict for each configuration of the hub that could be compared, worst first.
+    pub(super) fn verdicts(&self) -> Vec<Verdict<'_>> {
+        let mut verdicts: Vec<_> = self.hubs().filter_map(|hub| self.verdict(hub)).collect();
+        verdicts.sort_by(|a, b| a.ratio.total_cmp(&b.ratio));
+        verdicts
+    }
+
+    fn verdict<'a>(&'a self, hub: &'a Entry) -> Option<Verdict<'a>> {
+        let compare = |metric| {
+            let (ratio, best) = self.ratio(hub, metric, COMPETITORS)?;
+            Some(Verdict {
+                hub,
+                best,
+                metric,
+                ratio,
+            })
+        };
+        match (compare(Metric::Value), compare(Metric::Cpu)) {
+            // A rate that the load generator limited says nothing about the server.
+            (Some(value), Some(cpu)) if cpu.ratio < value.ratio || self.is_load_limited(hub) => {
+                Some(cpu)
+            }
+            (value, _) => value,
+        }
+    }
+}
