@@ -3,8 +3,10 @@
 //! Passwords are stored as Argon2id hashes, which take about 30 ms to verify. Tokens are random, so
 //! SHA-256 is sufficient for them.
 
-use argon2::Argon2;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
+use argon2::password_hash::phc::{Output, Salt};
+use argon2::password_hash::{self, try_generate_salt};
+use argon2::{Algorithm, Argon2, Params, PasswordHash, Version};
+use hubbub_hub::quota::memory;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 
@@ -79,8 +81,8 @@ pub(super) fn constant_time_eq(left: &str, right: &str) -> bool {
 
 /// Hashes a password with Argon2id. This is slow, so call it off the executor thread.
 pub fn hash_password(password: &str) -> Result<String, ProtocolError> {
-    let hash = Argon2::default().hash_password(password.as_bytes());
-    hash.map(|hash| hash.to_string())
+    new_hash(password)
+        .map(|hash| hash.to_string())
         .map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
 }
 
@@ -91,13 +93,45 @@ pub fn verify_password(password: &str, hash: Option<&str>) -> bool {
     /// A well-formed hash that no known password matches.
     const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$YWFhYWFhYWFhYWFhYWFhYQ$\
                           AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-    let hash = hash.unwrap_or(DUMMY_HASH);
-    let parsed = argon2::PasswordHash::new(hash);
-    parsed.is_ok_and(|parsed| {
-        Argon2::default()
-            .verify_password(password.as_bytes(), &parsed)
-            .is_ok()
+    // `Output` is compared in constant time.
+    PasswordHash::new(hash.unwrap_or(DUMMY_HASH)).is_ok_and(|stored| {
+        compute_output(password, &stored).is_ok_and(|output| Some(output) == stored.hash)
     })
+}
+
+/// Hashes a password with a random salt and the parameters that the `argon2` crate recommends.
+fn new_hash(password: &str) -> password_hash::Result<PasswordHash> {
+    let mut hash = PasswordHash {
+        algorithm: Algorithm::Argon2id.ident(),
+        version: Some(Version::default().into()),
+        params: Params::default().try_into()?,
+        salt: Some(Salt::new(&try_generate_salt()?)?),
+        hash: None,
+    };
+    hash.hash = Some(compute_output(password, &hash)?);
+    Ok(hash)
+}
+
+/// Runs Argon2 with the algorithm, parameters and salt of `settings`.
+///
+/// The crate's `PasswordHasher` would allocate the 19 MiB of working memory itself, and a dozen
+/// hashes were measured to leave more than 200 MiB of it resident.
+fn compute_output(password: &str, settings: &PasswordHash) -> password_hash::Result<Output> {
+    let algorithm = Algorithm::try_from(settings.algorithm.as_str())?;
+    let version = settings.version.map(Version::try_from).transpose()?;
+    let params = Params::try_from(settings)?;
+    let salt = settings.salt.ok_or(password_hash::Error::SaltInvalid)?;
+
+    let mut output = vec![0; params.output_len().unwrap_or(Params::DEFAULT_OUTPUT_LEN)];
+    memory::with_scratch(params.block_count(), |blocks| {
+        Argon2::new(algorithm, version.unwrap_or_default(), params).hash_password_into_with_memory(
+            password.as_bytes(),
+            &salt,
+            &mut output,
+            blocks,
+        )
+    })?;
+    Ok(Output::new(&output)?)
 }
 
 #[cfg(test)]

@@ -194,3 +194,19 @@ fn password_entered_as_name_is_not_logged() {
     concurrent_logins(&hub, ["battery-staple ann-ann-ann"]);
     assert!(!hub.wait_for_log("login failed").contains("staple"));
 }
+
+/// Each hash needs 19 MiB, which used to stay in the allocator's fragmented heap.
+#[test]
+fn password_hashing_leaves_no_memory_resident() {
+    let hub = hub_with_accounts();
+    let before = hub.process().rss();
+    for n in 0..6 {
+        let credentials = format!("user{n} battery-staple-{n}");
+        let add = format!("account add {credentials}");
+        hub.operator().call(&add).ok();
+        let login = format!("login {credentials}");
+        hub.client(Encoding::Json).call(&login).ok();
+    }
+    let growth = hub.process().rss().saturating_sub(before);
+    assert!(growth < 10 << 20, "grew by {growth} bytes");
+}

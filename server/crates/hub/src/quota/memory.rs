@@ -15,6 +15,12 @@ static ALLOCATED: OnceLock<fn() -> usize> = OnceLock::new();
 /// The allocation limit in bytes. Unlimited until [`init`] is called.
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
+/// The allocated bytes that occupy no memory: the spare capacity in [`with_scratch`].
+static UNTOUCHED: AtomicUsize = AtomicUsize::new(0);
+
+/// glibc's malloc always maps and unmaps a block of this size separately. See
+/// `DEFAULT_MMAP_THRESHOLD_MAX` in mallopt(3).
+const ALWAYS_MAPPED_BYTES: usize = 32 << 20;
 /// Measured footprint of an idle process: code and thread stacks.
 const BASELINE_BYTES: usize = 16 << 20;
 /// How many eighths of the memory above the baseline may be allocated. The rest is a margin for
@@ -50,7 +56,27 @@ pub fn init(bytes: usize, allocated: fn() -> usize) {
 
 /// Returns the number of bytes currently allocated, or 0 before [`init`].
 pub fn used() -> usize {
-    ALLOCATED.get().map_or(0, |allocated| allocated())
+    let allocated = ALLOCATED.get().map_or(0, |allocated| allocated());
+    allocated.saturating_sub(UNTOUCHED.load(Ordering::Relaxed))
+}
+
+/// Runs `work` on a temporary buffer of `len` default values, and then returns the buffer's memory
+/// to the operating system. For buffers of many megabytes.
+///
+/// glibc serves such a buffer from its heap once it has seen one of that size. Small allocations
+/// then split the freed buffer, so that the next one extends the heap again. To prevent that, the
+/// buffer has enough spare capacity to be mapped separately.
+pub fn with_scratch<T: Clone + Default, R>(len: usize, work: impl FnOnce(&mut [T]) -> R) -> R {
+    let capacity = len.max(ALWAYS_MAPPED_BYTES.div_ceil(size_of::<T>()));
+    let spare_bytes = (capacity - len) * size_of::<T>();
+    UNTOUCHED.fetch_add(spare_bytes, Ordering::Relaxed);
+    let mut buffer = Vec::with_capacity(capacity);
+    buffer.resize(len, T::default());
+
+    let result = work(&mut buffer);
+    drop(buffer);
+    UNTOUCHED.fetch_sub(spare_bytes, Ordering::Relaxed);
+    result
 }
 
 fn free() -> usize {
