@@ -613,7 +613,8 @@ impl Channel {
 
         let before = history_index.memory();
         let bytes = history_index.spill(&log, seq, history.limits);
-        log.check_in(bytes);
+        // Saving copies the records however long the log is, so it is no reason to grow the log.
+        log.check_in(if is_saving { 0 } else { bytes });
         Some(history_index.memory() as isize - before as isize)
     }
 

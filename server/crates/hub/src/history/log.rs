@@ -72,7 +72,7 @@ pub struct Log {
     /// The current limit on the number of segments, which can grow up to `max_segments`.
     segment_limit: usize,
     pub max_segments: usize,
-    /// Bytes spilled since a segment was last dropped.
+    /// Bytes spilled for lack of room since a segment was last dropped.
     spilled_bytes: usize,
     /// Number of channels that are checked out. No segment is dropped until all are checked in
     /// again.
@@ -229,7 +229,7 @@ impl Log {
     }
 
     /// Ends the checkout of a channel. `spilled_bytes` is the size of the records that were spilled
-    /// for it.
+    /// for it because the log was full.
     pub fn check_in(&mut self, spilled_bytes: usize) {
         self.checked_out -= 1;
         self.spilled_bytes += spilled_bytes;

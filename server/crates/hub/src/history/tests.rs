@@ -137,6 +137,20 @@ fn busy_channels_do_not_evict_quiet_channels() {
 }
 
 #[test]
+fn log_does_not_grow_while_the_writer_keeps_up() {
+    const TOTAL: usize = 1 << 20;
+    let channels = channel_manager(10_000, 4 << 20, TOTAL);
+    let history = &channels.history;
+    for n in 0..20_000 {
+        publish(&channels, "ops", &[format!("{n:0100}")]);
+        while let Some(channel) = history.next_changed() {
+            history.mark_saved(&channel, channel.unsaved().last_seq);
+        }
+    }
+    assert!(history.memory() < TOTAL as u64 / 3, "{}", history.memory());
+}
+
+#[test]
 fn saved_messages_are_not_saved_again() {
     let channels = channel_manager(100, 256 << 10, 1 << 20);
     channels.history.resume(7, 0);
