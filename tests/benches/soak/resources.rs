@@ -10,15 +10,19 @@ use hubbub_tests::{Hub, Storage};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The tables that the hub retains for longer than a run, whatever its options, and why. Their
-/// growth is reported but is not a failure. They still count toward the size of the database.
-const LONG_RETENTION: [(&str, &str); 5] = [
+/// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
+/// is reported but is not a failure. The tables still count toward the size of the database.
+const LONG_RETENTION: [(&str, &str); 6] = [
+    (
+        "database: search terms",
+        "GIN keeps the hashes of expired words",
+    ),
     ("rows: account_name", "names stay reserved after deletion"),
     ("rows: acl_change", "logs the last 1,000 changes"),
     ("rows: channel (deleted)", "tombstones last 30 days"),
     (
         "rows: channel (durable)",
-        "a durable channel stays until it is deleted",
+        "durable channels outlive their messages",
     ),
     ("rows: mqtt_deletion", "logs the last 10,000 changes"),
 ];
@@ -128,11 +132,14 @@ impl Resources {
     fn sample_database(&mut self, storage: &Storage) {
         let tables = if storage.postgres_url().is_some() {
             let row = storage.sql(
-                "SELECT pg_database_size(current_database()), (SELECT sum(size) FROM pg_ls_waldir()),
-                    (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')",
+                "SELECT pg_database_size(current_database()) - terms, terms,
+                    (SELECT sum(size) FROM pg_ls_waldir()),
+                    (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')
+                FROM pg_relation_size('search_index_terms') AS terms",
             );
             let columns = [
-                ("size", Unit::Bytes),
+                ("size without search terms", Unit::Bytes),
+                ("search terms", Unit::Bytes),
                 ("write-ahead log", Unit::WalBytes),
                 ("connections", Unit::Handles),
             ];

@@ -58,7 +58,9 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
         }
     });
     spawner.spawn("monitors: flaky", Role::Producer, move |worker, _| {
-        worker.pause(2_000);
+        // The hub retains the last 1,000 alerts of monitors, which no hour can fill. At this rate,
+        // they are within the noise that the tables of alerts are allowed.
+        worker.pause(25_000);
         let ledger = worker.ledger();
         let awaiting = ledger.awaiting(Promise::MissedHeartbeat, Duration::ZERO);
         if awaiting.is_empty() {
