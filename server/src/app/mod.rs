@@ -437,8 +437,8 @@ fn announce_ready(
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
     }
 
-    let is_exposed =
-        !addr.ip().is_loopback() || (config.web.base_url.is_some() && !config.insecure);
+    let has_proxy = config.web.base_url.is_some() || !config.proxy_protocol.is_empty();
+    let is_exposed = !addr.ip().is_loopback() || (has_proxy && !config.insecure);
     if is_exposed && !has_accounts {
         if config.insecure {
             log::warn!(

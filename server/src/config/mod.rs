@@ -104,6 +104,8 @@ pub struct Config {
     /// `None` if TLS is disabled.
     pub tls: Option<TlsConfig>,
     pub web: WebConfig,
+    /// The networks whose connections must start with a PROXY protocol header.
+    pub proxy_protocol: Vec<ipnet::IpNet>,
     /// The relay and the sender's address for routes to e-mail addresses.
     pub mail: Option<(hubbub_notify::SmtpUrl, hubbub_notify::MailFrom)>,
     /// Additional listeners that each serve one protocol, as pairs of protocol name and address.
@@ -302,6 +304,7 @@ impl Resolver {
         let tls = self.tls();
         let ports = self.ports(insecure || tls.is_some());
         let web = self.web();
+        let proxy_protocol = self.networks("proxy-protocol", Vec::new());
         let mail = self.mail();
         let legacy = self.legacy(insecure);
         let allow_shutdown =
@@ -399,6 +402,7 @@ impl Resolver {
             insecure,
             tls,
             web,
+            proxy_protocol,
             mail,
             ports,
             store,

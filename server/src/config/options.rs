@@ -117,6 +117,9 @@ options! {
     "trusted-proxy" "NETWORK" ["127.0.0.1/32,::1/128"] (many)
         "Reverse proxies whose X-Forwarded-For header is trusted: an IP address, a network such as \
          10.0.0.0/24, or none";
+    "proxy-protocol" "NETWORK" ["none"] (many)
+        "TCP proxies that start each connection with a PROXY protocol header, version 1 or 2: an \
+         IP address, or a network such as 10.0.0.0/24. Their connections are rejected without it";
     "smtp" "URL" ["none"]
         "Mail relay for mailto: routes, as smtp://USER:PASSWORD@HOST:587 for STARTTLS or \
          smtps://… for implicit TLS. Add ?tls=none for a relay without TLS. Set it in the \

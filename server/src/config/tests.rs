@@ -229,6 +229,7 @@ fn invalid_value_error_names_its_source() {
         ("default-channels", "$sys.>"),
         ("allow-origin", "status"),
         ("trusted-proxy", "nginx"),
+        ("proxy-protocol", "true"),
         ("smtp", "mail.example.org"),
         ("smtp-from", "hub"),
         ("files", "lots"),

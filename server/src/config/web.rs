@@ -44,6 +44,16 @@ impl WebConfig {
 }
 
 impl Resolver {
+    /// Resolves an option that lists IP addresses and networks.
+    pub(super) fn networks(&mut self, name: &'static str, default: Vec<IpNet>) -> Vec<IpNet> {
+        self.resolve(
+            name,
+            default,
+            |text: &str| split_list(text).map(parse_network).collect(),
+            |items: &Vec<IpNet>| format_list(items),
+        )
+    }
+
     pub(super) fn web(&mut self) -> WebConfig {
         let base_url = self.resolve(
             "base-url",
@@ -79,13 +89,7 @@ impl Resolver {
             IpAddr::V6(Ipv6Addr::LOCALHOST),
         ]
         .map(IpNet::from);
-        let parse_networks = |text: &str| split_list(text).map(parse_network).collect();
-        let trusted_proxies = self.resolve(
-            "trusted-proxy",
-            loopback.to_vec(),
-            parse_networks,
-            |items: &Vec<IpNet>| format_list(items),
-        );
+        let trusted_proxies = self.networks("trusted-proxy", loopback.to_vec());
         let max_attachment_bytes = self.resolve(
             "files",
             1 << 30,

@@ -2,6 +2,7 @@
 //! is full.
 
 use super::connection_handler::{self, Detection, Protocol};
+use super::proxy_protocol::ProxyProtocol;
 use super::tcp::Tcp;
 use super::tls::TlsAcceptor;
 use super::writer::Writer;
@@ -65,6 +66,8 @@ pub struct Listener {
     log_limit: LogLimit,
     /// Set if clients may connect over TLS.
     pub tls: Option<Arc<TlsAcceptor>>,
+    /// The proxies whose connections start with the client's address.
+    pub proxy_protocol: Arc<ProxyProtocol>,
 }
 
 impl Listener {
@@ -101,6 +104,7 @@ impl Listener {
             lingering,
             log_limit,
             tls: None,
+            proxy_protocol: Arc::default(),
         })
     }
 
@@ -140,12 +144,11 @@ impl Listener {
         if writer.sockets.count() < max_clients as u64 && !is_low_on_memory {
             #[cfg(target_os = "linux")]
             extend_user_timeout(socket.get_ref(), writer.hub.limits.stall_timeout_s);
+            if self.proxy_protocol.applies_to(addr.ip()) {
+                return self.start_proxied(socket, addr, port.clone(), writer.clone());
+            }
             let tcp = Tcp::new(socket, Some(writer.sockets.register()));
-            let stream = match &self.tls {
-                None => Box::new(tcp),
-                Some(tls) => tls.accept(tcp, addr),
-            };
-            return connection_handler::start(writer, port, stream, addr);
+            return start(tcp, addr, self.tls.as_ref(), port, writer);
         }
 
         writer.hub.counters.clients_rejected.add(1);
@@ -189,6 +192,28 @@ impl Listener {
         }
     }
 
+    /// Starts a handler for a connection from `proxy` once its PROXY protocol header has arrived.
+    /// The connection counts toward the client limit in the meantime.
+    fn start_proxied(
+        &self,
+        socket: Socket,
+        proxy: SocketAddr,
+        port: Arc<Port>,
+        writer: Arc<Writer>,
+    ) {
+        let guard = writer.sockets.register();
+        let (proxy_protocol, tls) = (self.proxy_protocol.clone(), self.tls.clone());
+        rt::spawn(async move {
+            // A drain that began during the wait may have disconnected its last client already.
+            if let Some(addr) = proxy_protocol.accept(&socket, proxy).await
+                && !writer.hub.is_draining()
+            {
+                let tcp = Tcp::new(socket, Some(guard)).proxied();
+                start(tcp, addr, tls.as_ref(), &port, &writer);
+            }
+        });
+    }
+
     async fn handle_accept_error(&mut self, error: &io::Error, port: &Port, hub: &Hub) {
         // The client disconnected before it was accepted.
         if matches!(
@@ -216,6 +241,21 @@ impl Listener {
             self.spare_fd = open_spare_fd();
         }
     }
+}
+
+/// Starts a handler for the client at `addr`.
+fn start(
+    tcp: Tcp,
+    addr: SocketAddr,
+    tls: Option<&Arc<TlsAcceptor>>,
+    port: &Arc<Port>,
+    writer: &Arc<Writer>,
+) {
+    let stream = match tls {
+        None => Box::new(tcp),
+        Some(tls) => tls.accept(tcp, addr),
+    };
+    connection_handler::start(writer, port, stream, addr);
 }
 
 /// Evicts provisional connections (usually those not yet logged in) until the server is below its

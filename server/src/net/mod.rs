@@ -5,6 +5,7 @@
 pub mod connection_handler;
 pub mod input_gate;
 pub mod listener;
+pub mod proxy_protocol;
 pub(crate) mod request_line;
 pub(crate) mod tcp;
 pub(crate) mod tls;

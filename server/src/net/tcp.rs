@@ -17,6 +17,7 @@ pub(crate) struct Tcp {
     _guard: Option<SocketGuard>,
     /// Whether a read or write has failed. The kernel reports a reset only once.
     has_failed: AtomicBool,
+    is_proxied: bool,
 }
 
 impl Tcp {
@@ -26,7 +27,14 @@ impl Tcp {
             socket,
             _guard: guard,
             has_failed: AtomicBool::new(false),
+            is_proxied: false,
         }
+    }
+
+    /// Marks the connection as relayed with the PROXY protocol.
+    pub(crate) fn proxied(mut self) -> Tcp {
+        self.is_proxied = true;
+        self
     }
 
     /// Returns the next byte without consuming it, or `None` at EOF.
@@ -81,6 +89,10 @@ impl Stream for Tcp {
             self.record_error(&error);
         }
         self.has_failed.load(Ordering::Relaxed)
+    }
+
+    fn is_proxied(&self) -> bool {
+        self.is_proxied
     }
 
     fn quick_ack(&self) {

@@ -132,7 +132,7 @@ pub struct HelloReply {
     /// The server's limits.
     pub limits: Limits,
     /// The client addresses of all servers in the cluster, starting with this server's. Clients use
-    /// them for failover.
+    /// them for failover. Empty if the client is behind a TCP proxy.
     #[serde(default)]
     pub servers: Vec<String>,
     /// The TLS certificate fingerprints of the other servers.

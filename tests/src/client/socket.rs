@@ -3,7 +3,7 @@
 use crate::wait::current_timeout;
 use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// A raw connection to a hub.
@@ -27,11 +27,13 @@ impl Socket {
 
     /// Connects from a non-loopback local address, so that the hub treats the client as remote.
     pub fn connect_non_loopback(addr: SocketAddr) -> std::io::Result<Socket> {
+        Socket::connect_from(crate::prerequisite::default_source_ip()?, addr)
+    }
+
+    /// Connects from the local IPv4 address `source`.
+    pub fn connect_from(source: IpAddr, addr: SocketAddr) -> std::io::Result<Socket> {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
-        bind(
-            &socket,
-            &SocketAddr::new(crate::prerequisite::default_source_ip()?, 0),
-        )?;
+        bind(&socket, &SocketAddr::new(source, 0))?;
         connect(&socket, &addr)?;
         Socket::from_stream(socket.into())
     }

@@ -10,6 +10,7 @@ mod library;
 mod link_congestion;
 mod membership;
 mod messaging;
+mod proxy_protocol;
 mod queries;
 
 use hubbub_tests::environment::network as namespaces;

@@ -18,6 +18,7 @@ use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
 use crate::control::{PidFile, ReadyInfo, describe_port_owner};
 use crate::net;
 use crate::net::listener::Listener;
+use crate::net::proxy_protocol::ProxyProtocol;
 use crate::net::tls::certificates::{self, TlsFiles};
 use crate::services::Services;
 use anyhow::{Context, bail};
@@ -98,9 +99,14 @@ pub(crate) fn start(
     let database = database::open(config, &data_dir, &name, &running)?;
 
     let inherited = RefCell::new(sockets);
-    let listen = |addr| match take_inherited(&mut inherited.borrow_mut(), addr) {
-        Some(socket) => Listener::from_std(socket),
-        None => Listener::bind(addr),
+    let proxy_protocol = Arc::new(ProxyProtocol::new(config.proxy_protocol.clone()));
+    let listen = |addr| -> io::Result<Listener> {
+        let mut listener = match take_inherited(&mut inherited.borrow_mut(), addr) {
+            Some(socket) => Listener::from_std(socket)?,
+            None => Listener::bind(addr)?,
+        };
+        listener.proxy_protocol = proxy_protocol.clone();
+        Ok(listener)
     };
     let (mut listener, busy_ports) = bind_with_fallback(&config.listen, listen)
         .with_context(|| format!("cannot listen on {}", config.listen.value))?;
@@ -173,7 +179,8 @@ pub(crate) fn start(
     // connect from loopback too.
     let is_private = legacy_addrs.values().chain([&client_addr]).all(is_local)
         && config.ports.iter().all(|(_, addr)| is_local(addr))
-        && !config.web.is_public();
+        && !config.web.is_public()
+        && config.proxy_protocol.is_empty();
     let anonymous = if is_private || config.insecure {
         AnonymousPolicy::Open
     } else {

@@ -187,10 +187,10 @@ impl MaybeTlsStream {
             response =
                 rejection_response(&request, "application/json", &format!("{body}\n")).into();
         } else {
-            let local_addr = self
-                .tcp
-                .local_addr()
-                .map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
+            let local_addr = match self.tcp.local_addr() {
+                Ok(addr) if !self.is_proxied() => addr.to_string(),
+                _ => "HOST:PORT".to_owned(),
+            };
             let message = format!("{explanation}; connect with hubbub --server tls://{local_addr}");
             (format::BEFORE_HANDSHAKE.encode_output)(
                 &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
@@ -257,6 +257,10 @@ impl Stream for MaybeTlsStream {
 
     fn is_reset(&self) -> bool {
         self.tcp.is_reset()
+    }
+
+    fn is_proxied(&self) -> bool {
+        self.tcp.is_proxied()
     }
 
     fn is_encrypted(&self) -> bool {

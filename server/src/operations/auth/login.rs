@@ -131,7 +131,11 @@ impl Server {
             origin: self.hub.origin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             limits: self.hub.limits.clone(),
-            servers: self.cluster.client_addrs(),
+            servers: if client.is_proxied() {
+                Vec::new()
+            } else {
+                self.cluster.client_addrs()
+            },
             fingerprints: self.cluster.peer_fingerprints(),
         })))
     }

@@ -256,9 +256,13 @@ impl Server {
                 continue;
             }
 
-            let alternatives = cluster.drain_targets();
+            let mut alternatives = cluster.drain_targets();
             // Clients can reconnect sooner if another server is available.
             let (advice, retry_ms) = match alternatives.first() {
+                Some(_) if client.is_proxied() => {
+                    alternatives.clear();
+                    ("reconnect now".to_owned(), fastrand::u64(0..200))
+                }
                 Some(addr) => (format!("reconnect to {addr}"), fastrand::u64(0..200)),
                 None => ("reconnect shortly".to_owned(), fastrand::u64(200..1500)),
             };

@@ -283,7 +283,7 @@ impl Session {
         };
 
         let is_first = !std::mem::replace(&mut self.received_hello, true);
-        if let Some(targets) = (follows_redirects && is_first)
+        if let Some(targets) = (follows_redirects && is_first && !self.client.is_proxied())
             .then(|| cluster.redirect_targets(hub.clients.count()))
             .flatten()
         {

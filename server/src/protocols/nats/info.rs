@@ -9,7 +9,7 @@ use hubbub_hub::{Client, Now, TurnContext};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -158,6 +158,10 @@ impl Nats {
         // clients.
         let addrs = if is_websocket(client) {
             Vec::new()
+        } else if client.is_proxied() {
+            // The client must keep using the proxy's address.
+            let own_addr = self.addrs.lock().first().copied();
+            Vec::from_iter(own_addr.map(|addr| (Ipv4Addr::UNSPECIFIED, addr.port()).into()))
         } else {
             self.addrs.lock().clone()
         };

@@ -425,6 +425,12 @@ impl Client {
         self.state.lock().extra.get_or_insert_default().forwarded_ip = Some(ip);
     }
 
+    /// Returns `true` if the client is connected through a TCP proxy. The servers' own addresses
+    /// are not advertised to such a client, because it may be unable to reach them.
+    pub fn is_proxied(&self) -> bool {
+        self.stream().is_some_and(Stream::is_proxied)
+    }
+
     /// Returns `true` if direct messages can be delivered to this connection.
     pub fn accepts_direct(&self) -> bool {
         self.format().receives_messages

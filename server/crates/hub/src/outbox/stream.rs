@@ -49,6 +49,11 @@ pub trait Stream: Send + Sync {
         false
     }
 
+    /// Returns `true` if a proxy relays the connection with the PROXY protocol.
+    fn is_proxied(&self) -> bool {
+        false
+    }
+
     /// Returns `true` if a TLS handshake has completed.
     fn is_encrypted(&self) -> bool {
         false
