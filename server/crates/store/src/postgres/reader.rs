@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
 /// seconds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// The number of channels that [`Reader::for_each_channel`] fetches at a time. Bounds memory use.
+const PAGE_CHANNELS: i64 = 10_000;
 
 pub(super) struct PostgresReader {
     url: PostgresUrl,
@@ -94,29 +96,43 @@ impl Reader for PostgresReader {
         // counters for each channel.
         let select =
             "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0),
-                stays, kept, keep_ms, keep_bytes, messages > 0
+                stays, kept, keep_ms, keep_bytes, messages > 0, id
             FROM hubbub.channel
-            LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1
-            WHERE name IS NOT NULL";
-        let server = self.server;
-        for row in self.connection()?.fetch_all(select, &[&server])? {
-            let number = |column| {
-                row.get::<_, Option<i64>>(column)
-                    .map(|number| number as u64)
+            LEFT JOIN hubbub.counted
+                ON counted.channel = id AND counted.channel > $2 AND server = $1
+            WHERE id > $2 AND name IS NOT NULL
+            ORDER BY id LIMIT $3";
+        let (server, mut after) = (self.server, 0_i64);
+        loop {
+            let rows = self
+                .connection()?
+                .fetch_all(select, &[&server, &after, &PAGE_CHANNELS])?;
+            let Some(last) = rows.last() else {
+                return Ok(());
             };
-            visit(ChannelRow {
-                name: row.get(0),
-                created_ms: row.get(1),
-                last_seq: number(2).unwrap_or_default(),
-                published: number(3).unwrap_or_default(),
-                is_permanent: row.get(4),
-                retention: row.get::<_, bool>(5).then(|| RetentionLimits {
-                    max_age_ms: number(6),
-                    max_bytes: number(7),
-                }),
-                has_messages: row.get(8),
-            });
+            after = last.get(9);
+            for row in &rows {
+                visit(decode_channel(row));
+            }
         }
-        Ok(())
+    }
+}
+
+fn decode_channel(row: &tokio_postgres::Row) -> ChannelRow<'_> {
+    let number = |column| {
+        row.get::<_, Option<i64>>(column)
+            .map(|number| number as u64)
+    };
+    ChannelRow {
+        name: row.get(0),
+        created_ms: row.get(1),
+        last_seq: number(2).unwrap_or_default(),
+        published: number(3).unwrap_or_default(),
+        is_permanent: row.get(4),
+        retention: row.get::<_, bool>(5).then(|| RetentionLimits {
+            max_age_ms: number(6),
+            max_bytes: number(7),
+        }),
+        has_messages: row.get(8),
     }
 }
