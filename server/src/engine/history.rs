@@ -111,6 +111,7 @@ fn read_after(
         after: Some(after),
         position,
         names,
+        prefixes: &[filter.literal_prefix()],
         accept,
         max_messages: limit,
         max_bytes: PAGE_BYTES,

@@ -51,6 +51,7 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
                 after: None,
                 position: after,
                 names: None,
+                prefixes: &[],
                 accept: &|_| true,
                 max_messages: PAGE_SIZE,
                 max_bytes: PAGE_BYTES,

@@ -6,6 +6,7 @@ use crate::services::{Archive, Lookup, Page, Services, database_read_error};
 use hubbub_hub::{Hub, Since, Timestamp, is_server_local};
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::history::{self, Query};
@@ -242,6 +243,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 .iter()
                 .map(|pattern| (!pattern.has_wildcards()).then_some(pattern.as_str()))
                 .collect();
+            let prefixes: Vec<&str> = patterns.iter().map(Pattern::literal_prefix).collect();
             let is_selected =
                 |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
             let after = Some(*hlc);
@@ -251,6 +253,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 after,
                 position,
                 names,
+                prefixes: &prefixes,
                 accept: &is_selected,
                 max_messages: PAGE_MESSAGES,
                 max_bytes: PAGE_BYTES,

@@ -210,6 +210,12 @@ impl Pattern {
         self.0.split('.').any(is_wildcard)
     }
 
+    /// Returns the text before the first wildcard. All matching channels share this prefix, so they
+    /// sort adjacently.
+    pub fn literal_prefix(&self) -> &str {
+        self.0.split(['*', '>']).next().unwrap_or_default()
+    }
+
     /// Converts the pattern to a channel name, or returns `None` if it has wildcards.
     pub fn to_channel(&self) -> Option<ChannelName> {
         (!self.has_wildcards()).then(|| ChannelName(self.0.clone()))

@@ -33,7 +33,7 @@ pub use client::{
 };
 pub use counters::{Counters, Traffic};
 pub use history::clock_monitor::ClockMonitor;
-pub use history::{History, HistoryLimits, Record, RecordBuffer, Since};
+pub use history::{ActivityIndex, History, HistoryLimits, Record, RecordBuffer, Since};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
     Publisher,

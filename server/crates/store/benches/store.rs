@@ -212,6 +212,7 @@ fn main() {
         after: Some(middle),
         position: middle,
         names: None,
+        prefixes: &[],
         accept,
         max_messages,
         max_bytes: 1 << 20,

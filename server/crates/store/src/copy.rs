@@ -144,6 +144,7 @@ fn copy_channel(
             after: Some(after),
             position: after,
             names,
+            prefixes: &[],
             accept,
             max_messages: PAGE_MESSAGES,
             max_bytes: PAGE_BYTES,

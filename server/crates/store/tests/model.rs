@@ -371,6 +371,7 @@ impl Model {
                     after,
                     position: 0,
                     names: None,
+                    prefixes: &[],
                     accept,
                     max_messages: 7,
                     max_bytes: 300,

@@ -3,6 +3,7 @@
 //! Each server builds its own portion as a [`Listing`], and the server that received the command
 //! combines the portions with [`Merge`].
 
+use super::cache_scan::{CacheScan, PAGE_CHANNELS};
 use crate::auth::Visibility;
 use crate::config::retention;
 use crate::services::{
@@ -35,14 +36,7 @@ pub(crate) const ENTRY_COST: usize = 64;
 const SERVICE_COST: usize = 1 << 10;
 
 /// The number of channels or services fetched at a time.
-const SCAN_CHUNK: usize = 64;
-
-/// The maximum number of messages per channel in a page read from memory, roughly a millisecond of
-/// work.
-pub(crate) const PAGE_MESSAGES: usize = 1_000;
-
-/// The approximate maximum size of a page, in bytes. The requester holds one page per server.
-const PAGE_BYTES: usize = 2 << 20;
+pub(super) const SCAN_CHUNK: usize = 64;
 
 /// A client can receive a channel's messages through several subscriptions. Subscriber counts
 /// eliminate such duplicates only for channels with at most this many subscriptions.
@@ -199,16 +193,6 @@ pub(crate) fn who(channel: String, visibility: Visibility) -> Listing<ClientsRep
     })
 }
 
-/// Returns the text before a pattern's first wildcard. All matching channels share this prefix, so
-/// they sort adjacently.
-pub(crate) fn literal_prefix(pattern: &Pattern) -> &str {
-    pattern
-        .as_str()
-        .split(['*', '>'])
-        .next()
-        .unwrap_or_default()
-}
-
 /// Returns the name after which a channel scan starts. Without a prefix, the scan skips the system
 /// channels: they begin with `$`, which sorts just before `%`.
 pub(crate) fn scan_start(prefix: &str) -> &'static str {
@@ -218,7 +202,10 @@ pub(crate) fn scan_start(prefix: &str) -> &'static str {
 /// Lists the local channels in alphabetical order. System channels are omitted unless `pattern` has
 /// a prefix that selects them.
 pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<ChannelsReply> {
-    let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
+    let prefix = pattern
+        .as_ref()
+        .map_or("", Pattern::literal_prefix)
+        .to_owned();
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = scan_start(&prefix).into();
     let (start_name, mut default_retention) = (prefix.clone(), None);
@@ -360,7 +347,7 @@ pub(crate) fn history(
 
 /// Converts up to `limit` unexpired records to messages. Also returns the hybrid logical clock
 /// (HLC) timestamp of the last expired record that was skipped.
-fn to_messages<'a>(
+pub(super) fn to_messages<'a>(
     hub: &Hub,
     channel: &Channel,
     records: impl Iterator<Item = (u64, Record<'a>)>,
@@ -401,75 +388,11 @@ fn to_messages<'a>(
 /// Lists the cached messages that this server accepted after `hlc`, a hybrid logical clock
 /// timestamp, on all channels that match `patterns`.
 pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
-    let mut remaining = patterns.into_iter();
-    let (mut pattern, mut page, mut bytes) = (None, Page::default(), 0);
-    let mut last: Arc<str> = "".into();
+    let mut scan = None;
     Box::new(move |hub, _, turn| {
-        let since = Since::AfterId(MessageId { hlc, server: 0 });
-        while !turn.should_yield() {
-            let Some(current) = pattern.take().or_else(|| remaining.next()) else {
-                return Some(Some(Page::merge([std::mem::take(&mut page)])));
-            };
-            let prefix = literal_prefix(&current);
-            let mut channels = match current.to_channel() {
-                Some(name) => hub.channels.find(name.as_str()).into_iter().collect(),
-                None => hub
-                    .channels
-                    .list_from(Bound::Excluded(prefix.max(&last)), SCAN_CHUNK),
-            };
-            page.is_known |= current.has_wildcards() || !channels.is_empty();
-            turn.consume_budget(ENTRY_COST * channels.len());
-            channels.retain(|channel| channel.name.starts_with(prefix));
-            let is_exhausted = !current.has_wildcards() || channels.is_empty();
-
-            for channel in &channels {
-                last = channel.name.clone();
-                if !current.matches(&channel.name) {
-                    continue;
-                }
-                let cached = channel.read_history(since, usize::MAX, &hub.channels.history);
-                turn.consume_budget(ENTRY_COST / 4 * cached.len());
-                let until = page.until.map_or(u64::MAX, |until| until.hlc);
-                let records = cached.iter().take_while(|(_, record)| record.hlc <= until);
-                let (mut messages, expired) =
-                    to_messages(hub, channel, records, PAGE_MESSAGES + 1, turn);
-                if let Some(hlc) = cached.evicted_hlc.max(expired) {
-                    page.evicted
-                        .push((channel.name.to_string(), hub.channels.history.id(hlc)));
-                }
-                if messages.len() > PAGE_MESSAGES {
-                    messages.truncate(PAGE_MESSAGES);
-                    page.until = messages[PAGE_MESSAGES - 1].id;
-                }
-
-                bytes += messages.iter().map(message_bytes).sum::<usize>();
-                page.messages.extend(messages);
-                if bytes > 2 * PAGE_BYTES {
-                    page = Page::merge([std::mem::take(&mut page)]);
-                    page.truncate(usize::MAX, PAGE_BYTES);
-                    bytes = page.messages.iter().map(message_bytes).sum();
-                }
-                if turn.should_yield() {
-                    break;
-                }
-            }
-
-            if is_exhausted {
-                last = "".into();
-                // Check for evictions after the scan, so that channels evicted while it ran are
-                // included.
-                let evicted = hub
-                    .channels
-                    .history
-                    .newest_unsaved_loss(&current, prefix)
-                    .filter(|evicted| *evicted > hlc);
-                page.evicted.extend(
-                    evicted.map(|evicted| (current.to_string(), hub.channels.history.id(evicted))),
-                );
-            }
-            pattern = (!is_exhausted).then_some(current);
-        }
-        None
+        scan.get_or_insert_with(|| CacheScan::new(patterns.clone(), hlc, PAGE_CHANNELS, hub, turn))
+            .next_page(hlc, hub, turn)
+            .map(Some)
     })
 }
 

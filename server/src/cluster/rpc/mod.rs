@@ -4,6 +4,7 @@
 //! A [`PeerRequest`] is sent as JSON to the internal service
 //! [`PEER_QUERY_SERVICE`](crate::services::PEER_QUERY_SERVICE), and the response is JSON as well.
 
+pub(crate) mod cache_scan;
 pub(crate) mod lists;
 pub(crate) mod responses;
 

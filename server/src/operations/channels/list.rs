@@ -137,7 +137,7 @@ impl StoredChannelsQuery {
     }
 
     fn prefix(&self) -> &str {
-        self.pattern.as_ref().map_or("", lists::literal_prefix)
+        self.pattern.as_ref().map_or("", Pattern::literal_prefix)
     }
 
     /// Converts a stored channel to a row, or returns `None` if it is filtered out.

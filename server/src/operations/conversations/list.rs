@@ -2,7 +2,6 @@
 
 use super::too_many_conversations;
 use crate::auth::{AccessControl, account_key, changes_channel};
-use crate::cluster::rpc::lists::literal_prefix;
 use crate::operations::context::{Call, Outcome, RequestContext, Result, spawn_then};
 use crate::store::Store;
 use hubbub_hub::{Hub, Login};
@@ -261,7 +260,7 @@ impl Counter {
         };
         let matcher = &self.hub.channels.matcher;
         let accept = |name: &str| pattern.matches(name) && !matcher.is_private(name);
-        let prefix = literal_prefix(&pattern);
+        let prefix = pattern.literal_prefix();
         let names = unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)?;
         Ok((names, amendments::latest_version(sql, prefix, accept)?))
     }

@@ -1,21 +1,25 @@
 //! Pagination of this server's in-memory messages, for replay.
 //!
-//! Scanning is expensive, because it visits every channel that matches a pattern. The result of one
-//! scan is therefore reused for as many pages as possible.
+//! A page of the cache usually reaches further than the page of the database that it is merged with,
+//! so it is reused for as many pages as possible.
 
-use crate::cluster::rpc::lists::{self, Listing, PAGE_MESSAGES};
-use crate::services::{Page, Services};
+use crate::cluster::rpc::cache_scan::{CacheScan, PAGE_MESSAGES};
+use crate::services::Page;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 
+/// The maximum number of channels that one scan merges. Freeing its state takes a few milliseconds.
+const MAX_CHANNELS: usize = 200_000;
+
 /// A cursor over the messages in memory.
 #[derive(Default)]
 pub(crate) struct MemoryPages {
-    /// The scan in progress.
-    listing: Option<Listing<Page>>,
-    /// The result of the last scan.
+    scan: Option<CacheScan>,
+    /// Whether the scan has yielded in the middle of a page.
+    is_scanning: bool,
+    /// The last page of the scan.
     collected: Page,
     /// `collected` contains every message up to this time, which is a value of the hybrid logical
     /// clock (HLC) in message ids.
@@ -35,23 +39,25 @@ impl MemoryPages {
         patterns: &[Pattern],
         hlc: u64,
         hub: &Hub,
-        services: &Services,
         turn: &mut TurnContext,
     ) -> Option<Page> {
-        let is_reused =
-            self.listing.is_none() && self.last_page_start < hlc && hlc < self.scanned_until;
+        let is_advancing = self.last_page_start < hlc;
+        let is_reused = !self.is_scanning && is_advancing && hlc < self.scanned_until;
         if !is_reused {
-            let listing = self.listing.get_or_insert_with(|| {
-                self.scanned_until = hub.channels.history.next_id(turn.now.unix_ms, 1).hlc;
-                lists::messages_after(patterns.to_vec(), hlc)
+            if !self.is_scanning {
+                self.scan.take_if(|scan| !is_advancing || hlc >= scan.end());
+            }
+            let scan = self.scan.get_or_insert_with(|| {
+                CacheScan::new(patterns.to_vec(), hlc, MAX_CHANNELS, hub, turn)
             });
-            self.collected = listing(hub, services, turn)?.unwrap_or_default();
+
+            self.is_scanning = true;
+            self.collected = scan.next_page(hlc, hub, turn)?;
+            self.is_scanning = false;
             self.collected
                 .truncate(usize::MAX, memory::fair_share() / 2);
-            self.scanned_until = self.collected.until.map_or(self.scanned_until, |until| {
-                self.scanned_until.min(until.hlc)
-            });
-            self.listing = None;
+            let until = self.collected.until.map_or(u64::MAX, |until| until.hlc);
+            self.scanned_until = until.min(scan.end());
         }
         self.last_page_start = hlc;
 
@@ -80,5 +86,75 @@ impl MemoryPages {
                 ..Page::default()
             },
         ]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use hubbub_hub::{DeliveryScope, Item, Now, Publisher};
+    use hubbub_shared::encoding::Payload;
+    use hubbub_shared::protocol::limits::Limits;
+
+    fn hub() -> Hub {
+        Hub::new("alpha", "alpha-1", Limits::default(), Vec::new())
+    }
+
+    /// Publishes `count` messages of `size` bytes to `channels` channels in turn. Returns their ids.
+    fn publish(hub: &Hub, now: Now, count: usize, channels: usize, size: usize) -> Vec<MessageId> {
+        let text = "x".repeat(size);
+        let items = [Item::new(Payload::Text(&text))];
+        let publisher = Publisher::named("ann", DeliveryScope::Cluster);
+        let publish_one = |n| {
+            let (manager, mut turn) = (&hub.channels, TurnContext::new(now));
+            let channel = manager.open(&format!("c.{}", n % channels), now).unwrap();
+            let outcome = manager.publish(&channel, &publisher, &items, "alpha-1", &mut turn);
+            outcome.unwrap().first_id
+        };
+        (0..count).map(publish_one).collect()
+    }
+
+    /// Returns the ids of all messages after `hlc`, and the work that reading them was charged.
+    fn replay(hub: &Hub, mut hlc: u64) -> (Vec<MessageId>, usize) {
+        let patterns = [Pattern::parse("c.>").unwrap()];
+        let (mut pages, mut ids, mut work) = (MemoryPages::default(), Vec::new(), 0);
+        loop {
+            let mut turn = TurnContext::new(Now::read());
+            let page = pages.page_after(&patterns, hlc, hub, &mut turn);
+            work += turn.work();
+            let Some(page) = page else { continue };
+            ids.extend(page.messages.iter().filter_map(|message| message.id));
+            let Some(until) = page.until else {
+                return (ids, work);
+            };
+            hlc = until.hlc;
+        }
+    }
+
+    #[test]
+    fn replay_skips_silent_channels() {
+        let work = |silent| {
+            let (hub, mut now) = (hub(), Now::read());
+            publish(&hub, now, silent, silent, 1);
+            now.unix_ms += 60_000;
+            let published = publish(&hub, now, 10, 10, 1);
+            let (replayed, work) = replay(&hub, published[0].hlc - 1);
+            assert_eq!(replayed, published);
+            work
+        };
+        assert!(work(20_000) < 2 * work(2_000));
+    }
+
+    #[test]
+    fn later_pages_read_only_their_own_channels() {
+        let (hub, count, size) = (hub(), 40_000, 500);
+        let published = publish(&hub, Now::read(), count, count / 2, size);
+
+        let (replayed, work) = replay(&hub, 0);
+        assert_eq!(replayed, published);
+        // Converting a message is charged its size. Reading every channel for every page would more
+        // than double the total.
+        assert!(work / count < 3 * size, "{}", work / count);
     }
 }

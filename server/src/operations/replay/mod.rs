@@ -403,10 +403,7 @@ impl Replay {
             .map(|subscription| subscription.pattern.clone())
             .collect();
         let hlc = lists::resume_hlc(self.page_start, hub);
-        let Some(local) = self
-            .memory_pages
-            .page_after(&patterns, hlc, hub, &server.services, turn)
-        else {
+        let Some(local) = self.memory_pages.page_after(&patterns, hlc, hub, turn) else {
             return;
         };
         self.is_request_pending = true;

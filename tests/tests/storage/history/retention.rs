@@ -10,6 +10,7 @@ use std::cell::Cell;
 
 on_every_store!(
     replay_examines_few_channels_per_message,
+    selective_replay_examines_only_its_prefixes,
     replay_pages_are_full_and_omit_no_messages,
     messages_expire_by_their_timestamps,
     disk_budget_evicts_from_largest_non_durable_channels,
@@ -65,6 +66,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
             after,
             position: u64::MAX,
             names: None,
+            prefixes: &[],
             accept,
             max_messages: 20,
             max_bytes: 1 << 20,
@@ -104,6 +106,51 @@ fn replay_examines_few_channels_per_message(storage: &Storage) {
     assert!(examined < 1_500, "{examined}");
 }
 
+fn selective_replay_examines_only_its_prefixes(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    // Every hundredth message is in one of four rare channels. Half of the channels are durable.
+    let message = |seq: u64| {
+        let (channel, is_durable) = if seq.is_multiple_of(100) {
+            (format!("rare.{}", seq / 100 % 4), seq.is_multiple_of(200))
+        } else {
+            (format!("common.{}", seq % 2_000), seq.is_multiple_of(2))
+        };
+        let server = Some(if is_durable { MessageId::DURABLE } else { 7 });
+        (
+            channel,
+            Record {
+                server,
+                ..record(seq)
+            },
+        )
+    };
+    save(&mut *database, &(0..6_000).map(message).collect::<Vec<_>>());
+
+    let examined = Cell::new(0);
+    let accept = &|name: &str| {
+        examined.set(examined.get() + 1);
+        name.starts_with("rare.")
+    };
+    let mut reader = database.reader().unwrap();
+    let (mut seqs, mut after) = (Vec::new(), Some(0));
+    while let Some(position) = after {
+        let query = Query {
+            after,
+            position,
+            names: None,
+            prefixes: &["rare.1", "absent.", "rare."],
+            accept,
+            max_messages: 20,
+            max_bytes: 1 << 20,
+        };
+        let page = history::read(&mut *reader, &query).unwrap();
+        seqs.extend(page.iter().map(|(_, record)| record.seq));
+        after = page.resume_after();
+    }
+    assert_eq!(seqs, Vec::from_iter((0..6_000).step_by(100)));
+    assert!(examined.get() < 1_000, "{examined:?}");
+}
+
 fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
     let mut database = storage.open("alpha");
     // The first 600 messages fill one channel after another, and the rest go round-robin. Three
@@ -137,6 +184,7 @@ fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {
                 after,
                 position,
                 names: query_by_name.then_some(&names),
+                prefixes: &[],
                 accept,
                 max_messages: 20,
                 max_bytes: 1 << 20,
@@ -231,6 +279,7 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
                         after: Some(0),
                         position: 0,
                         names,
+                        prefixes: &[],
                         accept: &accept,
                         max_messages: 10,
                         max_bytes: 1 << 20,

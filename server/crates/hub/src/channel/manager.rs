@@ -783,6 +783,7 @@ impl ChannelManager {
             sorted.remove(&channel.name);
         }
         drop(sorted);
+        self.history.activity.remove(channel.activity_key());
         self.update_idle(channel);
     }
 

@@ -15,7 +15,9 @@ pub mod tail;
 
 use crate::client::{Client, Subscription};
 use crate::groups::group::ConsumerGroup;
-use crate::history::{History, HistoryIndex, QUIET_CHANNEL_MESSAGES, RecordBuffer, Since};
+use crate::history::{
+    ActivityIndex, History, HistoryIndex, QUIET_CHANNEL_MESSAGES, RecordBuffer, Since,
+};
 use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
 use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, Matches, PatternNode};
@@ -97,6 +99,8 @@ struct State {
     /// The hybrid logical clock (HLC) value of the last non-durable message, or 0 once that message
     /// is saved.
     unsaved_hlc: u64,
+    /// The channel's key in the [`ActivityIndex`], or 0.
+    activity_key: u64,
     /// The highest sequence number seen on a durable message. The database assigns these.
     durable_seq: u64,
     /// Number of durable messages committed by this server.
@@ -207,15 +211,25 @@ impl Channel {
         state.seq += if is_transient { 0 } else { items.len() as u64 };
         state.recently_used = true;
 
+        // Index the channel before matching it. A replay that subscribes in between then finds the
+        // batch in the history.
+        let first_id = history.next_id(turn.now.unix_ms, items.len());
+        let last_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
+        if ActivityIndex::is_stale(state.activity_key, last_hlc)
+            && !items.is_empty()
+            && !is_inbox(&self.name)
+        {
+            history
+                .activity
+                .update(self, &mut state.activity_key, last_hlc);
+        }
+
         turn.consume_budget(PUBLISH_COST);
         let version = matcher.version_with_groups();
         let uncached = state.refresh_matched(&self.name, matcher, turn);
         let state = &mut *state;
         let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
-        let (at, first_id) = (
-            turn.timestamp,
-            history.next_id(turn.now.unix_ms, items.len()),
-        );
+        let at = turn.timestamp;
         let batch = MessageBatch {
             channel: &self.name,
             origin,
@@ -265,7 +279,7 @@ impl Channel {
 
         let mut is_log_full = false;
         if history.limits.messages > 0 && !is_inbox(&self.name) {
-            state.unsaved_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
+            state.unsaved_hlc = last_hlc;
             let mut log = history.log.lock();
             let first = (first_seq, first_id.hlc, at.unix_ms());
             let first_offset =
@@ -505,6 +519,10 @@ impl Channel {
     pub fn message_count(&self) -> u64 {
         let state = self.state.lock();
         self.restored_messages + state.seq - self.base_seq + state.committed_count
+    }
+
+    pub(crate) fn activity_key(&self) -> u64 {
+        self.state.lock().activity_key
     }
 
     pub fn last_seq(&self) -> u64 {

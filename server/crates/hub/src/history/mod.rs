@@ -10,6 +10,7 @@
 //! Locks are acquired in this order: a channel's state, then the log, then the queues in
 //! [`History`].
 
+mod activity;
 pub(crate) mod clock_monitor;
 mod eviction_queue;
 mod index;
@@ -17,6 +18,7 @@ mod log;
 mod record;
 mod record_buffer;
 
+pub use activity::ActivityIndex;
 pub(crate) use eviction_queue::EvictionQueue;
 pub(crate) use index::HistoryIndex;
 pub(crate) use log::Log;
@@ -90,6 +92,7 @@ pub struct HistoryLimits {
 pub struct History {
     pub log: Mutex<Log>,
     pub limits: HistoryLimits,
+    pub activity: ActivityIndex,
     /// Pauses expiry after the wall clock has jumped.
     pub(crate) clock: Mutex<ClockMonitor>,
     max_spilled_bytes: isize,
@@ -126,6 +129,7 @@ impl History {
                 messages: limits.history_messages,
                 bytes: limits.history_bytes,
             },
+            activity: ActivityIndex::default(),
             clock: Mutex::new(ClockMonitor::new(Now::read())),
             max_spilled_bytes: isize::try_from(spill_budget).unwrap_or(isize::MAX),
             spilled_channels: Mutex::new(EvictionQueue::new(|channel| &channel.spill_ticket)),

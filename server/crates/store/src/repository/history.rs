@@ -10,6 +10,7 @@
 //! that fit in the page. Each statement has only one usable index, so that a plan cached for an
 //! empty table also suits a full one.
 
+use super::matching_channels::MatchingChannels;
 use crate::page::{is_live, select_messages};
 use crate::sql::Dialect;
 use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
@@ -34,6 +35,8 @@ pub struct Query<'a> {
     pub position: u64,
     /// The exact channel names, if known. Must be consistent with `accept`.
     pub names: Option<&'a [&'a str]>,
+    /// Every accepted name starts with one of these. Empty if nothing is known about the names.
+    pub prefixes: &'a [&'a str],
     /// Filters channels by name.
     pub accept: &'a dyn Fn(&str) -> bool,
     /// The maximum number of messages. May be exceeded to keep messages with the same HLC value on
@@ -343,8 +346,8 @@ pub fn newest(
 /// Returns the first page of a query, ordered by id. The caller must continue from
 /// [`Page::resume_after`], even if the page is empty.
 ///
-/// Each call scans the names of all channels at most once, and only if the query matches less than
-/// a few percent of all messages.
+/// A page costs about as much as the cheaper of two plans: scanning all messages in order, or
+/// listing the channels that have the query's prefixes and searching each of them.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     // A query without `after` reads durable messages for delivery to live subscribers, which must
     // receive them even if they have expired.
@@ -367,14 +370,17 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
         let mut search = Search {
             sql,
             query,
+            channels: MatchingChannels::new(query),
             found: Vec::new(),
             end: None,
         };
-        search.find_durable()?;
-        search.find_staged_durable()?;
+        // In this order, the page's end limits the search for durable messages in channels that
+        // have none.
         if let Some(after) = query.after {
             search.find_write_behind(after)?;
         }
+        search.find_durable()?;
+        search.find_staged_durable()?;
         page = search.fetch(expiry)?;
         Ok(())
     })?;
@@ -423,10 +429,23 @@ macro_rules! select_keys {
     };
 }
 
+/// Selects the id of each channel in `$1`, and the HLC value of the message at offset `$3` among
+/// its messages after `$2` that meet a condition.
+macro_rules! select_nth {
+    ($condition:literal) => {
+        concat!(
+            "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND ",
+            $condition,
+            " AND place > $2 ORDER BY place LIMIT 1 OFFSET $3) FROM channel WHERE id = ANY($1)"
+        )
+    };
+}
+
 /// The state of the search for one page of [`read`].
 struct Search<'a> {
     sql: &'a mut dyn Sql,
     query: &'a Query<'a>,
+    channels: MatchingChannels<'a>,
     /// The HLC value, size and source of each message found so far.
     found: Vec<(u64, usize, Source)>,
     /// The HLC value up to which every scan so far is complete, or `None` if no scan stopped early.
@@ -438,24 +457,16 @@ impl Search<'_> {
         let Query {
             position, names, ..
         } = *self.query;
-        let Some(names) = names.filter(|names| names.len() <= MAX_INDEXED_CHANNELS) else {
-            let end = self.scan_repeatedly(
-                Source::Durable,
-                select_keys!("message WHERE server = 0"),
-                position,
-                &[],
-            )?;
-            self.stop_at(end);
+        let last_position = last_position(self.sql)?;
+        if last_position <= position {
             return Ok(());
-        };
+        }
 
-        // `server + 0` stops the planner from choosing the HLC index.
-        let select = select_keys!(
-            "message WHERE channel = (SELECT id FROM channel WHERE name = $4) AND server + 0 = 0"
-        );
-        for name in names {
-            let end = self.scan(Source::Durable, select, position, &[name])?;
-            self.stop_at(end);
+        let select = select_keys!("message WHERE server = 0");
+        if names.is_some_and(|names| names.len() <= MAX_INDEXED_CHANNELS)
+            || !self.scan_all_channels(Source::Durable, select, position)?
+        {
+            self.scan_matching_channels(Source::Durable, position, last_position)?;
         }
         Ok(())
     }
@@ -489,34 +500,9 @@ impl Search<'_> {
                 .map(|&name| name.to_owned())
                 .collect::<Vec<_>>()
         });
-        if let Some(names) = &names {
-            let select = "SELECT id FROM channel WHERE name = ANY($1) AND write_behind_place > $2";
-            let ids = self.sql.query(select, &[names, &after])?;
-            self.scan_channels(
-                after,
-                &ids.iter()
-                    .map(|row| row.get(0))
-                    .collect::<Result<Vec<_>, _>>()?,
-            )?;
-        } else {
-            let previous_len = self.found.len();
-            let end = self.scan_repeatedly(
-                Source::WriteBehind,
-                select_keys!("message WHERE server <> 0"),
-                after,
-                &[],
-            )?;
-            // If the scan over all channels found few matches, discard them and search the matching
-            // channels individually.
-            if end.is_none()
-                || self.found.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16
-            {
-                self.stop_at(end);
-            } else {
-                self.found.truncate(previous_len);
-                let ids = self.accepted_channels(after)?;
-                self.scan_channels(after, &ids)?;
-            }
+        let select = select_keys!("message WHERE server <> 0");
+        if names.is_some() || !self.scan_all_channels(Source::WriteBehind, select, after)? {
+            self.scan_matching_channels(Source::WriteBehind, after, u64::MAX)?;
         }
 
         let select = select_keys!(
@@ -533,46 +519,76 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Returns the ids of the matching channels that have write-behind messages later than `after`.
-    fn accepted_channels(&mut self, after: u64) -> Result<Vec<i64>, Error> {
-        let select = "SELECT id, name
-            FROM channel
-            WHERE id > $1 AND write_behind_place > $2 AND name IS NOT NULL
-            ORDER BY id LIMIT $3";
-        let (mut ids, mut last) = (Vec::new(), 0_i64);
-        loop {
-            let rows = self.sql.query(select, &[&last, &after, &MAX_CHANNELS])?;
-            for row in &rows {
-                last = row.get(0)?;
-                if (self.query.accept)(row.get(1)?) {
-                    ids.push(last);
-                }
+    /// Finds messages by scanning those of all channels in order. Returns `false`, and finds
+    /// nothing, if it is cheaper to search the matching channels individually.
+    fn scan_all_channels(
+        &mut self,
+        source: Source,
+        select: &'static str,
+        after: u64,
+    ) -> Result<bool, Error> {
+        let (previous_len, max_messages) = (self.found.len(), self.query.max_messages);
+        let mut end = self.scan_repeatedly(source, select, after, &[])?;
+
+        // If matches are rare, scan and list in turns, and use whichever finishes first.
+        let is_sparse = self.found.len() - previous_len <= SCAN_FACTOR + max_messages / 16;
+        while let Some(after) = end
+            && is_sparse
+            && self.found.len() - previous_len <= max_messages
+        {
+            let limit = SCAN_FACTOR * (max_messages + 1);
+            if self.channels.list_more(self.sql, limit)? {
+                self.found.truncate(previous_len);
+                return Ok(false);
             }
-            if rows.len() < MAX_CHANNELS {
-                return Ok(ids);
-            }
+            end = self.scan(source, select, after, u64::MAX, &[])?;
         }
+        self.stop_at(end);
+        Ok(true)
     }
 
-    /// Finds write-behind messages using the per-channel index.
-    fn scan_channels(&mut self, after: u64, ids: &[i64]) -> Result<(), Error> {
+    /// Finds the messages with HLC values in `(after, until]` using the per-channel index.
+    fn scan_matching_channels(
+        &mut self,
+        source: Source,
+        after: u64,
+        until: u64,
+    ) -> Result<(), Error> {
+        while !self.channels.list_more(self.sql, MAX_CHANNELS)? {}
+        // `server + 0` stops the planner from choosing the HLC index.
+        let (ids, select_nth, select) = if source == Source::Durable {
+            (
+                self.channels.with_messages_after(after),
+                select_nth!("server + 0 = 0 AND place <= $4"),
+                select_keys!("message WHERE channel = ANY($4) AND server + 0 = 0"),
+            )
+        } else {
+            (
+                self.channels.with_write_behind_after(after),
+                select_nth!(
+                    "server + 0 <> 0
+                    AND place <= CASE WHEN write_behind_place < $4 THEN write_behind_place ELSE $4 END"
+                ),
+                select_keys!("message WHERE channel = ANY($4) AND server + 0 <> 0"),
+            )
+        };
+
         // Narrow the range of HLC values first, so that only about one page has to be sorted:
         //
         // Find the nth message of each channel, and choose k such that k * n messages fill a page.
         // The k channels whose nth message comes earliest fill the page on their own, so it ends no
         // later than the last of these k messages. No other channel has more than n messages before
         // that point, so repeat the step for only these k channels, with a greater n.
-        let select_nth = "SELECT id,
-                (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
-                AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
-            FROM channel
-            WHERE id = ANY($1)";
         let limit = self.query.max_messages + 1;
-        let (mut busiest, mut n) = (ids.to_vec(), limit.div_ceil(ids.len().max(1)));
+        let (mut busiest, mut n) = (ids.clone(), limit.div_ceil(ids.len().max(1)));
         while !busiest.is_empty() && n < limit * SCAN_FACTOR {
             let mut hlcs: Vec<(u64, i64)> = Vec::new();
+            let until = self.end.map_or(until, |end| end.min(until));
             for chunk in busiest.chunks(MAX_CHANNELS) {
-                for row in self.sql.query(select_nth, &[&chunk, &after, &(n - 1)])? {
+                for row in self
+                    .sql
+                    .query(select_nth, &[&chunk, &after, &(n - 1), &until])?
+                {
                     hlcs.extend(row.get::<Option<u64>>(1)?.zip(Some(row.get(0)?)));
                 }
             }
@@ -584,9 +600,8 @@ impl Search<'_> {
             n *= SCAN_FACTOR;
         }
 
-        let select = select_keys!("message WHERE channel = ANY($4) AND server + 0 <> 0");
         for chunk in ids.chunks(MAX_CHANNELS) {
-            let end = self.scan(Source::WriteBehind, select, after, &[&chunk])?;
+            let end = self.scan(source, select, after, until, &[&chunk])?;
             self.stop_at(end);
         }
         Ok(())
@@ -602,7 +617,7 @@ impl Search<'_> {
     ) -> Result<Option<u64>, Error> {
         let target_len = self.found.len() + self.query.max_messages;
         for _ in 0..SCAN_FACTOR {
-            let Some(last) = self.scan(source, select, after, params)? else {
+            let Some(last) = self.scan(source, select, after, u64::MAX, params)? else {
                 return Ok(None);
             };
             after = last;
@@ -613,16 +628,18 @@ impl Search<'_> {
         Ok(Some(after))
     }
 
-    /// Runs a [`select_keys`] statement with additional `params`. Returns the last HLC value if
-    /// there may be more messages.
+    /// Runs a [`select_keys`] statement with additional `params`, up to `until` or the end of the
+    /// page. Returns the last HLC value if there may be more messages.
     fn scan(
         &mut self,
         source: Source,
         select: &'static str,
         after: u64,
+        until: u64,
         params: &[&dyn ToParam],
     ) -> Result<Option<u64>, Error> {
-        let (until, limit) = (self.end.unwrap_or(u64::MAX), self.query.max_messages + 1);
+        let until = self.end.map_or(until, |end| end.min(until));
+        let limit = self.query.max_messages + 1;
         let rows = self.sql.query(
             select,
             &[&[&after as &dyn ToParam, &until, &limit], params].concat(),

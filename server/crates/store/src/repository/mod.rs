@@ -11,6 +11,7 @@ mod feed;
 pub mod groups;
 pub mod history;
 pub mod inbox;
+mod matching_channels;
 pub mod monitors;
 pub mod mqtt;
 pub mod peers;

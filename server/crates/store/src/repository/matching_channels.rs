@@ -1,0 +1,99 @@
+//! Lists the channels that match a history [`Query`], a few at a time.
+
+use super::history::Query;
+use crate::{Error, Row, Sql};
+
+/// The channels that a query accepts, as far as they have been listed.
+pub(super) struct MatchingChannels<'a> {
+    query: &'a Query<'a>,
+    /// The prefixes that remain to be listed, from last to first. None starts with another.
+    prefixes: Vec<&'a str>,
+    /// The last name that was examined under the current prefix, or an empty string.
+    last_name: String,
+    listed: Vec<ListedChannel>,
+}
+
+/// A channel's id, and the hybrid logical clock (HLC) values of its newest messages.
+struct ListedChannel {
+    id: i64,
+    last_hlc: u64,
+    write_behind_hlc: u64,
+}
+
+impl<'a> MatchingChannels<'a> {
+    pub(super) fn new(query: &'a Query<'a>) -> MatchingChannels<'a> {
+        let mut prefixes = query.prefixes.to_vec();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
+        if prefixes.is_empty() {
+            prefixes.push("");
+        }
+        MatchingChannels {
+            query,
+            prefixes,
+            last_name: String::new(),
+            listed: Vec::new(),
+        }
+    }
+
+    /// Examines up to `limit` more channels, or all those that the query names. Returns `true` once
+    /// the list is complete.
+    pub(super) fn list_more(&mut self, sql: &mut dyn Sql, mut limit: usize) -> Result<bool, Error> {
+        if let Some(names) = self.query.names.filter(|_| !self.prefixes.is_empty()) {
+            let select =
+                "SELECT name, id, last_place, write_behind_place FROM channel WHERE name = ANY($1)";
+            let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
+            self.add(&sql.query(select, &[&names])?)?;
+            self.prefixes.clear();
+        }
+
+        let select = r#"SELECT name, id, last_place, write_behind_place FROM channel
+            WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3
+            ORDER BY name COLLATE "C" LIMIT $4"#;
+        while let Some(&prefix) = self.prefixes.last() {
+            // `char::MAX` is a noncharacter, which no name contains.
+            let (start, end) = (
+                prefix.max(&self.last_name),
+                format!("{prefix}{}", char::MAX),
+            );
+            let rows = sql.query(select, &[&start, &end, &self.last_name, &limit])?;
+            self.add(&rows)?;
+            if let Some(last) = rows.get(limit - 1) {
+                self.last_name = last.get(0)?;
+                return Ok(false);
+            }
+            limit -= rows.len();
+            self.prefixes.pop();
+            self.last_name.clear();
+        }
+        Ok(true)
+    }
+
+    /// Returns the ids of the listed channels that have had any message later than `hlc`.
+    pub(super) fn with_messages_after(&self, hlc: u64) -> Vec<i64> {
+        self.ids(|channel| channel.last_hlc > hlc)
+    }
+
+    /// Returns the ids of the listed channels that have had a non-durable message later than `hlc`.
+    pub(super) fn with_write_behind_after(&self, hlc: u64) -> Vec<i64> {
+        self.ids(|channel| channel.write_behind_hlc > hlc)
+    }
+
+    fn ids(&self, predicate: impl Fn(&ListedChannel) -> bool) -> Vec<i64> {
+        let selected = self.listed.iter().filter(|channel| predicate(channel));
+        selected.map(|channel| channel.id).collect()
+    }
+
+    fn add(&mut self, rows: &[Row]) -> Result<(), Error> {
+        for row in rows {
+            if (self.query.accept)(row.get(0)?) {
+                self.listed.push(ListedChannel {
+                    id: row.get(1)?,
+                    last_hlc: row.get(2)?,
+                    write_behind_hlc: row.get(3)?,
+                });
+            }
+        }
+        Ok(())
+    }
+}
