@@ -46,8 +46,14 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of messages that one cleanup pass deletes.
 const MAX_DELETED: usize = 2_000;
+/// Like [`PAUSE_FACTORS`], for the pause between two such passes. Cleanup has to keep up with the
+/// write volume, so it may use half of the thread's time even on a busy server.
+const CLEANUP_PAUSE_FACTORS: [(f64, u32); 2] = [(1_000.0, 0), (f64::INFINITY, 1)];
 /// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
+/// Unless much has been written, sweeps scan this many channels per second on average. That takes
+/// about 0.1% of a core, however many channels there are.
+const SWEPT_CHANNELS_PER_SECOND: usize = 1_000;
 /// Interval between checks for a batch of messages to add to the search index.
 const INDEX_INTERVAL: Duration = Duration::from_secs(2);
 /// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing uses up to 50% of the
@@ -85,12 +91,15 @@ pub(super) struct HistoryWriter {
     index_pacer: Pacer,
     /// The earliest time for the next sweep.
     next_sweep: Instant,
+    /// The same, unless [`HistoryWriter::is_sweep_urgent`].
+    next_routine_sweep: Instant,
     /// The bytes flushed since the last sweep, or `None` if no sweep is needed. `Some(0)` means
     /// that nothing was flushed, but another kind of write may have grown a channel or lowered its
     /// limit.
     unswept_bytes: Option<usize>,
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
+    cleanup_pacer: Pacer,
     /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,
 }
@@ -112,8 +121,10 @@ impl HistoryWriter {
             next_index: Instant::now(),
             index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
             next_sweep: Instant::now(),
+            next_routine_sweep: Instant::now(),
             unswept_bytes: Some(0),
             next_cleanup: Instant::now(),
+            cleanup_pacer: Pacer::new(&CLEANUP_PAUSE_FACTORS),
             next_sync: None,
         }
     }
@@ -127,10 +138,7 @@ impl HistoryWriter {
         }
         self.sync();
         self.index();
-        if self
-            .unswept_bytes
-            .is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8)
-        {
+        if self.is_sweep_urgent() {
             self.next_cleanup = self.next_cleanup.min(self.next_sweep);
         }
 
@@ -205,15 +213,22 @@ impl HistoryWriter {
             };
     }
 
-    /// Deletes a batch of obsolete messages if a cleanup is due. Cleanup has to keep up with the
-    /// write volume, so it may use up to half of the thread's time.
+    /// Returns `true` if the history may have outgrown its disk budget by more than an eighth.
+    fn is_sweep_urgent(&self) -> bool {
+        self.unswept_bytes
+            .is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8)
+    }
+
+    /// Deletes a batch of obsolete messages if a cleanup is due.
     fn cleanup(&mut self) {
         let started = Instant::now();
         if self.next_cleanup > started {
             return;
         }
 
-        let sweep = self.unswept_bytes.take_if(|_| self.next_sweep <= started);
+        let is_sweep_due = self.next_sweep <= started
+            && (self.next_routine_sweep <= started || self.is_sweep_urgent());
+        let sweep = self.unswept_bytes.take_if(|_| is_sweep_due);
         let limits = &self.hub.limits;
         let sweep = sweep.map(|_| Budget {
             bytes: limits.history_disk_bytes as u64,
@@ -223,13 +238,21 @@ impl HistoryWriter {
         let now = Instant::now();
         if sweep.is_some() {
             self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
+            let seconds = self.hub.channels.count() / SWEPT_CHANNELS_PER_SECOND;
+            self.next_routine_sweep = now + Duration::from_secs(seconds as u64);
         }
+        let pause = self.cleanup_pacer.pause(started, &self.hub);
         self.next_cleanup = match has_more {
-            Ok(true) => now + (now - started),
+            Ok(true) => {
+                // The indexer starts with the oldest messages, which may be about to be deleted.
+                self.next_index = self.next_index.max(now + INDEX_INTERVAL);
+                now + pause
+            }
             Ok(false) => now + CLEANUP_INTERVAL,
             Err(error) => {
                 log::debug!("cannot delete old messages: {error}");
-                self.unswept_bytes = Some(0);
+                // The database has forgotten which channels it was going to shrink.
+                (self.unswept_bytes, self.next_routine_sweep) = (Some(0), now);
                 self.next_cleanup = now + RETRY_DELAY;
                 return;
             }
@@ -362,7 +385,10 @@ impl HistoryWriter {
         let saved = channels
             .iter()
             .filter_map(|(_, unsaved)| unsaved.records.as_deref());
-        *self.unswept_bytes.get_or_insert(0) += saved.map(RecordBuffer::memory).sum::<usize>();
+        let disk_bytes = |records: &RecordBuffer| {
+            records.memory() + records.len() * retention::MESSAGE_OVERHEAD_BYTES
+        };
+        *self.unswept_bytes.get_or_insert(0) += saved.map(disk_bytes).sum::<usize>();
         self.next_sync
             .get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
         Ok(())

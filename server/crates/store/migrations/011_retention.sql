@@ -1,4 +1,4 @@
--- Expiry by timestamp, without visiting the channels that have nothing to expire. See src/repository/retention.rs.
+-- Expiry by timestamp, without visiting the channels that have nothing to expire. See src/repository/retention/.
 
 -- A lower bound on the timestamps of the channel's messages. NULL if the channel is empty.
 ALTER TABLE channel ADD COLUMN oldest_ms BIGINT;

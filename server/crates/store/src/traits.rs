@@ -67,12 +67,13 @@ pub trait Database: Send {
     fn sync(&mut self) -> Result<(), Error>;
     /// Deletes expired messages and the messages of deleted channels. Each call deletes about
     /// `limit` messages in one transaction, or fewer if they are large. Returns `true` if work
-    /// remains, in which case it should be called again.
+    /// remains, in which case it should be called again. Also shrinks the durable channels that
+    /// this server has written to their byte limits.
     ///
-    /// Passing a `budget` also starts a *sweep*, which enforces the size limits during this call
-    /// and the following ones. It shrinks every durable channel to its byte limit, and shrinks the
-    /// largest non-durable channels until all of them together fit the budget. The oldest messages
-    /// are deleted first.
+    /// Passing a `budget` also starts a *sweep*, which scans all channels, and enforces the size
+    /// limits during this call and the following ones. It shrinks every durable channel to its byte
+    /// limit, and shrinks the largest non-durable channels until all of them together fit the
+    /// budget. The oldest messages are deleted first.
     fn clean(
         &mut self,
         expiry: Expiry,

@@ -13,6 +13,8 @@ on_every_store!(
     selective_replay_examines_only_its_prefixes,
     replay_pages_are_full_and_omit_no_messages,
     messages_expire_by_their_timestamps,
+    one_cleanup_expires_hundreds_of_channels,
+    byte_limit_of_written_channel_needs_no_sweep,
     disk_budget_evicts_from_largest_non_durable_channels,
     empty_channels_are_evicted_near_channel_limit,
     server_applies_retention_options,
@@ -298,6 +300,47 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
         }
     }
     assert_eq!(storage.sql("SELECT sum(messages) FROM channel"), ["8"]);
+}
+
+fn one_cleanup_expires_hundreds_of_channels(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    let message = |seq| (format!("c{}", seq % 300), record(seq));
+    save(&mut *database, &(0..1_500).map(message).collect::<Vec<_>>());
+    let expiry = |seq: i64| Expiry {
+        now_ms: NOW_MS + seq + 1,
+        max_age_ms: 1,
+    };
+    let stored = || {
+        storage.sql(
+            "SELECT (SELECT min(seq) FROM message), (SELECT count(*) FROM message), sum(messages),
+                sum(bytes), count(DISTINCT evicted_place)
+            FROM channel",
+        )
+    };
+
+    assert!(!database.clean(expiry(450), None, 2_000).unwrap());
+    assert_eq!(stored(), ["450|1050|1050|1050|300"]);
+
+    // Each of these calls runs out of budget in the middle of a channel.
+    while database.clean(expiry(1_350), None, 7).unwrap() {}
+    assert_eq!(stored(), ["1350|150|150|150|300"]);
+}
+
+fn byte_limit_of_written_channel_needs_no_sweep(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    let message = |seq| ("audit".to_owned(), record(seq));
+    save(&mut *database, &(0..10).map(message).collect::<Vec<_>>());
+    storage.sql("UPDATE channel SET kept = true, keep_bytes = 4");
+
+    let intents = [WriteIntent {
+        channel: "audit".to_owned(),
+        keys: Vec::new(),
+    }];
+    let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
+    transaction.save("audit", &record(10)).unwrap();
+    transaction.commit().unwrap();
+    clean(&mut *database, Expiry::NEVER, None);
+    assert_eq!(storage.sql("SELECT min(seq) FROM history"), ["7"]);
 }
 
 fn disk_budget_evicts_from_largest_non_durable_channels(storage: &Storage) {

@@ -212,6 +212,9 @@ impl Database for Postgres {
         durability: Durability,
         intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
+        if durability == Durability::Sync {
+            self.cleaner.record_writes(intents);
+        }
         let server = self.server;
         Ok(Box::new(PostgresTransaction::begin(
             self.session()?,

@@ -9,6 +9,7 @@ use crate::page::{is_live, select_messages, to_columns};
 use crate::{Error, Expiry, Page, Reader, Record, Sql, Transaction};
 use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
+use std::collections::BTreeMap;
 
 const FEED: &str = "amendments";
 /// How much earlier than its message a dead letter can appear to be, if another server has sent it.
@@ -194,11 +195,17 @@ pub fn latest_version(
     Ok(latest)
 }
 
-/// Deletes the amendments of the messages up to `hlc` in the channel with this row id.
-pub(super) fn prune(sql: &mut dyn Sql, channel: i64, hlc: i64) -> Result<(), Error> {
-    let delete = "DELETE FROM amendment
-        WHERE channel = (SELECT name FROM channel WHERE id = $1) AND place <= $2";
-    sql.execute(delete, &[&channel, &hlc]).map(drop)
+/// Deletes the amendments of messages that retention has deleted. `evicted` maps the id of each
+/// channel to the HLC value up to which its messages are gone.
+pub(super) fn prune(sql: &mut dyn Sql, evicted: &BTreeMap<i64, i64>) -> Result<(), Error> {
+    let select_amended = "SELECT id, name FROM channel WHERE id = ANY($1)
+        AND (SELECT 1 FROM amendment WHERE amendment.channel = channel.name LIMIT 1) IS NOT NULL";
+    let delete = "DELETE FROM amendment WHERE channel = $1 AND place <= $2";
+    let ids: Vec<i64> = evicted.keys().copied().collect();
+    for row in sql.query(select_amended, &[&ids])? {
+        sql.execute(delete, &[&row.get::<&str>(1)?, &evicted.get(&row.get(0)?)])?;
+    }
+    Ok(())
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {

@@ -302,6 +302,9 @@ impl Database for Sqlite {
         durability: Durability,
         intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
+        if durability == Durability::Sync {
+            self.cleaner.record_writes(intents);
+        }
         let purpose = if intents.is_empty() {
             Purpose::Other
         } else {

@@ -66,30 +66,31 @@ pub(crate) fn reindex(sql: &mut dyn Transaction, id: MessageId) -> Result<(), Er
 
 /// Removes what the index holds about messages that this transaction has deleted. Messages that
 /// still exist are unaffected, even if they have one of these HLC values.
-pub(crate) fn forget(sql: &mut dyn Sql, channel: i64, hlcs: &[i64]) -> Result<(), Error> {
+pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error> {
     macro_rules! delete_from {
         ($table:literal) => {
             concat!(
                 "DELETE FROM ",
                 $table,
-                " AS entry WHERE place = ANY($2) AND channel + 0 = $1 AND (
+                " AS entry WHERE place = ANY($1) AND (
                     SELECT 1 FROM message WHERE message.channel = entry.channel
                         AND message.place = entry.place AND message.server = entry.server
                 ) IS NULL"
             )
         };
     }
-    sql.execute(delete_from!("search_queue"), &[&channel, &hlcs])?;
+    hlcs.sort_unstable();
+    hlcs.dedup();
+    sql.execute(delete_from!("search_queue"), &[&hlcs])?;
 
     // Under heavy load, most messages are trimmed before they are indexed.
     let watermarks = Watermarks::read(sql)?;
     let newest_indexed = watermarks.durable.max(watermarks.write_behind) as i64;
-    let mut hlcs = hlcs.to_vec();
     hlcs.retain(|hlc| *hlc <= newest_indexed);
     if hlcs.is_empty() {
         return Ok(());
     }
-    sql.execute(delete_from!("search_mention"), &[&channel, &hlcs])?;
+    sql.execute(delete_from!("search_mention"), &[&hlcs])?;
 
     let select_shared = "SELECT place FROM message WHERE server = 0 AND place = ANY($1)
         UNION ALL SELECT place FROM message WHERE server <> 0 AND place = ANY($1)";

@@ -1,0 +1,357 @@
+//! Retention: deletes messages that have expired, exceed a byte limit or the disk budget, or belong
+//! to deleted channels.
+//!
+//! Channels with expired messages are found through the indexes on `oldest_ms`. A message's hybrid
+//! logical clock (HLC) value is the column `place`, and `place >> 13` is its time in milliseconds.
+//! That time is normally within `MAX_SKEW_MS` of the message's timestamp, so a channel's expired
+//! messages come first in HLC order. The partial index `message_skewed` covers the exceptions.
+//!
+//! In the schema, `kept` means durable and `stays` means permanent. `keep_ms` and `keep_bytes` are
+//! the retention limits, and the table `once` stores idempotency keys.
+
+mod deleter;
+
+use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
+use super::history::raise_watermark;
+use crate::key_expiry::KeyExpiry;
+use crate::{ChannelState, Error, Sql, Transaction, WriteIntent};
+use std::collections::{HashSet, VecDeque};
+
+/// The measured disk usage of a message beyond its size, for the other columns and the index
+/// entries.
+pub const MESSAGE_OVERHEAD_BYTES: usize = 100;
+
+/// The expiry cutoff for non-durable history advances in this many steps per retention period. For
+/// 30 days, that is one step per hour. Each step deletes from all channels together, which writes
+/// far fewer pages than deleting continuously.
+const EXPIRY_STEPS: i64 = 720;
+/// How long a deleted channel's tombstone is retained, in milliseconds. Allows for a server that is
+/// offline for a month.
+const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
+/// The maximum number of messages that one call to [`trim`] deletes.
+const MAX_TRIMMED: usize = 25_000;
+/// The maximum number of channels that one transaction cleans. Their publishers block until it
+/// commits.
+const MAX_CHANNELS: usize = 500;
+/// The maximum number of channels that one *sweep* selects. A sweep scans the sizes of all channels
+/// to find the oversized ones.
+const MAX_SWEEP_CHANNELS: usize = 10_000;
+
+/// Selects the columns that [`Deleter::new`] expects.
+macro_rules! select_channel {
+    ($condition:literal) => {
+        concat!(
+            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM \
+             channel WHERE ",
+            $condition
+        )
+    };
+}
+
+/// The parameters that determine which messages have expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Expiry {
+    /// The current time, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    /// The retention period of non-durable channels, in milliseconds. Durable channels have their
+    /// own.
+    pub max_age_ms: i64,
+}
+
+impl Expiry {
+    /// Disables expiry.
+    pub const NEVER: Expiry = Expiry {
+        now_ms: 0,
+        max_age_ms: i64::MAX,
+    };
+}
+
+/// The limits on all non-durable channels together.
+#[derive(Debug, Clone, Copy)]
+pub struct Budget {
+    /// The maximum disk usage of messages, in bytes.
+    pub bytes: u64,
+    /// The maximum number of channels. The rows of empty channels are deleted as this limit is
+    /// approached.
+    pub channels: usize,
+}
+
+impl Budget {
+    pub const UNLIMITED: Budget = Budget {
+        bytes: u64::MAX,
+        channels: usize::MAX,
+    };
+}
+
+/// Returns `true` if the database has more than `max` channel rows.
+pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
+    // Counting is slow, so check the greatest id first, which is an upper bound.
+    let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1
+            THEN (SELECT count(*) FROM channel) > $1
+            ELSE false END";
+    sql.query_one(select, &[&max])?.get(0)
+}
+
+/// Deletes the oldest messages of a non-durable channel until it is within `limits` (messages and
+/// bytes).
+///
+/// Does nothing until a limit is exceeded by 25%, because deleting in batches modifies half as many
+/// pages as deleting one message at a time.
+pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result<(), Error> {
+    if needs_trim(sql.channel_state(name)?, limits) {
+        sql.flush_channel(name)?;
+        trim_now(sql, name, limits)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -> bool {
+    !channel.is_durable
+        && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
+}
+
+/// Like [`trim`], but without the 25% slack. The transaction must not have a cached copy of the
+/// channel's row.
+pub(crate) fn trim_now(
+    sql: &mut dyn Sql,
+    name: &str,
+    (messages, bytes): (u64, u64),
+) -> Result<(), Error> {
+    let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
+    let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else {
+        return Ok(());
+    };
+    let id = row.get(0)?;
+    let mut deleter = Deleter::new(sql, &[row], MAX_TRIMMED)?;
+    deleter.shrink(id, MESSAGES, messages as i64)?;
+    deleter.shrink(id, BYTES, bytes as i64)?;
+    deleter.finish()
+}
+
+/// The state of a server's incremental cleanup.
+#[derive(Debug, Default)]
+pub(crate) struct Cleaner {
+    key_expiry: KeyExpiry,
+    /// The budget to enforce in the next sweep, or `None` if no sweep is pending.
+    pub sweep: Option<Budget>,
+    /// The channels that may have outgrown their byte limit since they were last checked. Holds at
+    /// most [`MAX_SWEEP_CHANNELS`].
+    written: HashSet<String>,
+    /// The ids of the channels that were found too large. Non-durable channels are ordered largest
+    /// first.
+    oversized: VecDeque<i64>,
+    /// The size to which oversized non-durable channels are shrunk.
+    target_size: i64,
+    /// The bytes that must still be freed to meet the budget.
+    excess_bytes: i64,
+}
+
+impl Cleaner {
+    /// Records the channels of a synchronous commit, so that their byte limits are enforced without
+    /// a sweep.
+    pub(crate) fn record_writes(&mut self, intents: &[WriteIntent]) {
+        for WriteIntent { channel, .. } in intents {
+            if self.written.len() < MAX_SWEEP_CHANNELS && !self.written.contains(channel) {
+                self.written.insert(channel.clone());
+            }
+        }
+    }
+
+    /// Deletes about `limit` idempotency keys and about `limit` messages, or fewer if they are
+    /// large. Returns `true` if work remains.
+    pub(crate) fn clean(
+        &mut self,
+        sql: &mut dyn Sql,
+        expiry: Expiry,
+        limit: usize,
+    ) -> Result<bool, Error> {
+        let delete = "DELETE FROM once
+            WHERE at_ms <= (SELECT max(at_ms)
+                FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
+        let deleted_keys =
+            sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
+        Ok(self.clean_messages(sql, expiry, limit)? || deleted_keys >= limit as u64)
+    }
+
+    fn clean_messages(
+        &mut self,
+        sql: &mut dyn Sql,
+        expiry: Expiry,
+        limit: usize,
+    ) -> Result<bool, Error> {
+        let is_idle = self.oversized.is_empty();
+        if let Some(budget) = self.sweep.take_if(|_| is_idle) {
+            let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
+            self.select_oversized(sql, budget)?;
+            if evicted_hlc > 0 {
+                // Raising the watermark and then locking channels could deadlock, so leave the
+                // remaining work to the next transaction.
+                return raise_watermark(sql, evicted_hlc).map(|()| true);
+            }
+        } else if is_idle && !self.written.is_empty() {
+            let is_complete = self.written.len() < MAX_SWEEP_CHANNELS;
+            self.select_oversized_durable(sql, is_complete)?;
+        }
+
+        let step_ms = (expiry.max_age_ms / EXPIRY_STEPS).max(1);
+        let default_cutoff = expiry.now_ms.saturating_sub(expiry.max_age_ms) / step_ms * step_ms;
+        let select_due =
+            "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
+            UNION ALL SELECT id FROM (
+                SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1
+                ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
+            UNION ALL SELECT id FROM (
+                SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2
+                ORDER BY oldest_ms LIMIT $3) AS others";
+        let mut ids: Vec<i64> = self.oversized.iter().copied().take(MAX_CHANNELS).collect();
+        let oversized_count = ids.len();
+        for row in sql.query(
+            select_due,
+            &[&expiry.now_ms, &default_cutoff, &(MAX_CHANNELS - ids.len())],
+        )? {
+            ids.push(row.get(0)?);
+        }
+        ids.truncate(MAX_CHANNELS);
+        if ids.is_empty() {
+            return Ok(false);
+        }
+
+        let lock = select_channel!("id = ANY($1) ORDER BY id FOR UPDATE");
+        let rows = sql.query(lock, &[&ids])?;
+        let mut deleter = Deleter::new(sql, &rows, limit)?;
+        let is_done = self.shrink_oversized(&mut deleter, oversized_count)?
+            && deleter.expire_all(expiry.now_ms, default_cutoff)?;
+        deleter.finish()?;
+
+        let has_pending_check = self.sweep.is_some() || !self.written.is_empty();
+        Ok(!is_done || ids.len() == MAX_CHANNELS || has_pending_check)
+    }
+
+    /// Selects the durable channels that exceed their byte limit, among those that were written or
+    /// among all.
+    fn select_oversized_durable(
+        &mut self,
+        sql: &mut dyn Sql,
+        only_written: bool,
+    ) -> Result<(), Error> {
+        let written = std::mem::take(&mut self.written);
+        let rows = if only_written {
+            // Unlike `kept`, the `CASE` cannot make the planner choose a partial index.
+            let select = "SELECT id FROM channel
+                WHERE name = ANY($1) AND bytes > CASE WHEN kept THEN keep_bytes END";
+            sql.query(select, &[&Vec::from_iter(written)])?
+        } else {
+            let select = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
+            sql.query(select, &[&MAX_SWEEP_CHANNELS])?
+        };
+        if rows.len() == MAX_SWEEP_CHANNELS {
+            // There may be more.
+            self.sweep.get_or_insert(Budget::UNLIMITED);
+        }
+
+        self.excess_bytes = 0;
+        self.oversized = rows
+            .iter()
+            .map(|row| row.get(0))
+            .collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    /// Scans all channels and selects the oversized ones.
+    fn select_oversized(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
+        self.select_oversized_durable(sql, false)?;
+
+        let select_total =
+            "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
+            WHERE NOT kept AND name IS NOT NULL";
+        self.excess_bytes = sql
+            .query_one(select_total, &[&MESSAGE_OVERHEAD_BYTES])?
+            .get::<u64>(0)?
+            .saturating_sub(budget.bytes) as i64;
+        if self.excess_bytes == 0 {
+            return Ok(());
+        }
+
+        // Compute `target_size`. Select channels in descending order of size, until shrinking all
+        // selected channels to one common size frees `excess_bytes`.
+        let select_largest = "SELECT id, bytes + $1 * messages AS size
+            FROM channel
+            WHERE NOT kept AND name IS NOT NULL AND messages > 0
+            ORDER BY size DESC, last_place LIMIT $2";
+        let mut sum = 0;
+        self.target_size = 0;
+        for (count, row) in (1..).zip(sql.query(
+            select_largest,
+            &[&MESSAGE_OVERHEAD_BYTES, &MAX_SWEEP_CHANNELS],
+        )?) {
+            let size: i64 = row.get(1)?;
+            if size <= self.target_size {
+                break;
+            }
+            self.oversized.push_back(row.get(0)?);
+            sum += size;
+            self.target_size = (sum - self.excess_bytes).max(0) / count;
+        }
+        // Schedule another sweep if the selected channels cannot free enough.
+        if sum < self.excess_bytes && sum > 0 {
+            self.sweep = Some(budget);
+        }
+        Ok(())
+    }
+
+    /// Shrinks the first `count` oversized channels. Returns `false` if the deleter's work budget
+    /// ran out first.
+    fn shrink_oversized(&mut self, deleter: &mut Deleter<'_>, count: usize) -> Result<bool, Error> {
+        for _ in 0..count {
+            let id = self.oversized[0];
+            let is_done = match deleter.channel(id) {
+                Some(channel) if channel.is_durable => {
+                    deleter.shrink(id, BYTES, channel.max_bytes.unwrap_or(i64::MAX))?
+                }
+                Some(channel) if self.excess_bytes > 0 => {
+                    let size = channel.size(DISK);
+                    let max = self.target_size.max(size - self.excess_bytes);
+                    let is_done = deleter.shrink(id, DISK, max)?;
+                    self.excess_bytes -= size - deleter.size(id, DISK);
+                    is_done
+                }
+                _ => true,
+            };
+            if !is_done {
+                return Ok(false);
+            }
+            self.oversized.pop_front();
+        }
+        Ok(true)
+    }
+}
+
+/// Deletes old tombstones. If the number of channels exceeds 75% of `max`, also deletes the least
+/// recently used empty channels.
+///
+/// Returns the greatest HLC value up to which the deleted channels had lost messages, or 0.
+fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
+    let max = max - max / 4;
+    let mut evicted_hlc = 0;
+    if exceeds_channel_limit(sql, max)? {
+        let excess = sql
+            .query_one("SELECT count(*) FROM channel", &[])?
+            .get::<usize>(0)?
+            .saturating_sub(max);
+        let delete = "DELETE FROM channel WHERE id IN (
+                SELECT id FROM channel
+                WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
+                    AND id NOT IN (SELECT channel FROM staged_message)
+                ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)
+            RETURNING evicted_place";
+        for row in sql.query(delete, &[&excess.min(MAX_SWEEP_CHANNELS)])? {
+            evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
+        }
+    }
+
+    let delete =
+        "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
+        AND messages = 0 AND NOT stays AND NOT kept";
+    sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)])
+        .map(|_| evicted_hlc)
+}
