@@ -1,0 +1,110 @@
+//! Follows the server's background work in the database, as a second server could.
+
+use anyhow::{Result, ensure};
+use hubbub_store::{Database, Durability, Reader, Sql, ToParam};
+use hubbub_tests::{Storage, wait};
+use std::time::{Duration, Instant};
+
+/// The server leaves fewer messages than this unindexed.
+const INDEX_BATCH: usize = 512;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The benchmark's own connections to the database.
+pub(crate) struct Observer {
+    database: Box<dyn Database>,
+    reader: Box<dyn Reader>,
+}
+
+/// Returns the number of messages in the database, according to the channels' counters.
+pub(crate) fn stored_messages(sql: &mut dyn Sql) -> Result<usize> {
+    let select = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT)
+            + (SELECT count(*) FROM staged_message)
+        FROM channel";
+    Ok(sql.query_one(select, &[])?.get(0)?)
+}
+
+impl Observer {
+    pub(crate) fn open(storage: &Storage) -> Result<Observer> {
+        let database = storage.open("observer");
+        let reader = database.reader()?;
+        Ok(Observer { database, reader })
+    }
+
+    /// Returns the pid of the PostgreSQL process that answers the queries.
+    pub(crate) fn backend_pid(&mut self) -> Result<u32> {
+        let row = self.reader.query_one("SELECT pg_backend_pid()", &[])?;
+        Ok(row.get(0)?)
+    }
+
+    pub(crate) fn stored_messages(&mut self) -> Result<usize> {
+        stored_messages(&mut *self.reader)
+    }
+
+    /// Returns the number of stored messages in `channels`.
+    pub(crate) fn count(&mut self, channels: &[String]) -> Result<usize> {
+        let select = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) + (
+                SELECT count(*) FROM staged_message
+                WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1)))
+            FROM channel
+            WHERE name = ANY($1)";
+        Ok(self.reader.query_one(select, &[&channels])?.get(0)?)
+    }
+
+    /// Returns `true` if the server has nothing to add to the search index.
+    pub(crate) fn is_indexed(&mut self) -> Result<bool> {
+        let select = "SELECT count(*) FROM (
+            SELECT 1 FROM message
+            WHERE server = 0 AND place > (SELECT durable_place FROM search_progress)
+            UNION ALL SELECT 1 FROM message
+            WHERE server <> 0 AND place > (SELECT write_behind_place FROM search_progress)
+            UNION ALL SELECT 1 FROM staged_message WHERE server = 0
+            UNION ALL SELECT 1 FROM search_queue, search_progress
+            WHERE place <= CASE WHEN server = 0 THEN durable_place ELSE write_behind_place END
+            LIMIT $1) AS backlog";
+        let backlog: usize = self.reader.query_one(select, &[&INDEX_BATCH])?.get(0)?;
+        Ok(backlog < INDEX_BATCH)
+    }
+
+    /// Returns `true` if a durable channel has messages that are past its retention.
+    pub(crate) fn has_expired(&mut self) -> Result<bool> {
+        let select = "SELECT 1 FROM channel WHERE kept AND oldest_ms + keep_ms < now_ms()
+            ORDER BY oldest_ms + keep_ms LIMIT 1";
+        Ok(self.reader.query_opt(select, &[])?.is_some())
+    }
+
+    /// Makes all messages of `channels` expire at the same moment, by shortening their retention.
+    pub(crate) fn expire(&mut self, channels: &[String]) -> Result<()> {
+        let update = "UPDATE channel SET kept = true, keep_ms = 1 WHERE name = ANY($1)";
+        self.execute(update, &[&channels])
+    }
+
+    /// Deletes the rows of the channels that [`Observer::expire`] has emptied, so that they do not
+    /// count toward the next size.
+    pub(crate) fn delete_expired_channels(&mut self) -> Result<()> {
+        let delete = "DELETE FROM channel WHERE kept AND keep_ms = 1 AND messages = 0";
+        self.execute(delete, &[])
+    }
+
+    /// Polls until `condition` holds.
+    pub(crate) fn wait_until(
+        &mut self,
+        description: &str,
+        mut condition: impl FnMut(&mut Observer) -> Result<bool>,
+    ) -> Result<()> {
+        let deadline = Instant::now() + wait::current_timeout();
+        while !condition(self)? {
+            ensure!(
+                Instant::now() < deadline,
+                "timed out waiting for {description}"
+            );
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, statement: &'static str, params: &[&dyn ToParam]) -> Result<()> {
+        let mut transaction = self.database.begin(Durability::Relaxed, &[])?;
+        transaction.execute(statement, params)?;
+        Ok(transaction.commit()?)
+    }
+}
