@@ -12,10 +12,14 @@ use std::collections::BTreeMap;
 
 /// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
 /// is reported but is not a failure. The tables still count toward the size of the database.
-const LONG_RETENTION: [(&str, &str); 6] = [
+const LONG_RETENTION: [(&str, &str); 7] = [
     (
         "database: search terms",
         "GIN keeps the hashes of expired words",
+    ),
+    (
+        "database: write-ahead log",
+        "PostgreSQL sizes it, up to max_wal_size",
     ),
     ("rows: account_name", "names stay reserved after deletion"),
     ("rows: acl_change", "logs the last 1,000 changes"),
