@@ -79,6 +79,16 @@ def square_png(side):
     return b"\x89PNG\r\n\x1a\n" + chunk(header) + chunk(b"IDAT" + zlib.compress(bytes((side // 8 + 1) * side))) + chunk(b"IEND")
 
 
+def scroll_log(page, top):
+    """Scrolls the messages, and returns the scroll position once the client has reacted."""
+    script = """async (log, top) => {
+        log.scrollTop = top;
+        for (let frame = 0; frame < 4; frame++) await new Promise(requestAnimationFrame);
+        return Math.round(log.scrollTop);
+    }"""
+    return page.locator(".log").evaluate(script, top)
+
+
 def malformed_messages_are_rendered(page):
     for invalid in ([None], {"toString": 1}, "9999-99-99T9Z", "__proto__", "[" * 5000 + "]" * 5000):
         publish(page, invalid, actions=invalid, attachment=invalid, priority=invalid, tags=invalid, click=invalid, toString=invalid)
@@ -117,6 +127,8 @@ def rendered_size_is_bounded(page):
         page.get_by_role("button", name="Show more").first.click()
         expect(page.get_by_role("button", name="Show less")).to_have_count(expanded)
     assert page.locator(".log *").count() < 1500
+    # Scrolling by less than the height of the scheduled rows must not move anything else.
+    assert [scroll_log(page, top) for top in (0, -40)] == [0, -40]
 
 
 def only_uploaded_images_load_automatically(page):

@@ -167,7 +167,9 @@ export class MessageList {
     const elements = this.#renderRows(rows);
     const isEmpty = !search && current.isLoaded && (!rows.length || !current.key);
     if (isEmpty) elements.push(...this.#renderEmptyState());
-    if (this.#isFollowing && !search) elements.push(...this.#scheduledRows.render());
+    // These rows stay when the user scrolls up. Removing them would move the list back to its end.
+    const isNearNewest = !this.#hasNewerPage && items.length - end < PAGE_SIZE;
+    if (isNearNewest && !search) elements.push(...this.#scheduledRows.render());
     this.#list.className = isEmpty ? "empty-state" : "";
 
     const focusedId = this.#focusedRow()?.dataset.id;
