@@ -46,7 +46,7 @@ pub(super) struct Dispatcher {
     /// Providers that disconnected while requests were still assigned to them. Each entry holds the
     /// key of the client or peer, and the time at which it disconnected.
     pub lost_responders: Vec<(u64, Instant)>,
-    /// Services that recently lost their last provider, oldest first.
+    /// Services that recently lost their last provider, oldest first. A name may occur repeatedly.
     pub departed: VecDeque<Arc<str>>,
     /// The services offered by each client, by client key.
     pub offered: HashMap<u64, Vec<Arc<str>>>,
@@ -88,17 +88,15 @@ impl Dispatcher {
         }
     }
 
-    pub(super) fn remove_provider(&mut self, name: &str, key: u64) {
+    pub(super) fn remove_provider(&mut self, name: &Arc<str>, key: u64) {
         let Some(service) = self.services.get_mut(name) else {
             return;
         };
-        service.providers.retain(|provider| provider.key != key);
-        service.aliases.remove(&key);
-        service.memory_charges.remove(&key);
+        service.providers.swap_remove(&key);
         if let Some(builtin) = find_builtin(name).filter(|_| service.providers.is_empty()) {
             service.about = builtin.about.to_owned();
         }
-        self.mark_changed(&name.into());
+        self.mark_changed(name);
         self.remove_if_unused(name);
     }
 
@@ -110,7 +108,6 @@ impl Dispatcher {
             && find_builtin(name).is_none()
         {
             self.services.remove(name);
-            self.departed.retain(|departed| **departed != *name);
             self.departed.push_back(name.into());
             if self.departed.len() > MAX_DEPARTED {
                 self.departed.pop_front();

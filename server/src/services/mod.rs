@@ -32,7 +32,7 @@ use hubbub_shared::protocol::reply::{ClientInfo, ServiceInfo};
 use parking_lot::{Mutex, MutexGuard};
 use pending::{Pending, PendingKind, PendingReplies, Request};
 use pool::{Outcome, WorkerPool};
-use service::Service;
+use service::{LocalProvider, Service};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,6 +50,8 @@ const RETRY_WINDOW: Duration = Duration::from_secs(30);
 /// The cost of completing or reassigning one pending reply, which takes roughly 2 µs. It is charged
 /// to the work budget of the current turn (one scheduling slice of a task).
 const PENDING_REPLY_COST: usize = 512;
+/// The cost of removing a provider from one service, which takes up to 1 µs.
+const WITHDRAW_COST: usize = 256;
 
 /// The memory charged for each offered service, in bytes. The estimate assumes a long description.
 const SERVICE_BYTES: usize = 4 << 10;
@@ -178,17 +180,17 @@ impl Services {
         if !about.is_empty() {
             service.about = about.to_owned();
         }
-        if !service
+        let provider = service
             .providers
-            .iter()
-            .any(|provider| provider.key == client.key)
-        {
-            service.providers.push(client.clone());
-            service.memory_charges.insert(client.key, memory_charge);
+            .entry(client.key)
+            .or_insert_with(|| LocalProvider {
+                client: client.clone(),
+                alias: None,
+                _memory_charge: memory_charge,
+            });
+        if let Some(alias) = alias {
+            provider.alias = Some(alias.into());
         }
-        service
-            .aliases
-            .extend(alias.map(|alias| (client.key, alias.into())));
         dispatcher.mark_changed(&name);
         Ok(())
     }
@@ -210,11 +212,11 @@ impl Services {
                 format!("you do not offer {name}"),
             ));
         };
-        offered.swap_remove(index);
+        let name = offered.swap_remove(index);
         if offered.is_empty() {
             dispatcher.offered.remove(&client.key);
         }
-        dispatcher.remove_provider(name, client.key);
+        dispatcher.remove_provider(&name, client.key);
         Ok(())
     }
 
@@ -683,6 +685,7 @@ impl Observer for Services {
         let mut dispatcher = self.dispatcher.lock();
         for name in dispatcher.offered.remove(&client.key).unwrap_or_default() {
             dispatcher.remove_provider(&name, client.key);
+            turn.consume_budget(WITHDRAW_COST);
         }
         let until = turn.now.instant + RETRY_WINDOW;
         drop(dispatcher.pending.detach_client(client.key, until));

@@ -4,7 +4,7 @@ use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
 use hubbub_hub::Client;
 use hubbub_hub::quota::Lease;
-use std::collections::BTreeMap;
+use indexmap::IndexMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +12,8 @@ use std::time::Duration;
 pub(super) struct Service {
     /// The description shown in the list of services.
     pub about: String,
-    /// Local clients that offer the service.
-    pub providers: Vec<Arc<Client>>,
-    /// Per-provider names for the service, by client key.
-    pub aliases: BTreeMap<u64, Arc<str>>,
-    /// The memory quota that each provider is charged for its offer, by client key. Released on
-    /// drop.
-    pub memory_charges: BTreeMap<u64, Lease>,
+    /// Local clients that offer the service, by client key.
+    pub providers: IndexMap<u64, LocalProvider, foldhash::fast::RandomState>,
     /// Peers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
     round_robin_index: usize,
@@ -26,6 +21,15 @@ pub(super) struct Service {
     pub errors: u64,
     /// Response times in microseconds, to one significant digit.
     pub latencies: Histogram<u32>,
+}
+
+/// A client of this server that offers a service.
+pub(super) struct LocalProvider {
+    pub client: Arc<Client>,
+    /// The name under which the client knows the service, if it differs.
+    pub alias: Option<Arc<str>>,
+    /// The client's memory quota for this offer. Released on drop.
+    pub _memory_charge: Lease,
 }
 
 /// The target of a request.
@@ -54,9 +58,7 @@ impl Service {
             Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
         Service {
             about: about.to_owned(),
-            providers: Vec::new(),
-            aliases: BTreeMap::new(),
-            memory_charges: BTreeMap::new(),
+            providers: IndexMap::default(),
             servers: Vec::new(),
             round_robin_index: 0,
             requests: 0,
@@ -82,7 +84,9 @@ impl Service {
         let count = self.providers.len();
         let local = (0..count)
             .map(|n| &self.providers[self.round_robin_index.wrapping_add(n) % count])
-            .find(|provider| !tried.contains(&provider.key) && provider.outbox.is_open());
+            .find(|LocalProvider { client, .. }| {
+                !tried.contains(&client.key) && client.outbox.is_open()
+            });
         let nearest_peer = || {
             let open = self
                 .servers
@@ -93,7 +97,7 @@ impl Service {
                 .cloned()
         };
         local
-            .map(|client| Provider::Client(client.clone(), self.aliases.get(&client.key).cloned()))
+            .map(|local| Provider::Client(local.client.clone(), local.alias.clone()))
             .or_else(|| nearest_peer().map(Provider::Server))
     }
 

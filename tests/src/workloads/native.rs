@@ -42,6 +42,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: provider_disconnect,
     },
     Workload {
+        name: "3,000 providers of 100 services each disconnecting",
+        limit: LATENCY_LIMIT,
+        run: mass_provider_disconnect,
+    },
+    Workload {
         name: "messages of 1 MB to 1,000 subscribers",
         limit: BULK_LATENCY_LIMIT,
         run: bulk,
@@ -295,6 +300,31 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
             .expect("failed to shut down the socket");
         wait::until("all requests to complete", || {
             (hub.stat("requests_open") == 0).then_some(())
+        });
+    });
+}
+
+fn mass_provider_disconnect(hub: &Hub, measure: Measure<'_>) {
+    let commands: String = (0..100)
+        .map(|n| format!("{}\n", json!({"op": "serve", "service": format!("s{n}")})))
+        .collect();
+    let mut providers = connect_clients(hub, 3_000);
+    for provider in &mut providers {
+        provider.socket().send(&commands);
+        provider.call("ping").ok();
+    }
+    let mut observer = hub.client(Encoding::Json);
+    let mut provider_count = || {
+        let reply = observer.call("services");
+        let services = reply.json()["services"].as_array().expect("not a list");
+        let last = services.iter().find(|service| service["name"] == "s99");
+        last.and_then(|service| service["providers"].as_u64())
+    };
+    assert_eq!(provider_count(), Some(3_000));
+    measure(&mut || {
+        providers.clear();
+        wait::until("all providers to be removed", || {
+            provider_count().is_none().then_some(())
         });
     });
 }
