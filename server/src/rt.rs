@@ -4,6 +4,8 @@
 // This is the only module that may use the runtime's types and functions directly.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+use futures::future::BoxFuture;
+use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::io::Write;
@@ -39,6 +41,8 @@ pub(crate) fn init(threads: usize) {
 
 /// Starts a detached task.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+    // The runtime's task code is large. Boxing compiles it once instead of once per future type.
+    let future: BoxFuture<'static, ()> = Box::pin(future);
     // Dropping the handle detaches the task.
     drop(async_std::task::spawn(future));
 }
@@ -63,12 +67,19 @@ pub(crate) async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>
 
 /// Runs `work` on the blocking pool.
 pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    async_std::task::spawn_blocking(work).await
+    // The types are erased for the same reason as in `spawn`.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let result = async_std::task::spawn_blocking(work).await;
+    *result.downcast().expect("`work` returns a `T`")
 }
 
 /// Drops a large value on the blocking pool.
 pub(crate) fn drop_in_background(value: impl Send + 'static) {
-    drop(async_std::task::spawn_blocking(move || drop(value)));
+    drop_boxed_in_background(Box::new(value));
+}
+
+fn drop_boxed_in_background(value: Box<dyn Send>) {
+    drop(async_std::task::spawn_blocking(|| drop(value)));
 }
 
 pub(crate) async fn sleep(duration: Duration) {
