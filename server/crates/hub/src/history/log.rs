@@ -24,6 +24,11 @@ const MIN_SEGMENTS: usize = 8;
 /// The log grows if the spilled bytes exceed the segment size divided by this number. Spilling a
 /// record costs as much as several appends.
 const SPILL_DIVISOR: usize = 8;
+/// Limit on [`Log::spill_debt`], in segments.
+const MAX_DEBT_SEGMENTS: usize = 8;
+/// The log shrinks once its contents were replaced this many times without a spill. Shrinking
+/// sooner would make a busy channel alternate between fitting and being spilled.
+const TURNOVERS_BEFORE_SHRINKING: usize = 4;
 
 /// Size of the back pointer that precedes each record and holds the offset of the channel's
 /// previous record.
@@ -72,8 +77,11 @@ pub struct Log {
     /// The current limit on the number of segments, which can grow up to `max_segments`.
     segment_limit: usize,
     pub max_segments: usize,
-    /// Bytes spilled for lack of room since a segment was last dropped.
-    spilled_bytes: usize,
+    /// Bytes recently spilled for lack of room. Growing the log pays off a segment's worth, and
+    /// dropping a segment pays off the fraction that [`SPILL_DIVISOR`] allows.
+    spill_debt: usize,
+    /// Number of segments dropped since records were last spilled for lack of room.
+    drops_without_spill: usize,
     /// Number of channels that are checked out. No segment is dropped until all are checked in
     /// again.
     checked_out: usize,
@@ -92,7 +100,8 @@ impl Log {
             segment_bytes,
             segment_limit: MIN_SEGMENTS.min(max_bytes / segment_bytes),
             max_segments: max_bytes / segment_bytes,
-            spilled_bytes: 0,
+            spill_debt: 0,
+            drops_without_spill: 0,
             checked_out: 0,
         }
     }
@@ -212,11 +221,10 @@ impl Log {
         if !self.is_full() {
             return None;
         }
-        if self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR
-            && self.segment_limit < self.max_segments
-        {
+        if self.is_spilling_heavily() && self.segment_limit < self.max_segments {
             // Growing is cheaper than spilling records that will soon be superseded.
-            (self.segment_limit, self.spilled_bytes) = (self.segment_limit + 1, 0);
+            self.segment_limit += 1;
+            self.spill_debt = self.spill_debt.saturating_sub(self.segment_bytes);
             return None;
         }
         let channel = self.segments.front_mut()?.channels.pop();
@@ -232,7 +240,11 @@ impl Log {
     /// for it because the log was full.
     pub fn check_in(&mut self, spilled_bytes: usize) {
         self.checked_out -= 1;
-        self.spilled_bytes += spilled_bytes;
+        if spilled_bytes > 0 {
+            let max_debt = MAX_DEBT_SEGMENTS * self.segment_bytes;
+            self.spill_debt = max_debt.min(self.spill_debt + spilled_bytes);
+            self.drops_without_spill = 0;
+        }
     }
 
     /// Returns `true` if the oldest segment should be dropped.
@@ -256,8 +268,11 @@ impl Log {
 
     /// Returns `true` if the log cannot grow and is spilling heavily.
     pub fn is_under_pressure(&self) -> bool {
-        self.segment_limit >= self.max_segments
-            && self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR
+        self.segment_limit >= self.max_segments && self.is_spilling_heavily()
+    }
+
+    fn is_spilling_heavily(&self) -> bool {
+        self.spill_debt > self.segment_bytes / SPILL_DIVISOR
     }
 
     /// Returns `true` if `offset` lies in or before the oldest segment.
@@ -284,10 +299,15 @@ impl Log {
         if bytes.capacity() == self.segment_bytes {
             self.spare = bytes;
         }
-        let should_shrink = self.spilled_bytes == 0 && self.segment_limit > MIN_SEGMENTS
+        let allowance = self.segment_bytes / SPILL_DIVISOR;
+        self.spill_debt = self.spill_debt.saturating_sub(allowance);
+        self.drops_without_spill += 1;
+
+        let is_oversized =
+            self.drops_without_spill > TURNOVERS_BEFORE_SHRINKING * self.segment_limit;
+        let should_shrink = is_oversized && self.segment_limit > MIN_SEGMENTS
             || self.segment_limit > self.max_segments;
         self.segment_limit -= usize::from(should_shrink && self.segment_limit > 1);
-        self.spilled_bytes = 0;
     }
 
     /// Returns the memory used, in bytes.

@@ -151,6 +151,20 @@ fn log_does_not_grow_while_the_writer_keeps_up() {
 }
 
 #[test]
+fn log_grows_to_fit_a_busy_channel_and_stays_that_large() {
+    // The channel needs up to three times its limit, which is 12 of the log's 32 segments.
+    let channels = channel_manager(10_000, 96 << 10, 1 << 20);
+    let message = ["x".repeat(1_000)];
+    let mut spills = 0;
+    for _ in 0..20_000 {
+        publish(&channels, "camera", &message);
+        let channel = channels.find("camera").expect("channel exists");
+        spills += usize::from(channel.drop_spilled(0) > Some(0));
+    }
+    assert!((1..20).contains(&spills), "{spills} spills");
+}
+
+#[test]
 fn saved_messages_are_not_saved_again() {
     let channels = channel_manager(100, 256 << 10, 1 << 20);
     channels.history.resume(7, 0);
