@@ -12,9 +12,6 @@ use hubbub_shared::message::{BASE64, Headers};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_HEADERS;
 
-/// The serialized headers of a message whose only header is [`BASE64`].
-pub(crate) const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
-
 /// Builds [`Headers`] from a list in which names may repeat.
 #[derive(Default)]
 pub(crate) struct HeadersBuilder<'a> {

@@ -57,6 +57,13 @@ impl<'a> Payload<'a> {
         }
     }
 
+    /// Wraps `bytes` as text if they are UTF-8, and as binary otherwise.
+    #[inline]
+    pub fn detect(bytes: &'a [u8]) -> Payload<'a> {
+        // Unlike `basic`, `compat` stops at the first invalid byte.
+        simdutf8::compat::from_utf8(bytes).map_or(Payload::Bytes(bytes), Payload::Text)
+    }
+
     /// Returns the payload's variant.
     #[inline]
     pub fn kind(self) -> PayloadKind {

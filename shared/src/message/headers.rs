@@ -13,6 +13,9 @@ use std::borrow::Cow;
 /// ntfy notification service also recognize it.
 pub const BASE64: (&str, &str) = ("encoding", "base64");
 
+/// The headers of a message whose only header is [`BASE64`], as JSON.
+pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
+
 const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
 
 /// The headers of a message, in the order in which they were published.

@@ -13,7 +13,7 @@ pub mod mentions;
 pub mod notification;
 
 pub use encode::push_batch;
-pub use headers::{BASE64, Headers};
+pub use headers::{BASE64, Headers, ONLY_BASE64};
 
 use crate::encoding::{MessageRef, Payload, PayloadBuf, PayloadKind};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -62,15 +62,19 @@ impl<'a> Message<'a> {
         mut headers: Headers<'a>,
         reply: Option<Cow<'a, str>>,
     ) -> Message<'a> {
-        let kind = if headers.is_base64() {
-            PayloadKind::Bytes
-        } else {
-            PayloadKind::Text
-        };
-        let payload = Payload::new(kind, bytes).unwrap_or_else(|| {
-            headers.set(BASE64.0, BASE64.1);
+        let payload = if headers.is_base64() {
             Payload::Bytes(bytes)
-        });
+        } else {
+            let payload = Payload::detect(bytes);
+            match payload {
+                Payload::Bytes(_) if headers.is_none() => {
+                    headers = Headers::trusted(Some(ONLY_BASE64));
+                }
+                Payload::Bytes(_) => headers.set(BASE64.0, BASE64.1),
+                Payload::Text(_) | Payload::Json(_) => {}
+            }
+            payload
+        };
         Message {
             payload: payload.into(),
             headers,

@@ -1,9 +1,9 @@
 //! Encoding of NATS messages and errors.
 
 use super::decode::STATUS_HEADER;
-use crate::translate::{ONLY_BASE64, SUBJECTS, original_header_name};
+use crate::translate::{SUBJECTS, original_header_name};
 use hubbub_shared::encoding::{MessageRef, Payload};
-use hubbub_shared::message::unpack;
+use hubbub_shared::message::{ONLY_BASE64, unpack};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// Appends a `MSG` or `HMSG`. Headers are omitted unless the client supports them.

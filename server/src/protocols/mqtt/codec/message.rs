@@ -36,6 +36,20 @@ const QOS_ONLY_HEADERS: [&str; 3] = [
     r#"{"mqtt-qos":"1"}"#,
     r#"{"mqtt-qos":"2"}"#,
 ];
+/// Like [`QOS_ONLY_HEADERS`], for a binary payload.
+const BINARY_QOS_ONLY_HEADERS: [&str; 3] = [
+    r#"{"mqtt-qos":"0","encoding":"base64"}"#,
+    r#"{"mqtt-qos":"1","encoding":"base64"}"#,
+    r#"{"mqtt-qos":"2","encoding":"base64"}"#,
+];
+
+/// Returns the QoS if `headers` are those of a message without properties.
+#[inline]
+fn qos_without_properties(headers: &str) -> Option<u8> {
+    let find = |table: &[&str; 3]| table.iter().position(|candidate| *candidate == headers);
+    let qos = find(&QOS_ONLY_HEADERS).or_else(|| find(&BINARY_QOS_ONLY_HEADERS))?;
+    Some(qos as u8)
+}
 
 /// Converts a client's message to a hub message. The expiry interval is ignored if `now_ms` is
 /// `None`.
@@ -50,11 +64,15 @@ pub(crate) fn to_hub_message<'a>(
         .iter()
         .all(|(id, _)| *id == TOPIC_ALIAS)
         && !incoming.retain
-        && let Ok(text) = simdutf8::basic::from_utf8(incoming.payload)
     {
+        let qos = usize::from(incoming.qos);
+        let (payload, headers) = match Payload::detect(incoming.payload) {
+            text @ Payload::Text(_) => (text, QOS_ONLY_HEADERS[qos]),
+            binary => (binary, BINARY_QOS_ONLY_HEADERS[qos]),
+        };
         return Ok(Message {
-            payload: Payload::Text(text).into(),
-            headers: Headers::trusted(Some(QOS_ONLY_HEADERS[usize::from(incoming.qos)])),
+            payload: payload.into(),
+            headers: Headers::trusted(Some(headers)),
             reply: None,
         });
     }
@@ -137,11 +155,8 @@ impl MessageAttributes {
         let Some(headers) = headers else {
             return attrs;
         };
-        match QOS_ONLY_HEADERS
-            .iter()
-            .position(|candidate| *candidate == headers)
-        {
-            Some(qos) => attrs.qos = qos as u8,
+        match qos_without_properties(headers) {
+            Some(qos) => attrs.qos = qos,
             None => Headers::trusted(Some(headers)).for_each(|name, value| match name {
                 QOS_HEADER => attrs.qos = value.parse().unwrap_or(2),
                 RETAIN_HEADER => attrs.retain = true,
@@ -198,10 +213,15 @@ impl Delivery {
         out: &mut Vec<u8>,
     ) -> Cow<'a, [u8]> {
         let mut properties = Vec::new();
+        // A text payload with the Base64 header must still be decoded.
+        let plain_headers = match item.payload {
+            Payload::Bytes(_) => &BINARY_QOS_ONLY_HEADERS,
+            Payload::Text(_) | Payload::Json(_) => &QOS_ONLY_HEADERS,
+        };
         let payload = unpack(
             item.payload,
             item.headers
-                .filter(|headers| !QOS_ONLY_HEADERS.contains(headers)),
+                .filter(|headers| !plain_headers.contains(headers)),
             |name, value| {
                 if wire.is_v5 {
                     push_property(name, value, &mut properties);
