@@ -53,6 +53,11 @@ impl NameSyntax {
         {
             return Cow::Borrowed(name);
         }
+        let is_plain_level =
+            |level: &[u8]| !level.is_empty() && level.iter().all(|b| token::is_plain(*b));
+        if self.separator == '/' && name.as_bytes().split(|b| *b == b'/').all(is_plain_level) {
+            return Cow::Owned(name.replace('/', "."));
+        }
         Cow::Owned(self.encode(name, false))
     }
 

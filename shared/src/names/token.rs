@@ -19,6 +19,18 @@ pub const EMPTY: &str = "%";
 /// Returns `true` if `byte` is an ASCII character that never needs escaping in a token.
 #[inline]
 pub const fn is_plain(byte: u8) -> bool {
+    const TABLE: [bool; 256] = {
+        let (mut table, mut byte) = ([false; 256], 0);
+        while byte < table.len() {
+            table[byte] = needs_no_escape(byte as u8);
+            byte += 1;
+        }
+        table
+    };
+    TABLE[byte as usize]
+}
+
+const fn needs_no_escape(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(
             byte,

@@ -375,7 +375,20 @@ impl Connection {
 
 /// Returns `true` if nats-server would accept `subject`.
 fn is_valid_subject(subject: &str) -> bool {
-    !subject.split('.').any(str::is_empty) && !subject.rsplit('.').skip(1).any(|token| token == ">")
+    !has_empty_token(subject) && !subject.rsplit('.').skip(1).any(|token| token == ">")
+}
+
+#[inline]
+fn has_empty_token(subject: &str) -> bool {
+    // Splitting bytes is several times faster than splitting a `str`.
+    let mut tokens = subject.as_bytes().split(|byte| *byte == b'.');
+    tokens.any(<[u8]>::is_empty)
+}
+
+/// Returns `true` if `subject` has neither empty tokens nor wildcards.
+fn is_literal_subject(subject: &str) -> bool {
+    let mut tokens = subject.as_bytes().split(|byte| *byte == b'.');
+    !tokens.any(|token| matches!(token, b"" | b"*" | b">"))
 }
 
 impl Protocol for Connection {

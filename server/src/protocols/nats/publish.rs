@@ -10,7 +10,7 @@ use super::services::{
     SERVICE_DESCRIPTION,
 };
 use super::subscription::send;
-use super::{Connection, SUBSCRIPTION_SCAN_COST, is_valid_subject};
+use super::{Connection, SUBSCRIPTION_SCAN_COST, has_empty_token, is_literal_subject};
 use crate::operations::{self, Call, NewRequest, PublishBatch, Server};
 use crate::translate::SUBJECTS;
 use hubbub_hub::{Handler, TurnContext, check_size};
@@ -38,10 +38,7 @@ impl Connection {
         turn: &mut TurnContext,
     ) {
         let subject = publish.subject;
-        if self.options.pedantic
-            && (!is_valid_subject(subject)
-                || subject.split('.').any(|token| matches!(token, "*" | ">")))
-        {
+        if self.options.pedantic && !is_literal_subject(subject) {
             self.flush(batch, server, turn);
             // nats-server reports the error but still processes the message.
             self.send_error("Invalid Publish Subject", turn);
@@ -90,7 +87,7 @@ impl Connection {
         let is_same_kind = |first: &Message<'_>| first.reply.is_some() == message.reply.is_some();
         if !batch.accepts(subject) || !batch.messages.first().is_some_and(is_same_kind) {
             self.flush(batch, server, turn);
-            if subject.split('.').any(str::is_empty) {
+            if has_empty_token(subject) {
                 // No subscription matches such a subject.
                 let reply = message
                     .reply
