@@ -233,16 +233,32 @@ impl AccessControl {
         if self.is_open() && !is_system {
             return Ok(());
         }
+        self.authorize_subject(
+            login,
+            client,
+            permission,
+            &Subject::new(kind, name)?,
+            is_system,
+        )
+    }
 
-        let subject = Subject::new(kind, name)?;
+    /// The slow path of [`AccessControl::authorize`].
+    fn authorize_subject(
+        &self,
+        login: Option<&Login>,
+        client: Option<&Client>,
+        permission: Permission,
+        subject: &Subject,
+        is_system: bool,
+    ) -> Result<(), ProtocolError> {
         if is_system {
             return self.authorize_system_channel(login, client, permission, &subject.pattern);
         }
 
         let cache = self.cache();
-        self.evaluate(&cache, login, permission, &subject)
+        self.evaluate(&cache, login, permission, subject)
             .map(drop)
-            .map_err(|denied_by| self.denial_error(&cache, login, permission, &subject, denied_by))
+            .map_err(|denied_by| self.denial_error(&cache, login, permission, subject, denied_by))
     }
 
     /// Returns `true` if access control has never been configured, so that every client has full

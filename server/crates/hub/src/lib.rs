@@ -375,6 +375,7 @@ impl Hub {
     }
 
     /// Publishes a batch of messages. The caller must have authorized the publisher.
+    #[inline]
     pub fn publish(
         &self,
         channel: &Arc<Channel>,
@@ -382,43 +383,13 @@ impl Hub {
         items: &[Item<'_>],
         turn: &mut TurnContext,
     ) -> Result<PublishOutcome, ProtocolError> {
-        let mut published = match publisher.commit.zip(self.channels.tail.origin()) {
-            Some((
-                CommitInfo {
-                    first_seq,
-                    first_id,
-                    at,
-                    previous_position,
-                },
-                origin,
-            )) => {
-                let (name, from) = (&*channel.name, publisher.name);
-                let batch = MessageBatch {
-                    channel: name,
-                    origin,
-                    from,
-                    at: &at,
-                    first_seq,
-                    first_id,
-                    items,
-                    idempotency_keys: &[],
-                    previous_position,
-                };
-                for observer in &self.observers {
-                    observer.batch_committed(&batch, turn);
-                }
-                let receivers = self
-                    .channels
-                    .publish_committed(channel, publisher, &batch, turn)?;
-                PublishOutcome {
-                    first_seq,
-                    first_id,
-                    receivers,
-                }
-            }
-            None => self
-                .channels
-                .publish(channel, publisher, items, &self.origin, turn)?,
+        let mut published = if let Some(commit) = publisher.commit
+            && let Some(origin) = self.channels.tail.origin()
+        {
+            self.publish_committed(channel, publisher, items, commit, origin, turn)?
+        } else {
+            self.channels
+                .publish(channel, publisher, items, &self.origin, turn)?
         };
 
         turn.messages_out += published.receivers * items.len() as u64;
@@ -440,6 +411,40 @@ impl Hub {
             published.receivers += hook.on_accepted(&batch, turn);
         }
         Ok(published)
+    }
+
+    /// Delivers a batch that the database has numbered.
+    fn publish_committed(
+        &self,
+        channel: &Arc<Channel>,
+        publisher: &Publisher<'_>,
+        items: &[Item<'_>],
+        commit: CommitInfo,
+        origin: &str,
+        turn: &mut TurnContext,
+    ) -> Result<PublishOutcome, ProtocolError> {
+        let batch = MessageBatch {
+            channel: &channel.name,
+            origin,
+            from: publisher.name,
+            at: &commit.at,
+            first_seq: commit.first_seq,
+            first_id: commit.first_id,
+            items,
+            idempotency_keys: &[],
+            previous_position: commit.previous_position,
+        };
+        for observer in &self.observers {
+            observer.batch_committed(&batch, turn);
+        }
+        let receivers = self
+            .channels
+            .publish_committed(channel, publisher, &batch, turn)?;
+        Ok(PublishOutcome {
+            first_seq: commit.first_seq,
+            first_id: commit.first_id,
+            receivers,
+        })
     }
 
     /// Moves the turn's message counts into the server's counters.

@@ -87,6 +87,7 @@ impl TurnContext {
     }
 
     /// Charges `work` units to the turn. Queueing output is charged automatically.
+    #[inline]
     pub fn consume_budget(&mut self, work: usize) {
         self.work = self.work.saturating_add(work);
     }
@@ -113,6 +114,7 @@ impl TurnContext {
     }
 
     /// Counts a finished command, and charges the elapsed time after every few commands.
+    #[inline]
     pub fn record_command(&mut self) {
         let Some((_, commands)) = &mut self.clock else {
             return;

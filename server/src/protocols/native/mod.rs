@@ -578,13 +578,16 @@ impl Session {
         };
         if idempotency_keys.is_empty() {
             let all = 0..items.len();
-            let published = server.publish(caller, &grant, messages, || acks(&all), turn);
-            if let Some(published) = published.transpose() {
-                let receipt = published.map(|published| PublishReceipt {
-                    origin: None,
-                    published,
-                });
-                self.send_receipts(&grant, all, ids, receipt, server, turn);
+            match server.publish(caller, &grant, messages, || acks(&all), turn) {
+                Ok(Some(published)) if ack_all || !ids.is_empty() => {
+                    let receipt = PublishReceipt {
+                        origin: None,
+                        published,
+                    };
+                    self.send_receipts(&grant, all, ids, Ok(receipt), server, turn);
+                }
+                Ok(_) => {}
+                Err(error) => self.send_receipts(&grant, all, ids, Err(error), server, turn),
             }
         } else {
             for (range, receipt) in

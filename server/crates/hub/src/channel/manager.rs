@@ -154,6 +154,7 @@ impl ChannelManager {
         }
     }
 
+    #[inline]
     pub fn find(&self, name: &str) -> Option<Arc<Channel>> {
         self.by_name
             .get(name.strip_prefix('#').unwrap_or(name))
@@ -263,6 +264,7 @@ impl ChannelManager {
     ///
     /// Evicted channels remain in memory until they are saved, so a flood of new channels would
     /// otherwise use up the remaining memory.
+    #[inline]
     pub fn check_memory_for_publish(&self, name: &str) -> Result<(), ProtocolError> {
         let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
         if memory::fair_share() == 0
@@ -309,6 +311,7 @@ impl ChannelManager {
     }
 
     /// Publishes a batch, recreating the channel if it was removed concurrently.
+    #[inline]
     pub fn publish(
         &self,
         channel: &Arc<Channel>,

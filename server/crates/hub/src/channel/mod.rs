@@ -226,45 +226,23 @@ impl Channel {
 
         turn.consume_budget(PUBLISH_COST);
         let version = matcher.version_with_groups();
-        let uncached = state.refresh_matched(&self.name, matcher, turn);
-        let state = &mut *state;
-        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
-        let at = turn.timestamp;
-        let batch = MessageBatch {
-            channel: &self.name,
-            origin,
-            from: publisher.name,
-            at: &at,
-            first_seq,
-            first_id,
-            items,
-            idempotency_keys: publisher.idempotency_keys,
-            previous_position: 0,
+        let (receivers, groups) = if state.has_no_receivers(matcher) {
+            (0, 0)
+        } else {
+            let at = turn.timestamp;
+            let batch = MessageBatch {
+                channel: &self.name,
+                origin,
+                from: publisher.name,
+                at: &at,
+                first_seq,
+                first_id,
+                items,
+                idempotency_keys: publisher.idempotency_keys,
+                previous_position: 0,
+            };
+            state.fan_out(&batch, publisher, matcher, turn)
         };
-
-        let (mut served, mut receivers, mut groups) = (None, 0, 0);
-        if state.subscribers.is_some() || !nodes.is_empty() {
-            let mut fan_out = FanOut::new(&batch, publisher, None, turn);
-            served = fan_out.deliver_local(state.subscribers.as_deref(), nodes);
-            (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
-        }
-
-        if publisher.scope != DeliveryScope::Server && (state.remote.is_some() || !nodes.is_empty())
-        {
-            let exact = state.remote.iter().flat_map(|interests| interests.iter());
-            let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-            let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
-            groups += interests
-                .clone()
-                .map(|entry| entry.interest.groups.len())
-                .sum::<usize>();
-            receivers += remote::forward(
-                &batch,
-                interests,
-                |group| served.as_ref().is_some_and(|served| served.contains(group)),
-                turn,
-            );
-        }
 
         self.group_count.store(groups, Ordering::Relaxed);
         self.group_count_version.store(version, Ordering::Relaxed);
@@ -281,7 +259,7 @@ impl Channel {
         if history.limits.messages > 0 && !is_inbox(&self.name) {
             state.unsaved_hlc = last_hlc;
             let mut log = history.log.lock();
-            let first = (first_seq, first_id.hlc, at.unix_ms());
+            let first = (first_seq, first_id.hlc, turn.timestamp.unix_ms());
             let first_offset =
                 state
                     .history_index
@@ -736,8 +714,57 @@ impl State {
         self.subscribers.is_none() && !self.is_permanent
     }
 
+    /// Returns `true` if the channel is known to have no subscribers on any server.
+    #[inline]
+    fn has_no_receivers(&self, matcher: &Matcher) -> bool {
+        self.subscribers.is_none()
+            && self.remote.is_none()
+            && self.matched.is_empty()
+            && self.matched_version == Some(matcher.version())
+    }
+
+    /// Delivers a batch to local subscribers and forwards it to peers. Returns the number of
+    /// receivers and the number of groups.
+    #[inline(never)]
+    fn fan_out(
+        &mut self,
+        batch: &MessageBatch<'_>,
+        publisher: &Publisher<'_>,
+        matcher: &Matcher,
+        turn: &mut TurnContext,
+    ) -> (u64, usize) {
+        let uncached = self.refresh_matched(batch.channel, matcher, turn);
+        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&self.matched);
+
+        let (mut served, mut receivers, mut groups) = (None, 0, 0);
+        if self.subscribers.is_some() || !nodes.is_empty() {
+            let mut fan_out = FanOut::new(batch, publisher, None, turn);
+            served = fan_out.deliver_local(self.subscribers.as_deref(), nodes);
+            (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
+        }
+
+        if publisher.scope != DeliveryScope::Server && (self.remote.is_some() || !nodes.is_empty())
+        {
+            let exact = self.remote.iter().flat_map(|interests| interests.iter());
+            let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+            let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+            groups += interests
+                .clone()
+                .map(|entry| entry.interest.groups.len())
+                .sum::<usize>();
+            receivers += remote::forward(
+                batch,
+                interests,
+                |group| served.as_ref().is_some_and(|served| served.contains(group)),
+                turn,
+            );
+        }
+        (receivers, groups)
+    }
+
     /// Refreshes the cache of matching patterns. If there are too many to cache, returns them
     /// instead.
+    #[inline]
     fn refresh_matched(
         &mut self,
         name: &str,
@@ -747,6 +774,16 @@ impl State {
         if self.matched_version == Some(matcher.version()) {
             return None;
         }
+        self.match_patterns(name, matcher, turn)
+    }
+
+    #[cold]
+    fn match_patterns(
+        &mut self,
+        name: &str,
+        matcher: &Matcher,
+        turn: &mut TurnContext,
+    ) -> Option<Vec<Arc<PatternNode>>> {
         let Matches {
             version,
             nodes,
