@@ -25,6 +25,7 @@ pub use auth::login::PendingLogin;
 pub use broker_compat::PublishBatch;
 pub use channels::check_channel_count;
 pub use channels::metadata::ChannelUpdate;
+pub(crate) use context::RetainedChannels;
 pub use context::suspended::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
@@ -36,7 +37,6 @@ pub use delivery::pings::publish_ping;
 pub(crate) use delivery::timers::TimerMessage;
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
-pub(crate) use mqtt::RetainedChannels;
 pub use publish::durable::PublishAck;
 pub use publish::effects::EffectContext;
 pub use publish::incoming::PublishIncoming;

@@ -4,7 +4,6 @@ use super::context::{Call, Outcome, Result, Server, reply_done, spawn_then};
 use crate::auth::Visibility;
 use crate::engine::Hint;
 use crate::store::Store;
-use futures::future::BoxFuture;
 use hubbub_hub::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
@@ -21,18 +20,6 @@ use std::sync::Arc;
 const ROW_BYTES: usize = 512;
 /// The number of retained messages that one query lists.
 const PAGE_ROWS: usize = 1_000;
-
-/// An index of the channels that have a retained message.
-pub(crate) trait RetainedChannels: Send + Sync {
-    /// Returns the first `limit` visible channels that match `pattern`, in byte order. Unless the
-    /// database is failing, it then contains their messages.
-    fn find(
-        self: Arc<Self>,
-        pattern: Pattern,
-        visibility: Visibility,
-        limit: usize,
-    ) -> BoxFuture<'static, Vec<String>>;
-}
 
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
     let pattern = Pattern::parse(call.command.text("match")?.as_deref().unwrap_or(">"))?;

@@ -7,7 +7,6 @@ pub(crate) mod suspended;
 pub(crate) mod task;
 
 use self::task::ClientTask;
-use super::RetainedChannels;
 use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
 use crate::auth::{AccessControl, Visibility};
@@ -24,6 +23,7 @@ use crate::services::{
 };
 use crate::store::Store;
 use event_listener::Event;
+use futures::future::BoxFuture;
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
 use hubbub_hub::{
@@ -31,7 +31,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::names::{ClientName, quote};
+use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -48,6 +48,18 @@ use std::time::Duration;
 /// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
 /// most 1,000 bytes.
 const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
+
+/// An index of the channels that have a retained message.
+pub(crate) trait RetainedChannels: Send + Sync {
+    /// Returns the first `limit` visible channels that match `pattern`, in byte order. Unless the
+    /// database is failing, it then contains their messages.
+    fn find(
+        self: Arc<Self>,
+        pattern: Pattern,
+        visibility: Visibility,
+        limit: usize,
+    ) -> BoxFuture<'static, Vec<String>>;
+}
 
 /// The server options that `invite create` uses.
 #[derive(Debug, Clone, Default)]
