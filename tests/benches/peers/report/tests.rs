@@ -18,8 +18,14 @@ fn add(report: &mut Report, scenario: &str, values: &[(&str, f64, f64)]) {
 
 fn add_outcome(report: &mut Report, scenario: &str, peer: &str, outcome: &Result<Vec<Sample>>) {
     let scenarios = scenarios::all(10_000);
-    let scenario = scenarios.iter().find(|s| s.key == scenario).unwrap();
-    let peer = PEERS.iter().find(|p| p.key == peer).unwrap();
+    let scenario = scenarios
+        .iter()
+        .find(|s| s.key == scenario)
+        .expect("a known workload");
+    let peer = PEERS
+        .iter()
+        .find(|p| p.key == peer)
+        .expect("a known server");
     report.add(scenario, peer, outcome);
 }
 
