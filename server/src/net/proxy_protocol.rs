@@ -8,7 +8,7 @@ use hubbub_hub::LogLimit;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, Read};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 /// How long a proxy may take to send the header. The specification asks for at least 3 s, which
@@ -58,10 +58,12 @@ impl ProxyProtocol {
         let header = rt::timeout_at(Instant::now() + HEADER_TIMEOUT, read_header(socket)).await;
         let error = match header.unwrap_or_else(|| Err(ErrorKind::TimedOut.into())) {
             Ok(header) => {
-                // A client on the proxy's loopback interface is not local to this server, and must
-                // not gain the privileges of a local client.
-                let is_remote = |source: &SocketAddr| !source.ip().to_canonical().is_loopback();
-                return Some(header.source.filter(is_remote).unwrap_or(proxy));
+                // A proxied client is not local to this server, even if it is local to the proxy or
+                // the proxy is. It must not gain the privileges of a local client.
+                let is_remote = |addr: &SocketAddr| !addr.ip().to_canonical().is_loopback();
+                let unknown = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), proxy.port());
+                let mut candidates = header.source.into_iter().chain([proxy]);
+                return Some(candidates.find(is_remote).unwrap_or(unknown));
             }
             Err(error) => error,
         };

@@ -74,7 +74,7 @@ fn header_is_required_from_proxy_and_ignored_from_others() {
 fn proxied_client_is_never_local() {
     let hub = behind_proxy(hub::builder()).start();
     let socket = relayed(hub.protocol_addr("nats"), "127.0.0.1");
-    assert_eq!(nats_info(socket)["client_ip"], PROXY);
+    assert_eq!(nats_info(socket)["client_ip"], "0.0.0.0");
 
     let mut client = Client::from_socket(relayed(hub.addr(), CLIENT), Encoding::Json);
     assert_eq!(client.call("subscribe ops").code(), "not-allowed");
