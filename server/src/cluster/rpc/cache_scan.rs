@@ -167,7 +167,9 @@ impl CacheScan {
 
     /// Adds a channel's messages after `hlc` to the page.
     fn read_channel(&mut self, channel: &Channel, hlc: u64, hub: &Hub, turn: &mut TurnContext) {
-        let (history, until) = (&hub.channels.history, self.until());
+        // A later message could overtake one of a channel that the search has already passed.
+        let until = self.until().min(self.complete_until);
+        let history = &hub.channels.history;
         let cached = self.read_cache(channel, hlc, hub, turn);
         if let Some((_, first)) = cached.iter().next() {
             self.visited.push((first.hlc, channel.name.clone()));

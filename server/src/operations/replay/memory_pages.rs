@@ -147,6 +147,22 @@ mod tests {
     }
 
     #[test]
+    fn message_published_during_a_scan_overtakes_no_other() {
+        let (hub, patterns) = (hub(), [Pattern::parse("c.>").unwrap()]);
+        let mut published = publish(&hub, Now::read(), 1, 1, 1);
+        let (mut pages, mut turn) = (MemoryPages::default(), TurnContext::new(Now::read()));
+        turn.consume_budget(usize::MAX);
+        assert!(pages.page_after(&patterns, 0, &hub, &mut turn).is_none());
+
+        // The second of these goes to a new channel, and the third to the old one.
+        published.extend(publish(&hub, Now::read(), 3, 2, 1));
+        let mut turn = TurnContext::new(Now::read());
+        let page = pages.page_after(&patterns, 0, &hub, &mut turn).unwrap();
+        let ids: Vec<_> = page.messages.iter().filter_map(|m| m.id).collect();
+        assert!(!ids.is_empty() && published.starts_with(&ids), "{ids:?}");
+    }
+
+    #[test]
     fn later_pages_read_only_their_own_channels() {
         let (hub, count, size) = (hub(), 40_000, 500);
         let published = publish(&hub, Now::read(), count, count / 2, size);
