@@ -24,8 +24,6 @@ const MIN_SEGMENTS: usize = 8;
 /// The log grows if the spilled bytes exceed the segment size divided by this number. Spilling a
 /// record costs as much as several appends.
 const SPILL_DIVISOR: usize = 8;
-/// Limit on [`Log::spill_debt`], in segments.
-const MAX_DEBT_SEGMENTS: usize = 8;
 /// The log shrinks once its contents were replaced this many times without a spill. Shrinking
 /// sooner would make a busy channel alternate between fitting and being spilled.
 const TURNOVERS_BEFORE_SHRINKING: usize = 4;
@@ -77,8 +75,8 @@ pub struct Log {
     /// The current limit on the number of segments, which can grow up to `max_segments`.
     segment_limit: usize,
     pub max_segments: usize,
-    /// Bytes recently spilled for lack of room. Growing the log pays off a segment's worth, and
-    /// dropping a segment pays off the fraction that [`SPILL_DIVISOR`] allows.
+    /// Bytes spilled for lack of room since a segment was last dropped, less the bytes by which the
+    /// log has grown since then.
     spill_debt: usize,
     /// Number of segments dropped since records were last spilled for lack of room.
     drops_without_spill: usize,
@@ -241,8 +239,7 @@ impl Log {
     pub fn check_in(&mut self, spilled_bytes: usize) {
         self.checked_out -= 1;
         if spilled_bytes > 0 {
-            let max_debt = MAX_DEBT_SEGMENTS * self.segment_bytes;
-            self.spill_debt = max_debt.min(self.spill_debt + spilled_bytes);
+            self.spill_debt += spilled_bytes;
             self.drops_without_spill = 0;
         }
     }
@@ -299,8 +296,7 @@ impl Log {
         if bytes.capacity() == self.segment_bytes {
             self.spare = bytes;
         }
-        let allowance = self.segment_bytes / SPILL_DIVISOR;
-        self.spill_debt = self.spill_debt.saturating_sub(allowance);
+        self.spill_debt = 0;
         self.drops_without_spill += 1;
 
         let is_oversized =
