@@ -147,7 +147,7 @@ impl Schedules {
             return Err(memory::exhausted_error());
         }
         let transaction = self.timers.transact(move |sql, queue| {
-            queue::lock(sql, queue)?;
+            repository::lock_hub(sql)?;
             if let Some(delay) = delay {
                 new_schedule.due_ms = repository::now_ms(sql)? + delay.as_millis() as i64;
                 new_schedule.value.at_ms = new_schedule.due_ms;

@@ -75,6 +75,8 @@ END;
 -- only postgres
 CREATE FUNCTION add_usage(text, text, bigint) RETURNS void STRICT LANGUAGE plpgsql AS $$
 BEGIN
+    -- Counters are locked after the hub. Only a schedule can be deleted without that lock, when its job is acknowledged.
+    PERFORM FROM hubbub.hub WHERE $1 = 'schedules' FOR UPDATE;
     INSERT INTO hubbub.quota_usage VALUES ($1, '*', $3), ($1, $2, $3)
     ON CONFLICT (resource, tenant) DO UPDATE SET used = quota_usage.used + excluded.used;
     DELETE FROM hubbub.quota_usage WHERE resource = $1 AND tenant = $2 AND used = 0;

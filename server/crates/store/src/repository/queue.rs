@@ -341,13 +341,6 @@ pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
     sql.query(select, &[&ids])?.iter().map(decode).collect()
 }
 
-/// Blocks other transactions from locking this queue or adding jobs to it, until this transaction
-/// ends.
-pub fn lock(sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
-    sql.query("SELECT id FROM queue WHERE id = $1 FOR UPDATE", &[&queue])
-        .map(drop)
-}
-
 /// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
 pub fn list(
     sql: &mut dyn Sql,
