@@ -213,6 +213,16 @@ fn child_that_syncs() {
 }
 
 #[test]
+fn database_behind_a_symbolic_link_is_synced() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = create_database(target.path(), 1, 10);
+    std::os::unix::fs::symlink(file, dir.path().join("hubbub.db")).unwrap();
+    let mut database = open(dir.path());
+    append(&mut database, Durability::Relaxed, "hello").unwrap();
+    database.sync().unwrap();
+}
+
+#[test]
 fn sync_reaches_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     run_with_failing_syncs("child_that_syncs", dir.path(), "40");

@@ -55,7 +55,9 @@ impl Files {
         if self.is_in_memory() {
             return Ok(());
         }
-        let path = self.companion("-wal");
+        // If the database is a symbolic link, its log is next to the link's target.
+        let database = self.database.canonicalize();
+        let path = with_suffix(database.as_ref().unwrap_or(&self.database), "-wal");
         File::open(&path)
             .and_then(|file| file.sync_data())
             .map_err(|error| Error::io(format!("cannot sync {}", path.display()), error))
