@@ -306,6 +306,45 @@ fn staged_durable_messages_survive_other_servers_rollbacks_and_restarts() {
     assert_eq!((report.messages, report.inconsistencies), (200, vec![]));
 }
 
+#[test]
+fn imported_message_does_not_renumber_a_staged_channel() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
+    for first in [0, 100] {
+        commit(&mut database, |sql| append(sql, first..first + 100));
+    }
+    let durable = |n, seq| Record {
+        server: Some(MessageId::DURABLE),
+        ..record(n, seq)
+    };
+    commit(&mut database, |transaction| {
+        transaction.save("d.0", &durable(200, 5_000)).unwrap();
+        transaction.flush_channel("d.0").unwrap();
+        assert_eq!(transaction.append("d.0", 0, &durable(201, 0)).unwrap(), 3);
+    });
+}
+
+#[test]
+fn channel_with_staged_messages_can_be_deleted_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(_disk) = hubbub_testkit::prerequisite::Tmpfs::mount(dir.path(), 128 << 20) else {
+        return;
+    };
+    let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
+    for first in (0..4_000).step_by(100) {
+        commit(&mut database, |sql| append(sql, first..first + 100));
+    }
+    assert_eq!(staged_count(&database), 3_900);
+
+    // This leaves only part of the reserved space.
+    std::fs::write(dir.path().join("ballast"), vec![0; 112 << 20]).unwrap();
+    commit(&mut database, |transaction| {
+        transaction.flush_channel("d.0").unwrap();
+        transaction.reset_channel("d.0").unwrap();
+    });
+    assert_eq!(staged_count(&database), 0);
+}
+
 /// Returns the number of bytes that this thread has written.
 #[cfg(target_os = "linux")]
 fn bytes_written() -> u64 {

@@ -227,7 +227,10 @@ impl Sqlite {
             let result = self
                 .begin_write(Durability::Relaxed, Purpose::Messages)
                 .and_then(|mut transaction| {
-                    transaction.run(|transaction| transaction.merge_staged(scope))?;
+                    transaction.run(|transaction| match scope {
+                        staging::Scope::Durable => transaction.merge_durable(),
+                        _ => transaction.merge_staged(scope).map(drop),
+                    })?;
                     Box::new(transaction).commit()
                 });
             if let Err(error) = result {

@@ -43,6 +43,8 @@ pub(super) struct SpaceLimit {
     pages: Option<(u64, u64)>,
     /// The `max_page_count` that is currently set on the connection.
     applied: Option<u64>,
+    /// The purpose for which the limit was last applied.
+    pub purpose: Purpose,
     measured_at: Option<Instant>,
 }
 
@@ -53,6 +55,7 @@ impl SpaceLimit {
             page_bytes: read_pragma(connection, "PRAGMA page_size")?,
             pages: None,
             applied: None,
+            purpose: Purpose::Messages,
             measured_at: None,
         };
         limit.set_checkpoint_threshold(connection)?;
@@ -90,6 +93,7 @@ impl SpaceLimit {
     /// Applies the limit to subsequent statements, which fail with `SQLITE_FULL` if they would
     /// exceed it.
     pub(super) fn apply(&mut self, connection: &Connection, purpose: Purpose) -> Result<()> {
+        self.purpose = purpose;
         let mut limit = None;
         if let Some((pages, reserve)) = self.pages {
             let used = read_pragma(connection, "PRAGMA page_count")?;

@@ -190,15 +190,16 @@ impl<'a> SqliteTransaction<'a> {
     }
 
     /// Inserts a message with the sequence number returned by `assign_seq`, unless it already
-    /// exists. Returns its sequence number.
+    /// exists. Returns its sequence number. `is_new` is set if the database numbers the message.
     fn insert_message(
         &mut self,
         channel: &str,
         record: &Record<'_>,
+        is_new: bool,
         assign_seq: impl FnOnce(&mut CachedChannel) -> u64,
     ) -> Result<u64, Error> {
-        let is_staged =
-            record.server == Some(MessageId::DURABLE) && self.prepare_durable(channel, record)?;
+        let is_staged = record.server == Some(MessageId::DURABLE)
+            && self.prepare_durable(channel, record, is_new)?;
         let is_late = self.is_behind_search_index(record)?;
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;
@@ -374,7 +375,7 @@ impl Transaction for SqliteTransaction<'_> {
     /// The new sequence number is greater than `floor`, the last one in the server's memory.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
         let stores_publish_counts = self.writer.stores_publish_counts;
-        self.insert_message(channel, record, |cached| {
+        self.insert_message(channel, record, true, |cached| {
             cached.published += u64::from(stores_publish_counts);
             // A channel that becomes durable continues its sequence numbers.
             let last = if cached.durable_seq == 0 {
@@ -420,7 +421,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
-        self.insert_message(channel, record, |_| record.seq)
+        self.insert_message(channel, record, false, |_| record.seq)
             .map(drop)
     }
 

@@ -13,6 +13,7 @@
 
 use super::{MAX_BYTES, Scope};
 use crate::sqlite::SqliteTransaction;
+use crate::sqlite::space::Purpose;
 use crate::{Error, Record, Transaction};
 use rusqlite::{Connection, Result};
 
@@ -81,10 +82,13 @@ impl CommitShape {
 impl SqliteTransaction<'_> {
     /// Returns `true` if a durable message must be staged. Otherwise, merges the staged ones, so
     /// that it can be inserted into `message`.
+    ///
+    /// `is_new` is `false` for an imported message, whose sequence number the merge must not adopt.
     pub(crate) fn prepare_durable(
         &mut self,
         channel: &str,
         record: &Record<'_>,
+        is_new: bool,
     ) -> Result<bool, Error> {
         let last_position = self.last_position()?;
         self.run(|this| {
@@ -102,7 +106,7 @@ impl SqliteTransaction<'_> {
             let is_eligible = cached.is_some_and(|cached| cached.is_durable && cached.messages > 0)
                 && record.hlc > last_position.max(last_hlc)
                 && record.bytes() <= MAX_BYTES;
-            if is_eligible && may_stage {
+            if is_new && is_eligible && may_stage {
                 writer.durable_staging.rows = Some(rows + 1);
                 writer.channels.has_staged_counters = true;
                 return Ok(true);
@@ -122,11 +126,19 @@ impl SqliteTransaction<'_> {
     }
 
     /// Moves the staged durable messages into `message`. Costs nothing if there are none.
+    ///
+    /// Uses the reserved disk space if necessary, because durable messages cannot be deleted until
+    /// they are merged.
     pub(crate) fn merge_durable(&mut self) -> Result<()> {
-        if self.writer.durable_staging.rows(self.connection)? > 0 {
-            self.merge_staged(Scope::Durable)?;
+        if self.writer.durable_staging.rows(self.connection)? == 0 {
+            return Ok(());
         }
-        Ok(())
+        let purpose = self.writer.space.purpose;
+        self.writer
+            .space
+            .apply(self.connection, Purpose::Deletion)?;
+        self.merge_staged(Scope::Durable)?;
+        self.writer.space.apply(self.connection, purpose)
     }
 
     /// Decides whether the next transaction begins staging, on the assumption that it resembles
