@@ -11,6 +11,7 @@ use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
 };
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -30,10 +31,12 @@ const TIME_SLICE: Duration = Duration::from_millis(20);
 /// The length of the pause after a flush, depending on the load. Each pair holds a maximum publish
 /// rate in messages per second, and the pause as a multiple of the time spent flushing.
 ///
-/// Flushing uses up to 50% of a core on a quiet server, 5% on a busy one, and 1% under extreme
+/// Flushing uses up to 80% of a core on a quiet server, 5% on a busy one, and 1% under extreme
 /// load, when most messages would soon be trimmed anyway.
-const PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
+const PAUSE_FACTORS: [(f64, f64); 3] = [(1_000.0, 0.25), (50_000.0, 19.0), (f64::INFINITY, 99.0)];
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// How often a long pause between flushes is checked, so that it ends soon after the load does.
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of messages in one transaction. Writing this many takes about 10 ms, during
 /// which other writes wait.
 const MAX_MESSAGES: usize = 2_000;
@@ -48,7 +51,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_DELETED: usize = 2_000;
 /// Like [`PAUSE_FACTORS`], for the pause between two such passes. Cleanup has to keep up with the
 /// write volume, so it may use half of the thread's time even on a busy server.
-const CLEANUP_PAUSE_FACTORS: [(f64, u32); 2] = [(1_000.0, 0), (f64::INFINITY, 1)];
+const CLEANUP_PAUSE_FACTORS: [(f64, f64); 2] = [(1_000.0, 0.0), (f64::INFINITY, 1.0)];
 /// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
 /// Unless much has been written, sweeps scan this many channels per second on average. That takes
@@ -56,9 +59,13 @@ const SWEEP_PAUSE_FACTOR: u32 = 99;
 const SWEPT_CHANNELS_PER_SECOND: usize = 1_000;
 /// Interval between checks for a batch of messages to add to the search index.
 const INDEX_INTERVAL: Duration = Duration::from_secs(2);
+/// Indexing waits for this long after an incomplete flush. On a quiet server, it therefore waits for
+/// the whole backlog. A busy server pauses for longer, and indexes meanwhile.
+const INDEX_DEFERRAL: Duration = Duration::from_millis(100);
 /// Like [`PAUSE_FACTORS`], for the pause between two such batches. Indexing uses up to 50% of the
 /// thread's time on a quiet server, 20% on a busy one, and 2% under heavy load.
-const INDEX_PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (10_000.0, 4), (f64::INFINITY, 49)];
+const INDEX_PAUSE_FACTORS: [(f64, f64); 3] =
+    [(1_000.0, 1.0), (10_000.0, 4.0), (f64::INFINITY, 49.0)];
 /// Up to this publish rate, in messages per second, indexing minimizes disk writes rather than the
 /// delay of other commits.
 const MAX_BULK_INDEX_RATE: f64 = 100.0;
@@ -86,6 +93,8 @@ pub(super) struct HistoryWriter {
     /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
     flush_pacer: Pacer,
+    /// Whether the last flush ran out of time before it had saved all changed channels.
+    has_backlog: bool,
     /// When to update the search index next.
     next_index: Instant,
     index_pacer: Pacer,
@@ -118,6 +127,7 @@ impl HistoryWriter {
             next_flush: Instant::now(),
             paced_until: Instant::now(),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
+            has_backlog: false,
             next_index: Instant::now(),
             index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
             next_sweep: Instant::now(),
@@ -159,15 +169,25 @@ impl HistoryWriter {
         }
     }
 
-    /// Flushes for up to [`TIME_SLICE`] and schedules the next flush.
+    /// Flushes for up to [`TIME_SLICE`], unless the load calls for a longer pause, and schedules the
+    /// next flush.
     fn flush_slice(&mut self) {
         let started = Instant::now();
-        let result = self.flush_until(started + TIME_SLICE);
+        if self.has_backlog && self.flush_pacer.is_paused(started, &self.hub) {
+            self.next_flush = self.flush_pacer.next_check();
+            return;
+        }
 
+        let result = self.flush_until(started + TIME_SLICE);
+        self.has_backlog = matches!(result, Ok(false));
         let (now, pause) = (Instant::now(), self.flush_pacer.pause(started, &self.hub));
         self.next_flush = match result {
             Err(_) => now + RETRY_DELAY,
-            Ok(false) => now + pause,
+            Ok(false) => {
+                // A crash loses unsaved messages, but not unindexed ones.
+                self.next_index = self.next_index.max(now + INDEX_DEFERRAL);
+                self.flush_pacer.next_check()
+            }
             Ok(true) => {
                 self.paced_until = self.paced_until.max(now) + FLUSH_INTERVAL;
                 now + pause.max(BURST_INTERVAL).max(
@@ -475,35 +495,64 @@ impl HistoryWriter {
 /// Limits the share of the writer thread's time that a background task uses, depending on the load.
 struct Pacer {
     /// Pairs of a maximum publish rate and a pause factor. See [`PAUSE_FACTORS`].
-    factors: &'static [(f64, u32)],
-    /// The time at which the task last ran, and the publish counter at that time.
-    last_run: (Instant, u64),
-    /// The publish rate between the last two runs, in messages per second.
+    factors: &'static [(f64, f64)],
+    /// When the task's last run started and ended.
+    last_run: Range<Instant>,
+    /// The time at which the publish counter was last read, and its value.
+    last_sample: (Instant, u64),
+    /// The publish rate between the last two samples, in messages per second.
     rate: f64,
 }
 
 impl Pacer {
-    fn new(factors: &'static [(f64, u32)]) -> Pacer {
+    fn new(factors: &'static [(f64, f64)]) -> Pacer {
+        let now = Instant::now();
         Pacer {
             factors,
-            last_run: (Instant::now(), 0),
+            last_run: now..now,
+            last_sample: (now, 0),
             rate: 0.0,
         }
     }
 
     /// Returns the pause after a run of the task that has lasted from `started` until now.
     fn pause(&mut self, started: Instant, hub: &Hub) -> Duration {
-        let (now, published) = (Instant::now(), hub.counters.messages_in.get());
+        let now = Instant::now();
+        self.last_run = started..now;
+        self.sample(now, hub);
+        self.pause_end() - now
+    }
+
+    /// Returns `true` if the pause continues at `now`. It ends early once the load has dropped.
+    fn is_paused(&mut self, now: Instant, hub: &Hub) -> bool {
+        if now < self.pause_end() {
+            self.sample(now, hub);
+        }
+        now < self.pause_end()
+    }
+
+    /// Returns when to call [`Pacer::is_paused`] next.
+    fn next_check(&self) -> Instant {
+        self.pause_end()
+            .min(self.last_sample.0 + LOAD_CHECK_INTERVAL)
+    }
+
+    fn sample(&mut self, now: Instant, hub: &Hub) {
+        let published = hub.counters.messages_in.get();
         let (previous_time, previous_published) =
-            std::mem::replace(&mut self.last_run, (now, published));
+            std::mem::replace(&mut self.last_sample, (now, published));
         self.rate = published.saturating_sub(previous_published) as f64
             / (now - previous_time).as_secs_f64();
+    }
+
+    fn pause_end(&self) -> Instant {
         let factor = self
             .factors
             .iter()
             .find(|(max_rate, _)| self.rate <= *max_rate)
-            .map_or(1, |(_, factor)| *factor);
-        ((now - started) * factor).min(MAX_PAUSE)
+            .map_or(1.0, |(_, factor)| *factor);
+        let Range { start, end } = self.last_run;
+        end + (end - start).mul_f64(factor).min(MAX_PAUSE)
     }
 }
 
@@ -600,6 +649,21 @@ mod tests {
     use hubbub_hub::Metadata;
     use hubbub_shared::protocol::limits::Limits;
     use hubbub_store::Sqlite;
+
+    #[test]
+    fn pause_ends_early_when_the_load_drops() {
+        let hub = Hub::new("alpha", "alpha-1", Limits::default(), Vec::new());
+        let mut pacer = Pacer::new(&PAUSE_FACTORS);
+        hub.counters.messages_in.add(1_000_000_000);
+        let pause = pacer.pause(Instant::now() - TIME_SLICE, &hub);
+        assert!(pause >= 99 * TIME_SLICE);
+
+        hub.counters.messages_in.add(1_000_000);
+        assert!(pacer.is_paused(pacer.next_check(), &hub));
+        let next_check = pacer.next_check();
+        assert!(next_check < pacer.pause_end());
+        assert!(!pacer.is_paused(next_check, &hub));
+    }
 
     #[test]
     fn evicted_channels_stay_in_database_up_to_channel_limit() {
