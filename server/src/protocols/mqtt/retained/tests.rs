@@ -107,6 +107,21 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
 }
 
 #[test]
+fn delayed_update_does_not_outlive_newer_message_that_expired() {
+    let mut task = task();
+    let delayed = stage(&task, "older", 60);
+    let peer_update = task.engine.store.transact(|sql| {
+        let mut row = message("newer").unwrap().to_row();
+        row.expires_ms = Some(1);
+        retained::import(sql, CHANNEL, Some(&row), Now::read().unix_ms - 30_000)?;
+        retained::delete_expired(sql)
+    });
+    block_on(peer_update).unwrap();
+
+    assert_eq!(save(&mut task, delayed), "");
+}
+
+#[test]
 fn local_updates_keep_their_order() {
     // Converting a publish time to the database's clock is inexact. Simulate a large error by
     // making the later updates appear a minute older.

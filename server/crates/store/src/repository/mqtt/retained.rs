@@ -156,15 +156,15 @@ pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Retained>, Error> 
     row.as_ref().map(decode).transpose()
 }
 
-/// Deletes expired messages. The deletions are not logged, because each cache expires its own
-/// copies.
+/// Deletes expired messages. Each deletion is logged with the message's publish time, so that it
+/// still supersedes the older updates that other servers have buffered.
 pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
-    lock_hub(sql)?;
-    sql.execute(
-        "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()",
-        &[],
-    )
-    .map(drop)
+    let version = feed::advance(sql, FEED)?;
+    let delete =
+        "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms() RETURNING channel, updated_ms";
+    let rows = sql.query(delete, &[])?;
+    let deleted = rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?)));
+    version.log_deletions(sql, &deleted.collect::<Result<Vec<_>, Error>>()?)
 }
 
 /// Returns the changes after a cursor, with the channel of each message.
