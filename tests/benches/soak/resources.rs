@@ -26,7 +26,7 @@ const LONG_RETENTION: [(&str, &str); 7] = [
     ("rows: channel (deleted)", "tombstones last 30 days"),
     (
         "rows: channel (durable)",
-        "durable channels outlive their messages",
+        "empty ones last at least 30 days",
     ),
     ("rows: mqtt_deletion", "logs the last 10,000 changes"),
 ];
@@ -38,7 +38,7 @@ const CHANNEL_KINDS: [(&str, &str); 3] = [
     ("other", "deleted_ms IS NULL AND NOT kept"),
 ];
 
-/// What a series measures.
+/// The unit of a series.
 #[derive(Clone, Copy, Serialize)]
 pub(crate) enum Unit {
     /// Bytes that are allocated or stored.

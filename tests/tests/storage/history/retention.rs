@@ -17,6 +17,7 @@ on_every_store!(
     byte_limit_of_written_channel_needs_no_sweep,
     disk_budget_evicts_from_largest_non_durable_channels,
     empty_channels_are_evicted_near_channel_limit,
+    abandoned_durable_channels_are_evicted_near_channel_limit,
     server_applies_retention_options,
 );
 
@@ -422,6 +423,48 @@ fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
     assert_eq!(channels_after_clean(100), "c0 c1 c2 c3 c4 c5 c6 c7");
     assert_eq!(channels_after_clean(8), "c0 c3 c4 c5 c6 c7");
     assert_eq!(channels_after_clean(1), "c0 c6 c7");
+}
+
+fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    let names = ["abandoned", "created", "monitored", "unexpired"].map(String::from);
+    let messages: Vec<_> = names.into_iter().zip((0..).map(record)).collect();
+    save(&mut *database, &messages);
+    storage.sql(&format!(
+        "UPDATE channel SET kept = true, created_ms = {NOW_MS}, stays = (name = 'created'),
+            monitored = CASE name WHEN 'monitored' THEN 1 ELSE 0 END,
+            keep_ms = CASE WHEN name <> 'unexpired' THEN 1 END"
+    ));
+
+    let mut sweep = |day: i64, channels| {
+        let expiry = Expiry {
+            now_ms: NOW_MS + day * 86_400_000,
+            ..Expiry::NEVER
+        };
+        clean(
+            &mut *database,
+            expiry,
+            Some(Budget {
+                channels,
+                ..Budget::UNLIMITED
+            }),
+        );
+        storage
+            .sql("SELECT name FROM channel WHERE kept ORDER BY name")
+            .join(" ")
+    };
+    assert_eq!(sweep(1, 1), "abandoned created monitored unexpired");
+    assert_eq!(sweep(29, 1), "abandoned created monitored unexpired");
+    assert_eq!(sweep(31, 100), "abandoned created monitored unexpired");
+
+    // The change is published to the other servers before the row is deleted.
+    assert_eq!(sweep(31, 1), "created monitored unexpired");
+    assert_eq!(
+        storage.sql("SELECT name FROM channel WHERE version > 0"),
+        ["abandoned"]
+    );
+    sweep(31, 1);
+    assert_eq!(storage.sql("SELECT count(*) FROM channel"), ["3"]);
 }
 
 fn server_applies_retention_options(storage: &Storage) {

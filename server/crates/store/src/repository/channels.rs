@@ -267,6 +267,37 @@ pub fn set_retention(
         .map(drop)
 }
 
+/// Removes the stored retention of up to `limit` empty channels that are durable only because of a
+/// rule, and whose last message was before `before_ms`. Returns `true` if there were any.
+///
+/// Their rows can then be purged. The rule makes such a channel durable again with its next message.
+/// Locking a channel afterward in the same transaction could deadlock.
+pub(super) fn release_abandoned(
+    sql: &mut dyn Sql,
+    before_ms: i64,
+    limit: usize,
+) -> Result<bool, Error> {
+    let select = "SELECT id FROM channel
+        WHERE kept AND NOT stays AND messages = 0 AND monitored = 0
+            AND last_place >> 13 < $1 AND created_ms < $1
+            AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
+            AND id NOT IN (SELECT channel FROM staged_message)
+        LIMIT $2 FOR UPDATE SKIP LOCKED";
+    let rows = sql.query(select, &[&before_ms, &limit])?;
+    let ids: Vec<i64> = rows
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
+    if ids.is_empty() {
+        return Ok(false);
+    }
+
+    let version = feed::advance(sql, FEED)?.number;
+    let update = "UPDATE channel SET version = $2, kept = false, keep_ms = NULL, keep_bytes = NULL
+        WHERE id = ANY($1)";
+    sql.execute(update, &[&ids, &version]).map(|_| true)
+}
+
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and
 /// monitor. If the name is used again, sequence numbers continue from the deleted channel's last one.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {

@@ -12,6 +12,7 @@
 mod deleter;
 
 use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
+use super::channels::release_abandoned;
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
 use crate::{ChannelState, Error, Sql, Transaction, WriteIntent};
@@ -25,8 +26,8 @@ pub const MESSAGE_OVERHEAD_BYTES: usize = 100;
 /// 30 days, that is one step per hour. Each step deletes from all channels together, which writes
 /// far fewer pages than deleting continuously.
 const EXPIRY_STEPS: i64 = 720;
-/// How long a deleted channel's tombstone is retained, in milliseconds. Allows for a server that is
-/// offline for a month.
+/// How long a deleted channel's tombstone and an abandoned durable channel are retained, in
+/// milliseconds. Allows for a server or a subscriber that is offline for a month.
 const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
 /// The maximum number of messages that one call to [`trim`] deletes.
 const MAX_TRIMMED: usize = 25_000;
@@ -181,10 +182,14 @@ impl Cleaner {
     ) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
-            let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
+            let max_channels = budget.channels - budget.channels / 4;
+            let evicted_hlc = purge_channels(sql, expiry.now_ms, max_channels)?;
+            // The next sweep purges these, by which time all servers have seen the change.
+            let has_released = exceeds_channel_limit(sql, max_channels)?
+                && release_abandoned(sql, expiry.now_ms - TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
             self.select_oversized(sql, budget)?;
-            if evicted_hlc > 0 {
-                // Raising the watermark and then locking channels could deadlock, so leave the
+            if evicted_hlc > 0 || has_released {
+                // Locking channels after the hub or the watermark could deadlock, so leave the
                 // remaining work to the next transaction.
                 return raise_watermark(sql, evicted_hlc).map(|()| true);
             }
@@ -326,12 +331,11 @@ impl Cleaner {
     }
 }
 
-/// Deletes old tombstones. If the number of channels exceeds 75% of `max`, also deletes the least
+/// Deletes old tombstones. If the number of channels exceeds `max`, also deletes the least
 /// recently used empty channels.
 ///
 /// Returns the greatest HLC value up to which the deleted channels had lost messages, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
-    let max = max - max / 4;
     let mut evicted_hlc = 0;
     if exceeds_channel_limit(sql, max)? {
         let excess = sql
