@@ -68,9 +68,7 @@ impl AlertState {
     /// the [`STATE`] header is absent or invalid.
     #[inline]
     pub fn from_headers(json: Option<&str>) -> Option<AlertState> {
-        // Most headers need no parsing. A name can be hidden only by a Unicode escape.
-        let json = json.filter(|json| json.contains(STATE) || json.contains("\\u"))?;
-        Headers::trusted(Some(json)).get(STATE)?.parse().ok()
+        Headers::trusted(Some(json?)).get(STATE)?.parse().ok()
     }
 }
 

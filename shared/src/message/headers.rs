@@ -91,6 +91,10 @@ impl<'a> Headers<'a> {
 
     /// Returns the value of a header.
     pub fn get(&self, name: &str) -> Option<Cow<'_, str>> {
+        if !self.may_have(name) {
+            return None;
+        }
+
         let mut found = None;
         self.scan(|key, value| found = found.or((key == name).then_some(value)));
         parse_string(found?)
@@ -99,8 +103,7 @@ impl<'a> Headers<'a> {
     /// Returns `true` if the [`BASE64`] header is present.
     #[inline]
     pub fn is_base64(&self) -> bool {
-        self.as_json().is_some_and(|json| json.contains(BASE64.1))
-            && self.get(BASE64.0).as_deref() == Some(BASE64.1)
+        !self.is_none() && self.get(BASE64.0).as_deref() == Some(BASE64.1)
     }
 
     /// Calls `visit` with the name and value of each header.
@@ -151,6 +154,16 @@ impl<'a> Headers<'a> {
     /// Converts to owned headers, copying them if they are borrowed.
     pub fn into_owned(self) -> Headers<'static> {
         Headers::trusted(self.0.map(Cow::into_owned))
+    }
+
+    /// Returns `false` if the JSON contains neither `name` nor an escape that could hide it. This is
+    /// much cheaper than parsing.
+    fn may_have(&self, name: &str) -> bool {
+        let json = self.as_json().unwrap_or_default().as_bytes();
+        name.bytes().next().is_none_or(|first| {
+            memchr::memchr2_iter(first, b'\\', json)
+                .any(|at| json[at] == b'\\' || json[at..].starts_with(name.as_bytes()))
+        })
     }
 
     /// Calls `visit` with each name and its raw JSON value. Stops at the first syntax error.
@@ -238,6 +251,20 @@ mod tests {
         let mut headers = Headers::parse("{ }").expect("valid headers");
         headers.set("a", "");
         assert_eq!(headers.as_json(), Some(r#"{"a":""}"#));
+    }
+
+    #[test]
+    fn lookup_matches_whole_names_however_they_are_spelled() {
+        for (json, name, expected) in [
+            (r#"{"aa":"0","ab":"1"}"#, "ab", Some("1")),
+            (r#"{"\u0061b":"1"}"#, "ab", Some("1")),
+            (r#"{"a\/b":"1"}"#, "a/b", Some("1")),
+            (r#"{"":"1"}"#, "", Some("1")),
+            (r#"{"abc":"ab"}"#, "ab", None),
+        ] {
+            let headers = Headers::parse(json).expect("valid headers");
+            assert_eq!(headers.get(name).as_deref(), expected, "{json}");
+        }
     }
 
     #[test]
