@@ -68,6 +68,17 @@ pub fn is_printable_ascii(bytes: &[u8]) -> bool {
 pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let bytes = text.as_bytes();
+    // Without an early exit, the compiler can vectorize this check.
+    let is_special = |byte: &u8| (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
+    if bytes
+        .iter()
+        .fold(0, |any, byte| any | u8::from(is_special(byte)))
+        == 0
+    {
+        out.extend_from_slice(bytes);
+        return out.push(b'"');
+    }
+
     let mut start = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         let escape: &[u8] = match byte {
