@@ -24,6 +24,8 @@ const MIN_SEGMENTS: usize = 8;
 /// The log grows if the spilled bytes exceed the segment size divided by this number. Spilling a
 /// record costs as much as several appends.
 const SPILL_DIVISOR: usize = 8;
+/// The log grows by its size divided by this number, so that it takes few spills to reach any size.
+const GROWTH_DIVISOR: usize = 8;
 /// The log shrinks once its contents were replaced this many times without a spill. Shrinking
 /// sooner would make a busy channel alternate between fitting and being spilled.
 const TURNOVERS_BEFORE_SHRINKING: usize = 4;
@@ -221,8 +223,9 @@ impl Log {
         }
         if self.is_spilling_heavily() && self.segment_limit < self.max_segments {
             // Growing is cheaper than spilling records that will soon be superseded.
-            self.segment_limit += 1;
-            self.spill_debt = self.spill_debt.saturating_sub(self.segment_bytes);
+            let step = (self.segment_limit / GROWTH_DIVISOR).max(1);
+            self.segment_limit = self.max_segments.min(self.segment_limit + step);
+            self.spill_debt = self.spill_debt.saturating_sub(step * self.segment_bytes);
             return None;
         }
         let channel = self.segments.front_mut()?.channels.pop();

@@ -165,6 +165,21 @@ fn log_grows_to_fit_a_busy_channel_and_stays_that_large() {
 }
 
 #[test]
+fn log_reaches_its_maximum_size_after_few_spills() {
+    let channels = channel_manager(10_000, 4 << 20, 256 << 20);
+    let message = ["x".repeat(10_000)];
+    let mut spills = 0;
+    // 180 MB, of the log's 192 MiB.
+    for n in 0..18_000 {
+        let name = format!("c{}", n % 100);
+        publish(&channels, &name, &message);
+        let channel = channels.find(&name).expect("channel exists");
+        spills += usize::from(channel.drop_spilled(0) > Some(0));
+    }
+    assert!((1..50).contains(&spills), "{spills} spills");
+}
+
+#[test]
 fn saved_messages_are_not_saved_again() {
     let channels = channel_manager(100, 256 << 10, 1 << 20);
     channels.history.resume(7, 0);
