@@ -30,7 +30,7 @@ use event_listener::Event;
 use hubbub_hub::quota::TenantLimits;
 use hubbub_hub::{Client, Login, Principal, PrivateChannels};
 use hubbub_shared::names::{
-    ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote,
+    ClientName, fold_case, has_prefix, is_dead_letter_channel, is_system_channel, quote, strip_hash,
 };
 use hubbub_shared::protocol::access::{
     Access as AccessLevel, Permission, Rule, Subject, SubjectKind,
@@ -210,7 +210,6 @@ impl AccessControl {
     ///
     /// `client` is the caller's connection, if it has one. Rules are not evaluated until access
     /// control has been configured (see [`AccessControl::is_open`]).
-    #[inline]
     pub fn authorize(
         &self,
         login: Option<&Login>,
@@ -228,29 +227,12 @@ impl AccessControl {
             );
         }
 
-        let is_system = kind == SubjectKind::Channel
-            && is_system_channel(name.strip_prefix('#').unwrap_or(name));
+        let is_system = kind == SubjectKind::Channel && is_system_channel(strip_hash(name));
         if self.is_open() && !is_system {
             return Ok(());
         }
-        self.authorize_subject(
-            login,
-            client,
-            permission,
-            &Subject::new(kind, name)?,
-            is_system,
-        )
-    }
 
-    /// The slow path of [`AccessControl::authorize`].
-    fn authorize_subject(
-        &self,
-        login: Option<&Login>,
-        client: Option<&Client>,
-        permission: Permission,
-        subject: &Subject,
-        is_system: bool,
-    ) -> Result<(), ProtocolError> {
+        let subject = &Subject::new(kind, name)?;
         if is_system {
             return self.authorize_system_channel(login, client, permission, &subject.pattern);
         }
@@ -829,11 +811,9 @@ pub fn is_localhost(addr: IpAddr) -> bool {
 #[inline]
 fn is_broker_statistic(channel: &str) -> bool {
     // The `$` of an MQTT topic is percent-encoded in the channel name.
-    let topic = channel
-        .strip_prefix('#')
-        .unwrap_or(channel)
-        .strip_prefix("%24SYS.broker.");
-    topic.is_some_and(|topic| !(topic.starts_with("connection.") && topic.ends_with(".state")))
+    let channel = strip_hash(channel);
+    has_prefix(channel, b"%24SYS.broker.")
+        && !(channel.starts_with("%24SYS.broker.connection.") && channel.ends_with(".state"))
 }
 
 fn not_allowed(message: impl Into<Cow<'static, str>>) -> Result<(), ProtocolError> {

@@ -76,6 +76,7 @@ pub(crate) fn original_header_name(name: &str) -> Option<&str> {
 
 /// Returns `true` if MQTT client libraries accept `c` in a string. Some disconnect on control
 /// characters and noncharacters.
+#[inline]
 pub(crate) fn is_printable(c: char) -> bool {
     !c.is_control() && !('\u{fdd0}'..='\u{fdef}').contains(&c) && c as u32 & 0xfffe != 0xfffe
 }

@@ -7,6 +7,7 @@
 use super::scan::Scanner;
 use super::utf8::offset;
 use super::{Encoding, Payload};
+use crate::names::has_prefix;
 use crate::protocol::command::{Command, Op, Value};
 use std::ops::Range;
 
@@ -137,10 +138,8 @@ impl PublishPrefix {
         let (before, after) = (&self.bytes[..start], &self.bytes[end..]);
         let rest = strip_prefix(raw_command, before)?;
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
-        let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
-        if !raw_command.as_bytes()[before.len() + end..].starts_with(after) {
-            return None;
-        }
+        let (name, rest) = rest.split_at_checked(end)?;
+        let rest = strip_prefix(rest, after)?;
         let found = lookup(name)?;
         Some((parse_payload(encoding, rest)?, found))
     }
@@ -156,7 +155,7 @@ fn range_in(raw_command: &[u8], text: &str) -> Range<usize> {
 fn strip_prefix<'a>(raw_command: &'a str, prefix: &[u8]) -> Option<&'a str> {
     raw_command
         .get(prefix.len()..)
-        .filter(|_| raw_command.as_bytes().starts_with(prefix))
+        .filter(|_| has_prefix(raw_command, prefix))
 }
 
 #[inline]

@@ -375,7 +375,7 @@ impl Hub {
     }
 
     /// Publishes a batch of messages. The caller must have authorized the publisher.
-    #[inline]
+    #[inline(always)]
     pub fn publish(
         &self,
         channel: &Arc<Channel>,

@@ -391,6 +391,7 @@ impl Caller {
     }
 
     /// Checks that the caller has `permission` on a channel, a service or a user.
+    #[inline]
     pub fn authorize(
         &self,
         permission: Permission,

@@ -28,7 +28,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::names::{ClientName, validate_channel_name};
+use hubbub_shared::names::{ClientName, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::conversation::ConversationChange;
@@ -143,7 +143,7 @@ impl Server {
         name: &str,
         now: Now,
     ) -> Result<PublishGrant, ProtocolError> {
-        let bare_name = name.strip_prefix('#').unwrap_or(name);
+        let bare_name = strip_hash(name);
         let acl_version = self.access.acl_version(caller.login.as_ref());
         if let Err(error) = caller.authorize(
             Permission::Write,
@@ -411,6 +411,7 @@ impl Server {
     ///
     /// Returns `None` if the channel is durable or has a consumer group or a route. The replies in `acks` are
     /// then sent once the messages or their jobs are committed.
+    #[inline(always)]
     pub fn publish(
         &self,
         caller: &Caller,
@@ -578,7 +579,8 @@ impl Server {
         .boxed()
     }
 
-    #[inline]
+    // Copying the arguments and the result between stack frames took a tenth of a publish.
+    #[inline(always)]
     fn publish_with_keys(
         &self,
         caller: &Caller,
@@ -588,10 +590,13 @@ impl Server {
         acks: impl FnOnce() -> Vec<PublishAck>,
         turn: &mut TurnContext,
     ) -> Result<PublishState, ProtocolError> {
-        if grant.acl_version != self.access.acl_version(caller.login.as_ref()) {
-            let renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
-            return self.publish_with_keys(caller, &renewed, messages, keys, acks, turn);
-        }
+        let renewed;
+        let grant = if grant.acl_version == self.access.acl_version(caller.login.as_ref()) {
+            grant
+        } else {
+            renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
+            &renewed
+        };
 
         // A turn (one scheduling slice of a connection) has a work budget, but authorization does
         // not consume it. Count this publish as a command instead, because the elapsed time is
@@ -605,8 +610,9 @@ impl Server {
             session,
             delivery_scope,
         } = messages;
-        let mut has_alert = false;
+        let (mut has_alert, mut max_payload_len) = (false, 0);
         for item in items {
+            max_payload_len = max_payload_len.max(item.payload.len());
             check_size(item.payload, item.headers, &self.hub.limits)?;
             has_alert |= alert_state(grant.name(), item).is_some();
         }
@@ -624,7 +630,8 @@ impl Server {
             client,
             receipt,
             echo,
-            receive_buffer,
+            // Without it, messages can be encoded directly into the outboxes.
+            receive_buffer: receive_buffer.filter(|buffer| buffer.should_share(max_payload_len)),
             idempotency_keys: keys,
             scope: delivery_scope,
             commit: None,
@@ -643,17 +650,18 @@ impl Server {
         } else {
             self.routes.jobs_per_message(&grant.channel, items)
         };
-        let published = if has_alert || grant.channel.needs_slow_path() {
+        let reopened;
+        let channel = if has_alert || grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
             let tenant = || self.tenant_of(caller);
-            let channel =
+            reopened =
                 self.hub
                     .channels
                     .open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
-            if has_alert || channel.is_durable() && !is_transient {
+            if has_alert || reopened.is_durable() && !is_transient {
                 let batch = DurableBatch::new(
                     &self.effects,
-                    &channel,
+                    &reopened,
                     &publisher,
                     &caller.name,
                     items,
@@ -671,10 +679,12 @@ impl Server {
                     .submit(self)
                     .map(|()| PublishState::Committing);
             }
-            deliver(&self.hub, &channel, &publisher, items, turn)?
+            &reopened
         } else {
-            deliver(&self.hub, &grant.channel, &publisher, items, turn)?
+            &grant.channel
         };
+
+        let published = deliver(&self.hub, channel, &publisher, items, turn)?;
         if turn.matched_queues == 0 {
             return Ok(PublishState::Delivered(published));
         }
@@ -701,7 +711,7 @@ impl Server {
 }
 
 /// Delivers messages that have already been authorized.
-#[inline]
+#[inline(always)]
 pub(super) fn deliver(
     hub: &Hub,
     channel: &Arc<Channel>,

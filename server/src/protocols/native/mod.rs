@@ -20,7 +20,7 @@ use hubbub_shared::encoding::{
     Decoded, Decoder, Outgoing, ParseError, Payload, PublishPrefix, PublishedRef, Utf8Window,
 };
 use hubbub_shared::message::Headers;
-use hubbub_shared::names::{ClientName, validate_channel_name};
+use hubbub_shared::names::{ClientName, has_prefix, strip_hash, validate_channel_name};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -392,7 +392,7 @@ impl Session {
             validate_channel_name(reply)?;
         }
 
-        let channel = name.strip_prefix('#').unwrap_or(&name);
+        let channel = strip_hash(&name);
         if batch
             .grant
             .as_ref()
@@ -479,7 +479,7 @@ impl Session {
             // fast path does not apply.
             let find_grant = |name: &str| match &batch.grant {
                 Some(grant) if grant.name() == name => Some(None),
-                _ if name.starts_with('#') => None,
+                _ if has_prefix(name, b"#") => None,
                 _ => server
                     .authorize_publish_existing(&self.caller, name)
                     .map(Some),

@@ -20,7 +20,7 @@ use crate::turn::TurnContext;
 use dashmap::DashMap;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{
-    Pattern, is_dead_letter_channel, is_inbox, is_system_channel, validate_channel_name,
+    Pattern, is_dead_letter_channel, is_inbox, is_system_channel, strip_hash, validate_channel_name,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_PERMANENT_CHANNELS};
@@ -156,9 +156,7 @@ impl ChannelManager {
 
     #[inline]
     pub fn find(&self, name: &str) -> Option<Arc<Channel>> {
-        self.by_name
-            .get(name.strip_prefix('#').unwrap_or(name))
-            .map(|c| c.clone())
+        self.by_name.get(strip_hash(name)).map(|c| c.clone())
     }
 
     /// Returns the channel with this name, creating it if necessary.
@@ -244,7 +242,7 @@ impl ChannelManager {
         tenant: impl FnOnce() -> Tenant,
         now: Now,
     ) -> Result<Arc<Channel>, ProtocolError> {
-        let bare = name.strip_prefix('#').unwrap_or(name);
+        let bare = strip_hash(name);
         if !is_inbox(bare) || self.by_name.contains_key(bare) {
             return self.open_with_key(name, || IdleChannels::key(tenant()), now);
         }
@@ -311,7 +309,7 @@ impl ChannelManager {
     }
 
     /// Publishes a batch, recreating the channel if it was removed concurrently.
-    #[inline]
+    #[inline(always)]
     pub fn publish(
         &self,
         channel: &Arc<Channel>,
