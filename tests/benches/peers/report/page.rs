@@ -93,6 +93,10 @@ fn describe_run(report: &Report) -> String {
     if run.rounds < 3 || run.seconds < 1.0 {
         lines.push("- **Warning:** This run is too short for reliable figures.".to_owned());
     }
+    if report.has_failures() {
+        let warning = "Some servers failed, so the list of losses may be incomplete.";
+        lines.push(format!("- **Warning:** {warning}"));
+    }
     lines.extend(
         run.load_warning()
             .map(|text| format!("- **Warning:** {text}")),
