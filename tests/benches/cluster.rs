@@ -66,9 +66,7 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("cluster: run with cargo bench -p hubbub-tests --bench cluster");
+    if !hubbub_tests::bench::is_requested("cluster") {
         return ExitCode::SUCCESS;
     }
     match measure(&Options::parse()) {

@@ -24,6 +24,10 @@ struct Args {
 }
 
 fn main() -> ExitCode {
+    if !hubbub_tests::bench::is_requested("latency") {
+        return ExitCode::SUCCESS;
+    }
+
     let args = Args::parse();
     let columns = Protocol::ALL
         .map(|protocol| format!("{:>8}", protocol.name()))

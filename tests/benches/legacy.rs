@@ -153,9 +153,7 @@ const ATTACKERS: usize = 4;
 const REQUESTS_PER_ATTACKER: usize = 300;
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("legacy: run with cargo bench -p hubbub-tests --bench legacy");
+    if !hubbub_tests::bench::is_requested("legacy") {
         return ExitCode::SUCCESS;
     }
     match measure(&Options::parse()) {

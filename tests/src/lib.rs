@@ -6,6 +6,7 @@
 //! Missing binaries are built on demand, but stale ones are not rebuilt. After a change, run
 //! `cargo test --workspace` instead of testing only this package.
 
+pub mod bench;
 pub mod canary;
 pub mod client;
 pub mod cluster;

@@ -49,9 +49,7 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("conversations: run with cargo bench -p hubbub-tests --bench conversations");
+    if !hubbub_tests::bench::is_requested("conversations") {
         return ExitCode::SUCCESS;
     }
 

@@ -74,9 +74,7 @@ enum Scenario {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("delivery: run with cargo bench -p hubbub-tests --bench delivery");
+    if !hubbub_tests::bench::is_requested("delivery") {
         return ExitCode::SUCCESS;
     }
 

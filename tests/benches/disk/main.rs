@@ -68,9 +68,7 @@ struct Measurement {
 }
 
 fn main() -> Result<ExitCode> {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("disk: run with cargo bench -p hubbub-tests --bench disk");
+    if !hubbub_tests::bench::is_requested("disk") {
         return Ok(ExitCode::SUCCESS);
     }
 

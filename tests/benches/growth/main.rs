@@ -67,9 +67,7 @@ struct Options {
 }
 
 fn main() -> Result<ExitCode> {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("growth: run with cargo bench -p hubbub-tests --bench growth");
+    if !hubbub_tests::bench::is_requested("growth") {
         return Ok(ExitCode::SUCCESS);
     }
 

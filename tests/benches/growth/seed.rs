@@ -27,7 +27,7 @@ const MIN_MESSAGES: usize = 7 * PROBE_MESSAGES;
 const MESSAGES_PER_COMMIT: usize = 20_000;
 const ORIGIN: &str = "alpha-seeded";
 
-/// What one call of [`grow`] has stored.
+/// A summary of the data that [`grow`] has stored.
 pub(crate) struct Seeded {
     /// The number of [`DATA`] channels.
     pub channels: usize,
@@ -105,7 +105,7 @@ pub(crate) fn grow(
     })
 }
 
-/// What a server counts for a channel.
+/// A channel's counters.
 #[derive(Default)]
 struct Counters {
     /// The last sequence number that the server, rather than the database, has assigned.

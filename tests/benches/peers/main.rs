@@ -91,10 +91,8 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench` and with libtest's
-    // options.
-    if !std::env::args().any(|arg| arg == "--bench" || arg == "--relay-port") {
-        println!("peers: run with cargo bench -p hubbub-tests --bench peers");
+    let is_relay = std::env::args().any(|arg| arg == "--relay-port");
+    if !is_relay && !hubbub_tests::bench::is_requested("peers") {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();

@@ -19,7 +19,7 @@ const UNSAVED_WINDOW: Duration = Duration::from_secs(5);
 
 const TAG_PREFIX: &str = "soak-";
 
-/// What the hub must do once it has acknowledged an operation.
+/// The guarantee for an operation that the hub has acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) enum Promise {
     /// A subscriber that resumes from its cursor receives a durable message exactly once.

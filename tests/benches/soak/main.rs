@@ -58,9 +58,7 @@ struct Options {
 }
 
 fn main() -> Result<ExitCode> {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("soak: run with cargo bench -p hubbub-tests --bench soak");
+    if !hubbub_tests::bench::is_requested("soak") {
         return Ok(ExitCode::SUCCESS);
     }
 

@@ -23,7 +23,7 @@ const MAX_FAILURES: usize = 200;
 
 const THREAD_PREFIX: &str = "workload ";
 
-/// What a workload does at the end of the run.
+/// A workload's behavior at the end of the run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// Stops with the load.

@@ -87,9 +87,7 @@ impl Options {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
-    if !std::env::args().any(|arg| arg == "--bench") {
-        println!("terminal: run with cargo bench -p hubbub-tests --bench terminal");
+    if !hubbub_tests::bench::is_requested("terminal") {
         return ExitCode::SUCCESS;
     }
     match measure(&Options::parse()) {

@@ -82,7 +82,7 @@ pub(crate) struct Entry {
     failures: Vec<String>,
 }
 
-/// What a ratio compares.
+/// The quantity that a ratio compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Metric {
     /// The row's value: a rate, a time or an amount of memory.
