@@ -93,8 +93,6 @@ pub(super) struct HistoryWriter {
     /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
     flush_pacer: Pacer,
-    /// Whether the last flush ran out of time before it had saved all changed channels.
-    has_backlog: bool,
     /// When to update the search index next.
     next_index: Instant,
     index_pacer: Pacer,
@@ -127,7 +125,6 @@ impl HistoryWriter {
             next_flush: Instant::now(),
             paced_until: Instant::now(),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
-            has_backlog: false,
             next_index: Instant::now(),
             index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
             next_sweep: Instant::now(),
@@ -173,26 +170,26 @@ impl HistoryWriter {
     /// next flush.
     fn flush_slice(&mut self) {
         let started = Instant::now();
-        if self.has_backlog && self.flush_pacer.is_paused(started, &self.hub) {
+        if self.last_error.is_none() && self.flush_pacer.is_paused(started, &self.hub) {
             self.next_flush = self.flush_pacer.next_check();
             return;
         }
 
         let result = self.flush_until(started + TIME_SLICE);
-        self.has_backlog = matches!(result, Ok(false));
-        let (now, pause) = (Instant::now(), self.flush_pacer.pause(started, &self.hub));
+        self.flush_pacer.pause(started, &self.hub);
+        let (now, next_check) = (Instant::now(), self.flush_pacer.next_check());
         self.next_flush = match result {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => {
                 // A crash loses unsaved messages, but not unindexed ones.
                 self.next_index = self.next_index.max(now + INDEX_DEFERRAL);
-                self.flush_pacer.next_check()
+                next_check
             }
             Ok(true) => {
                 self.paced_until = self.paced_until.max(now) + FLUSH_INTERVAL;
-                now + pause.max(BURST_INTERVAL).max(
-                    (self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1)),
-                )
+                let interval =
+                    (self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1));
+                next_check.max(now + interval.max(BURST_INTERVAL))
             }
         };
     }
@@ -515,7 +512,7 @@ impl Pacer {
         }
     }
 
-    /// Returns the pause after a run of the task that has lasted from `started` until now.
+    /// Begins the pause after a run that has lasted from `started` until now, and returns its length.
     fn pause(&mut self, started: Instant, hub: &Hub) -> Duration {
         let now = Instant::now();
         self.last_run = started..now;
