@@ -159,10 +159,15 @@ pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Retained>, Error> 
 /// Deletes expired messages. Each deletion is logged with the message's publish time, so that it
 /// still supersedes the older updates that other servers have buffered.
 pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
-    let version = feed::advance(sql, FEED)?;
+    lock_hub(sql)?;
     let delete =
         "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms() RETURNING channel, updated_ms";
     let rows = sql.query(delete, &[])?;
+    if rows.is_empty() {
+        return Ok(());
+    }
+
+    let version = feed::advance(sql, FEED)?;
     let deleted = rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?)));
     version.log_deletions(sql, &deleted.collect::<Result<Vec<_>, Error>>()?)
 }
