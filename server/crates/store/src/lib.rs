@@ -137,6 +137,8 @@ pub struct ChannelRow<'a> {
 /// The channel state that a transaction checks before adding messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ChannelState {
+    /// Whether the database has assigned a sequence number to any of the channel's messages.
+    pub has_durable_seq: bool,
     /// Whether the channel has stored retention limits.
     pub is_durable: bool,
     /// Whether the channel has a heartbeat monitor.

@@ -42,6 +42,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/030_durable_staging.sql"),
     include_str!("../migrations/031_quota_usage.sql"),
     include_str!("../migrations/032_route_changes.sql"),
+    include_str!("../migrations/033_sequence_watermark.sql"),
     // Append here.
 ];
 

@@ -444,7 +444,10 @@ impl WriteOp for DurableBatch {
         );
         // A database failover may have lost messages that were already delivered. Do not reuse
         // their sequence numbers.
-        let min_seq = self.channel.durable_seq();
+        let mut min_seq = self.channel.durable_seq();
+        if !state.has_durable_seq {
+            min_seq = min_seq.max(channels::sequence_watermark(transaction)?);
+        }
 
         let duplicates = self.find_duplicates(transaction)?;
         let is_duplicate = |index| duplicates.iter().any(|(range, _)| range.contains(&index));

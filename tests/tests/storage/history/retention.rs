@@ -431,7 +431,7 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
     let messages: Vec<_> = names.into_iter().zip((0..).map(record)).collect();
     save(&mut *database, &messages);
     storage.sql(&format!(
-        "UPDATE channel SET kept = true, created_ms = {NOW_MS}, stays = (name = 'created'),
+        "UPDATE channel SET kept = true, created_ms = 0, last_seq = 41, stays = (name = 'created'),
             monitored = CASE name WHEN 'monitored' THEN 1 ELSE 0 END,
             keep_ms = CASE WHEN name <> 'unexpired' THEN 1 END"
     ));
@@ -464,7 +464,14 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
         ["abandoned"]
     );
     sweep(31, 1);
+    assert_eq!(storage.sql("SELECT count(*) FROM channel"), ["4"]);
+    sweep(32, 1);
     assert_eq!(storage.sql("SELECT count(*) FROM channel"), ["3"]);
+
+    drop(database);
+    let hub = storage.hub().args(["--keep=abandoned=1h"]).start();
+    let reply = hub.client(Encoding::Json).call("publish abandoned again");
+    assert_eq!(reply.json()["seq"], 42);
 }
 
 fn server_applies_retention_options(storage: &Storage) {

@@ -480,6 +480,7 @@ impl Transaction for PostgresTransaction<'_> {
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error> {
         let locked = self.channel(name)?;
         Ok(ChannelState {
+            has_durable_seq: locked.last_seq > 0,
             is_durable: locked.is_durable,
             is_monitored: locked.is_monitored,
             deleted_version: locked.deleted_version,

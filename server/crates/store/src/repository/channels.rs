@@ -268,13 +268,15 @@ pub fn set_retention(
 }
 
 /// Removes the stored retention of up to `limit` empty channels that are durable only because of a
-/// rule, and whose last message was before `before_ms`. Returns `true` if there were any.
+/// rule, and have had no message for `idle_ms`. Returns `true` if there were any.
 ///
-/// Their rows can then be purged. The rule makes such a channel durable again with its next message.
-/// Locking a channel afterward in the same transaction could deadlock.
+/// They become ordinary channels created at `now_ms`, whose rows can be purged. The rule makes such
+/// a channel durable again with its next message. Locking a channel afterward in the same
+/// transaction could deadlock.
 pub(super) fn release_abandoned(
     sql: &mut dyn Sql,
-    before_ms: i64,
+    now_ms: i64,
+    idle_ms: i64,
     limit: usize,
 ) -> Result<bool, Error> {
     let select = "SELECT id FROM channel
@@ -283,7 +285,7 @@ pub(super) fn release_abandoned(
             AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
             AND id NOT IN (SELECT channel FROM staged_message)
         LIMIT $2 FOR UPDATE SKIP LOCKED";
-    let rows = sql.query(select, &[&before_ms, &limit])?;
+    let rows = sql.query(select, &[&(now_ms - idle_ms), &limit])?;
     let ids: Vec<i64> = rows
         .iter()
         .map(|row| row.get(0))
@@ -293,9 +295,24 @@ pub(super) fn release_abandoned(
     }
 
     let version = feed::advance(sql, FEED)?.number;
-    let update = "UPDATE channel SET version = $2, kept = false, keep_ms = NULL, keep_bytes = NULL
+    let update = "UPDATE channel
+        SET version = $2, kept = false, keep_ms = NULL, keep_bytes = NULL, created_ms = $3,
+            deleted_ms = NULL
         WHERE id = ANY($1)";
-    sql.execute(update, &[&ids, &version]).map(|_| true)
+    sql.execute(update, &[&ids, &version, &now_ms])?;
+
+    let raise = "INSERT INTO eviction_watermark (id, place, seq)
+        SELECT 1, 0, max(last_seq) FROM channel WHERE id = ANY($1)
+        ON CONFLICT (id) DO UPDATE SET seq = excluded.seq
+        WHERE eviction_watermark.seq < excluded.seq";
+    sql.execute(raise, &[&ids]).map(|_| true)
+}
+
+/// Returns the highest sequence number of any abandoned durable channel, or 0. A channel's first
+/// durable message must get a higher one, in case the name was used before.
+pub fn sequence_watermark(sql: &mut dyn Sql) -> Result<u64, Error> {
+    sql.query_opt("SELECT seq FROM eviction_watermark WHERE id = 1", &[])?
+        .map_or(Ok(0), |row| row.get(0))
 }
 
 /// Deletes a channel with its settings, messages, jobs, retained message, attachments, alerts and

@@ -54,6 +54,7 @@ impl CachedChannel {
             ..
         } = *self;
         ChannelState {
+            has_durable_seq: self.durable_seq > 0,
             is_durable,
             is_monitored,
             deleted_version,

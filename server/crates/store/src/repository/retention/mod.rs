@@ -29,6 +29,9 @@ const EXPIRY_STEPS: i64 = 720;
 /// How long a deleted channel's tombstone and an abandoned durable channel are retained, in
 /// milliseconds. Allows for a server or a subscriber that is offline for a month.
 const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
+/// How long a row outlives [`release_abandoned`], in milliseconds, so that all servers read the
+/// change.
+const RELEASE_GRACE_MS: i64 = 3_600_000;
 /// The maximum number of messages that one call to [`trim`] deletes.
 const MAX_TRIMMED: usize = 25_000;
 /// The maximum number of channels that one transaction cleans. Their publishers block until it
@@ -184,10 +187,9 @@ impl Cleaner {
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
             let max_channels = budget.channels - budget.channels / 4;
             let evicted_hlc = purge_channels(sql, expiry.now_ms, max_channels)?;
-            // The next sweep purges these, by which time all servers have seen the change.
-            let has_released = exceeds_channel_limit(sql, max_channels)?
-                && release_abandoned(sql, expiry.now_ms - TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
             self.select_oversized(sql, budget)?;
+            let has_released = exceeds_channel_limit(sql, max_channels)?
+                && release_abandoned(sql, expiry.now_ms, TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
             if evicted_hlc > 0 || has_released {
                 // Locking channels after the hub or the watermark could deadlock, so leave the
                 // remaining work to the next transaction.
@@ -345,10 +347,17 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
         let delete = "DELETE FROM channel WHERE id IN (
                 SELECT id FROM channel
                 WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
+                    AND (version = 0 OR created_ms < $2)
                     AND id NOT IN (SELECT channel FROM staged_message)
                 ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)
             RETURNING evicted_place";
-        for row in sql.query(delete, &[&excess.min(MAX_SWEEP_CHANNELS)])? {
+        for row in sql.query(
+            delete,
+            &[
+                &excess.min(MAX_SWEEP_CHANNELS),
+                &(now_ms - RELEASE_GRACE_MS),
+            ],
+        )? {
             evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
         }
     }
