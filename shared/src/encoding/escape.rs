@@ -68,15 +68,10 @@ pub fn is_printable_ascii(bytes: &[u8]) -> bool {
 pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     let bytes = text.as_bytes();
-    // Without an early exit, the compiler can vectorize this check.
-    let is_special = |byte: &u8| (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
-    if bytes
-        .iter()
-        .fold(0, |any, byte| any | u8::from(is_special(byte)))
-        == 0
-    {
+    if !needs_json_escape(bytes) {
         out.extend_from_slice(bytes);
-        return out.push(b'"');
+        out.push(b'"');
+        return;
     }
 
     let mut start = 0;
@@ -107,6 +102,13 @@ pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
     }
     out.extend_from_slice(&bytes[start..]);
     out.push(b'"');
+}
+
+/// Returns `true` if JSON escapes any of the bytes. Has no early exit, so that the compiler can
+/// vectorize it.
+fn needs_json_escape(bytes: &[u8]) -> bool {
+    let is_special = |byte: u8| u8::from((byte < b' ') | (byte == b'"') | (byte == b'\\'));
+    bytes.iter().fold(0, |any, byte| any | is_special(*byte)) != 0
 }
 
 #[cfg(test)]
