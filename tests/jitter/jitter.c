@@ -78,3 +78,4 @@ DELAYED(ssize_t, writev, (int fd, const struct iovec *parts, int count), fd, par
 DELAYED(ssize_t, recv, (int fd, void *data, size_t size, int flags), fd, data, size, flags)
 DELAYED(ssize_t, send, (int fd, const void *data, size_t size, int flags), fd, data, size, flags)
 DELAYED(int, fsync, (int fd), fd)
+DELAYED(int, fdatasync, (int fd), fd)
