@@ -3,6 +3,7 @@ name: hubbub
 
 x-service: &service
   restart: unless-stopped
+  security_opt: [no-new-privileges:true]
   logging:
     driver: local
   ulimits:
@@ -39,7 +40,6 @@ x-server: &server
   cap_drop: [ALL]
   # Lets the server read a private key that belongs to a user of the host.
   cap_add: [DAC_OVERRIDE]
-  security_opt: [no-new-privileges:true]
 
 services:
   proxy:
@@ -88,9 +88,10 @@ services:
     <<: *service
     image: postgres:17
     environment:
-      POSTGRES_USER: hubbub
       POSTGRES_PASSWORD: ${PGPASSWORD:?set the database password in .env}
-    volumes: [postgres:/var/lib/postgresql/data]
+    volumes:
+      - postgres:/var/lib/postgresql/data
+      - ./init.sql:/docker-entrypoint-initdb.d/init.sql:ro
     healthcheck:
       # Uses TCP, because the temporary server that initializes the database has only a Unix socket.
       test: [CMD, pg_isready, --host=127.0.0.1, --username=hubbub]

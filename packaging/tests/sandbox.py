@@ -307,9 +307,11 @@ def postgres_image():
         install -d -o postgres -m 700 "$PGDATA" /run/postgresql
         if [ ! -e "$PGDATA/PG_VERSION" ]; then
             echo "$POSTGRES_PASSWORD" >/tmp/password
-            $as_postgres initdb --username="$POSTGRES_USER" --pwfile=/tmp/password --auth=trust
+            $as_postgres initdb --pwfile=/tmp/password --auth=trust
             echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
-            echo "CREATE DATABASE $POSTGRES_USER" | $as_postgres postgres --single postgres
+            $as_postgres pg_ctl --options="-c listen_addresses=''" start
+            for file in /docker-entrypoint-initdb.d/*.sql; do $as_postgres psql -v ON_ERROR_STOP=1 -f "$file"; done
+            $as_postgres pg_ctl stop
         fi
         exec $as_postgres postgres -c listen_addresses='*'
     """

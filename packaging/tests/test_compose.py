@@ -92,6 +92,11 @@ class Compose(Features, unittest.TestCase):
             client.subscribe(channel)
         return clients
 
+    def test_database_password_grants_no_superuser_access(self):
+        query = "SELECT rolname, rolsuper FROM pg_authid WHERE rolpassword IS NOT NULL"
+        roles = self.project.containers["postgres"].exec("psql", "--username=postgres", "-Atc", query)
+        self.assertEqual(roles.split(), ["hubbub|f"])
+
     def test_features(self):
         self.check_features()
 
