@@ -25,6 +25,8 @@ use workload::{Generator, Workload};
 const PREFILL_MESSAGES: usize = workload::TOPICS * broker::HISTORY_MESSAGES;
 /// A server counts as settled once it has written nothing for this long.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
+/// The shortest run that includes all periodic writes.
+const FULL_RUN_MINUTES: u64 = 180;
 /// How many times to wait for that, before measuring regardless.
 const SETTLE_ATTEMPTS: usize = 5;
 
@@ -38,9 +40,9 @@ struct Options {
     /// Run only these workloads, comma-separated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<Workload>,
-    /// Duration of the measurement. Hubbub merges its staged messages every 40 minutes, and
-    /// Mosquitto saves every 30, so a shorter run understates their writes.
-    #[arg(long, default_value_t = 42, value_parser = value_parser!(u64).range(1..=10_000))]
+    /// Duration of the measurement. Hubbub merges its staged messages every 40 minutes and writes
+    /// a checkpoint about every 90, so a shorter run misstates its writes.
+    #[arg(long, default_value_t = FULL_RUN_MINUTES, value_parser = value_parser!(u64).range(1..=10_000))]
     minutes: u64,
     /// Also measure the write-ahead log of Hubbub on PostgreSQL.
     #[arg(long)]
@@ -63,7 +65,7 @@ struct Measurement {
     bytes: u64,
     bytes_per_message: Option<u64>,
     bytes_per_day: u64,
-    /// `None` if the server has no target.
+    /// `None` if the server has no target, or the run was too short.
     meets_target: Option<bool>,
 }
 
@@ -131,14 +133,22 @@ fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measure
 
     let (start, seconds) = (Instant::now(), duration.as_secs());
     let messages = workload.rate() * seconds;
+    let mut sent_bytes = 0;
     for n in 0..messages {
         sleep_until(start + duration.mul_f64(n as f64 / messages as f64));
-        client.socket.send(generator.next_packet());
+        let packet = generator.next_packet();
+        sent_bytes += packet.len() as u64;
+        client.socket.send(packet);
     }
     sleep_until(start + duration);
     client.assert_no_packets();
 
     let bytes = broker.bytes_written()? - before;
+    ensure!(
+        bytes >= sent_bytes / 2 || kind != Kind::Hubbub,
+        "only {bytes} bytes were written for {sent_bytes} bytes of messages"
+    );
+    let has_target = kind == Kind::Hubbub && seconds >= FULL_RUN_MINUTES * 60;
     Ok(Measurement {
         workload,
         server: kind,
@@ -147,7 +157,7 @@ fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measure
         bytes,
         bytes_per_message: bytes.checked_div(messages),
         bytes_per_day: bytes * 86_400 / seconds,
-        meets_target: (kind == Kind::Hubbub).then(|| bytes <= workload.target_bytes() * messages),
+        meets_target: has_target.then(|| bytes <= workload.target_bytes() * messages),
     })
 }
 

@@ -133,7 +133,7 @@ impl Series {
         let mut failures = Vec::new();
         for metric in self.metrics() {
             if let Some((growth, limit)) = self.growth(metric)
-                && growth > limit
+                && (growth > limit || growth.is_nan())
             {
                 let title = metric.title();
                 failures.push(format!("{title} grew {growth:.1} ×, limit {limit:.1} ×"));

@@ -1,7 +1,7 @@
 //! Samples the resources of the servers and the database, and decides whether each levels off.
 //!
 //! The first third of a run is for warming up. A series *grows* if its level in the last third
-//! exceeds its level in the middle third by more than 5 % plus a constant for its [`Unit`]. The
+//! exceeds its level in the middle third by more than the slack for its [`Unit`]. The
 //! level is the 90th percentile, which ignores spikes and the phase of a sawtooth.
 
 use crate::rig::{Rig, STEADY};
@@ -53,16 +53,18 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    /// Returns the increase that is noise for any level.
-    fn slack(self) -> u64 {
-        match self {
+    /// Returns the increase from `level` that counts as noise.
+    fn slack(self, level: u64) -> u64 {
+        let constant = match self {
             Unit::Bytes => 256 << 10,
             Unit::ResidentBytes => 1 << 20,
             // One segment.
             Unit::WalBytes => 16 << 20,
-            Unit::Handles => 5,
+            // Less than one for each restart in a third of an hour.
+            Unit::Handles => return 5,
             Unit::Rows => 50,
-        }
+        };
+        constant + level / 20
     }
 
     pub(crate) fn format(self, value: u64) -> String {
@@ -111,7 +113,7 @@ impl Resources {
                 name,
                 unit,
                 levels,
-                grows: levels[2] > levels[1] + levels[1] / 20 + unit.slack(),
+                grows: levels[2] > levels[1] + unit.slack(levels[1]),
                 long_retention: exception.map(|(_, reason)| *reason),
                 samples,
             }

@@ -263,12 +263,14 @@ impl Worker {
             || state.is_restarting
             || state.recovered_at.is_some_and(|at| started < at);
         drop(state);
+
+        let message = panic.downcast_ref::<String>().map(String::as_str);
+        let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+        let failure = format!("{}: {}", self.name, message.unwrap_or("panicked"));
         if is_expected {
+            self.run.log(format!("interrupted: {failure:.160}"));
             self.update_progress(|progress| progress.interruptions += 1);
         } else {
-            let message = panic.downcast_ref::<String>().map(String::as_str);
-            let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-            let failure = format!("{}: {}", self.name, message.unwrap_or("panicked"));
             self.run.fail(failure);
         }
         self.pause(300);
