@@ -115,6 +115,8 @@ pub(crate) struct SqliteTransaction<'a> {
     pub(super) insert_staged: CachedStatement<'a>,
     pub(super) last_hlc: u64,
     pub(super) shape: CommitShape,
+    /// The number of rows in the staging table, once they have been counted.
+    pub(super) staged_rows: Option<i64>,
     /// The watermarks of the search index, once they have been read.
     watermarks: Option<Watermarks>,
     state: State,
@@ -153,6 +155,7 @@ impl<'a> SqliteTransaction<'a> {
             insert_staged,
             last_hlc,
             shape: CommitShape::default(),
+            staged_rows: None,
             watermarks: None,
             state: State::Open,
             _guard: guard,

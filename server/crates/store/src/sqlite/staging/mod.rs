@@ -108,12 +108,7 @@ impl SqliteTransaction<'_> {
         // Staged messages are not trimmed, so cap them at a quarter of the limits.
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
         let is_channel_full = last.seq.saturating_sub(cached.last_seq) > capacity;
-        if is_channel_full
-            || self
-                .query_one("SELECT count(*) FROM staged_message", &[])?
-                .get::<i64>(0)?
-                >= MAX_ROWS
-        {
+        if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
             for name in self.run(|this| this.merge_staged(Scope::All))? {
@@ -125,6 +120,15 @@ impl SqliteTransaction<'_> {
         self.run(|this| this.insert_staged(cached.id, records, published))?;
         self.last_hlc = self.last_hlc.max(last.hlc);
         Ok(true)
+    }
+
+    /// Returns the number of staged rows. Counting visits every page, so the result is cached.
+    fn count_staged(&mut self) -> Result<i64, Error> {
+        if let Some(rows) = self.staged_rows {
+            return Ok(rows);
+        }
+        let row = self.query_one("SELECT count(*) FROM staged_message", &[])?;
+        Ok(*self.staged_rows.insert(row.get(0)?))
     }
 
     /// Trims channels so that they are within `limits` after the next merge. The merge then reuses
@@ -200,6 +204,7 @@ impl SqliteTransaction<'_> {
             ])?;
         }
         self.writer.last_staged_id = Some(id);
+        self.staged_rows = self.staged_rows.map(|rows| rows + records.len() as i64);
         Ok(())
     }
 
@@ -265,6 +270,7 @@ impl SqliteTransaction<'_> {
                 .prepare_cached(&statement)?
                 .execute(params_from_iter(channel))?;
         }
+        self.staged_rows = None;
         self.writer.durable_staging.invalidate();
         self.writer.channels.clear();
         Ok(names)
