@@ -239,7 +239,8 @@ impl Sqlite {
         }
     }
 
-    /// Recovers from an earlier I/O error if necessary, and applies the durability setting.
+    /// Recovers from an earlier I/O error if necessary, and applies the durability setting and the
+    /// checkpoint threshold.
     fn prepare_write(&mut self, durability: Durability) -> rusqlite::Result<()> {
         if self.writer.needs_wal_reset {
             // The kernel may have failed to write parts of the log, which now exist only in the
@@ -269,7 +270,10 @@ impl Sqlite {
                 .pragma_update(None, "synchronous", synchronous)?;
             self.durability = durability;
         }
-        Ok(())
+
+        // Fewer checkpoints write less in total, but each takes longer.
+        let defer = durability == Durability::Relaxed && self.writer.traffic.is_low();
+        self.writer.space.defer_checkpoints(&self.connection, defer)
     }
 }
 

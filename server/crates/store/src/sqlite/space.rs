@@ -11,6 +11,10 @@ use std::time::{Duration, Instant};
 /// The size of the write-ahead log at which it is checkpointed, tuned with
 /// `cargo bench -p hubbub-store` to balance throughput and the latency of a checkpointing commit.
 const MAX_LOG_BYTES: u64 = 16_000 << 10;
+/// The checkpoint threshold while checkpoints are deferred. A checkpoint writes each page once,
+/// however often it has changed, and each merge of the staging table changes many of the same
+/// pages. A log of this size spans two merges.
+const MAX_DEFERRED_LOG_BYTES: u64 = 4 * MAX_LOG_BYTES;
 /// The disk space reserved for the write-ahead log. On a small disk, a quarter of the disk is
 /// reserved instead.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_BYTES;
@@ -46,6 +50,7 @@ pub(super) struct SpaceLimit {
     /// The purpose for which the limit was last applied.
     pub purpose: Purpose,
     measured_at: Option<Instant>,
+    defers_checkpoints: bool,
 }
 
 impl SpaceLimit {
@@ -57,6 +62,7 @@ impl SpaceLimit {
             applied: None,
             purpose: Purpose::Messages,
             measured_at: None,
+            defers_checkpoints: false,
         };
         limit.set_checkpoint_threshold(connection)?;
         Ok(limit)
@@ -109,8 +115,22 @@ impl SpaceLimit {
         Ok(())
     }
 
+    /// Switches between [`MAX_DEFERRED_LOG_BYTES`] and [`MAX_LOG_BYTES`]. Neither applies while
+    /// disk space is short.
+    pub(super) fn defer_checkpoints(&mut self, connection: &Connection, defer: bool) -> Result<()> {
+        if std::mem::replace(&mut self.defers_checkpoints, defer) != defer {
+            self.set_checkpoint_threshold(connection)?;
+        }
+        Ok(())
+    }
+
     fn set_checkpoint_threshold(&self, connection: &Connection) -> Result<()> {
-        let unlimited = MAX_LOG_BYTES / self.page_bytes;
+        let log_bytes = if self.defers_checkpoints {
+            MAX_DEFERRED_LOG_BYTES
+        } else {
+            MAX_LOG_BYTES
+        };
+        let unlimited = log_bytes / self.page_bytes;
         let log_pages = self.pages.map_or(unlimited, |(_, reserve)| reserve / 4);
         connection.pragma_update(None, "wal_autocheckpoint", log_pages as i64)
     }

@@ -8,7 +8,7 @@ use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
-use super::staging::{self, CommitShape, DurableStaging, Scope};
+use super::staging::{self, CommitShape, DurableStaging, Scope, Traffic};
 use crate::page::to_columns;
 use crate::repository::search::Watermarks;
 use crate::sql::Dialect;
@@ -26,6 +26,7 @@ pub(crate) struct WriterState {
     pub channels: ChannelCache,
     pub(super) space: SpaceLimit,
     pub(super) durable_staging: DurableStaging,
+    pub(super) traffic: Traffic,
     /// An upper bound on the ids in the staging table, or `None` if it must be read again.
     pub(super) last_staged_id: Option<i64>,
     /// The number that identifies this server in message ids.
@@ -71,6 +72,7 @@ impl WriterState {
             channels: ChannelCache::default(),
             space,
             durable_staging: DurableStaging::default(),
+            traffic: Traffic::default(),
             last_staged_id: None,
             server,
             stores_publish_counts,
@@ -203,6 +205,7 @@ impl<'a> SqliteTransaction<'a> {
     ) -> Result<u64, Error> {
         let is_staged = record.server == Some(MessageId::DURABLE)
             && self.prepare_durable(channel, record, is_new)?;
+        self.writer.traffic.record_other();
         let is_late = self.is_behind_search_index(record)?;
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;

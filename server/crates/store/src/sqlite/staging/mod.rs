@@ -43,6 +43,27 @@ pub(super) enum Scope<'a> {
     Channel(&'a str),
 }
 
+/// Detects low traffic, at which most messages are staged write-behind messages. A saturating
+/// counter, which those messages increment and all others decrement.
+#[derive(Debug, Default)]
+pub(super) struct Traffic(u8);
+
+impl Traffic {
+    fn record_staged(&mut self, messages: usize) {
+        self.0 = self
+            .0
+            .saturating_add(messages.try_into().unwrap_or(u8::MAX));
+    }
+
+    pub(super) fn record_other(&mut self) {
+        self.0 = self.0.saturating_sub(1);
+    }
+
+    pub(super) fn is_low(&self) -> bool {
+        self.0 > u8::MAX / 2
+    }
+}
+
 /// Returns the staged messages that must be merged before a cleanup, if any. The retention limits
 /// of durable channels are exact, so their messages are always merged.
 pub(super) fn due(
@@ -118,6 +139,7 @@ impl SqliteTransaction<'_> {
         }
 
         self.run(|this| this.insert_staged(cached.id, records, published))?;
+        self.writer.traffic.record_staged(records.len());
         self.last_hlc = self.last_hlc.max(last.hlc);
         Ok(true)
     }
