@@ -104,7 +104,7 @@ pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Erro
 pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result<(), Error> {
     if needs_trim(sql.channel_state(name)?, limits) {
         sql.flush_channel(name)?;
-        trim_now(sql, name, limits)?;
+        trim_now(sql, [(name, limits)])?;
     }
     Ok(())
 }
@@ -114,21 +114,29 @@ pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -
         && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
 }
 
-/// Like [`trim`], but without the 25% slack. The transaction must not have a cached copy of the
-/// channel's row.
-pub(crate) fn trim_now(
+/// Like [`trim`], but without the 25% slack, and for several channels with their limits. The
+/// transaction must not have cached copies of their rows.
+///
+/// Removes all messages from the search index at once. Otherwise, FTS5 would compact segments whose
+/// remaining entries are about to be deleted too.
+pub(crate) fn trim_now<'a>(
     sql: &mut dyn Sql,
-    name: &str,
-    (messages, bytes): (u64, u64),
+    channels: impl IntoIterator<Item = (&'a str, (u64, u64))>,
 ) -> Result<(), Error> {
     let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
-    let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else {
-        return Ok(());
-    };
-    let id = row.get(0)?;
-    let mut deleter = Deleter::new(sql, &[row], MAX_TRIMMED)?;
-    deleter.shrink(id, MESSAGES, messages as i64)?;
-    deleter.shrink(id, BYTES, bytes as i64)?;
+    let (mut rows, mut targets) = (Vec::new(), Vec::new());
+    for (name, (messages, bytes)) in channels {
+        if let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? {
+            targets.push((row.get(0)?, messages, bytes));
+            rows.push(row);
+        }
+    }
+
+    let mut deleter = Deleter::new(sql, &rows, MAX_TRIMMED * rows.len())?;
+    for (id, messages, bytes) in targets {
+        deleter.shrink(id, MESSAGES, messages as i64)?;
+        deleter.shrink(id, BYTES, bytes as i64)?;
+    }
     deleter.finish()
 }
 

@@ -132,9 +132,8 @@ impl SqliteTransaction<'_> {
         if is_channel_full || self.count_staged()? >= MAX_ROWS {
             self.make_room(limits)?;
             // Merge all channels together, because they share the pages of the HLC index.
-            for name in self.run(|this| this.merge_staged(Scope::All))? {
-                trim_now(self, &name, limits)?;
-            }
+            let names = self.run(|this| this.merge_staged(Scope::All))?;
+            trim_now(self, names.iter().map(|name| (name.as_str(), limits)))?;
             return Ok(false);
         }
 
@@ -165,14 +164,16 @@ impl SqliteTransaction<'_> {
                 FROM staged_message GROUP BY channel
             ) AS staged ON staged.channel = channel.id
             WHERE name IS NOT NULL AND first > last_place";
-        for row in self.query(select, &[])? {
+        let rows = self.query(select, &[])?;
+        let mut channels = Vec::new();
+        for row in &rows {
             let limits = (
                 max_messages.saturating_sub(row.get(1)?),
                 max_bytes.saturating_sub(row.get(2)?),
             );
-            trim_now(self, row.get(0)?, limits)?;
+            channels.push((row.get(0)?, limits));
         }
-        Ok(())
+        trim_now(self, channels)
     }
 
     pub(super) fn insert_staged(
