@@ -7,7 +7,7 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::{channels, retention, search, unread};
 use hubbub_store::{
-    Database, Durability, Expiry, HlcRange, Page, Payload, Record, RetentionLimits, Sqlite,
+    Budget, Database, Durability, Expiry, HlcRange, Page, Payload, Record, RetentionLimits, Sqlite,
     Transaction, check,
 };
 
@@ -345,11 +345,14 @@ fn channel_with_staged_messages_can_be_deleted_on_a_full_disk() {
     assert_eq!(staged_count(&database), 0);
 }
 
-/// Returns the number of bytes that this thread has written.
+/// Returns an I/O counter of this thread. `wchar` is the number of bytes passed to the kernel, and
+/// `write_bytes` the number of bytes that the kernel has to write to disk.
 #[cfg(target_os = "linux")]
-fn bytes_written() -> u64 {
+fn io_counter(name: &str) -> u64 {
     let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-    let bytes = io.lines().find_map(|line| line.strip_prefix("wchar: "));
+    let bytes = io
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
     bytes.unwrap().parse().unwrap()
 }
 
@@ -360,12 +363,12 @@ fn durable_commits_write_less_than_a_page_per_channel() {
     let dir = tempfile::tempdir().unwrap();
     let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
 
-    let before = bytes_written();
+    let before = io_counter("wchar");
     for first in (0..MESSAGES).step_by(50) {
         commit(&mut database, |sql| append(sql, first..first + 50));
     }
     database.finish().unwrap();
-    let bytes_per_message = (bytes_written() - before) / MESSAGES;
+    let bytes_per_message = (io_counter("wchar") - before) / MESSAGES;
     assert!(bytes_per_message < 2_000, "{bytes_per_message}");
 }
 
@@ -384,78 +387,67 @@ fn sentence(seed: u64) -> String {
     words.join(" ")
 }
 
-/// Simulates ten messages per second in total, spread across 200 channels whose history is already
-/// full. Commits every two seconds, until the staging table has filled up and been merged and
-/// indexed once. A real server writes more, which the `disk` benchmark measures: it also syncs, its
-/// free pages are scattered, and the kernel writes whole blocks.
+/// Simulates the `disk` benchmark: ten messages per second in total, spread across 200 channels
+/// whose history is already full. Flushes, syncs, indexes and cleans as often as the server, for
+/// two merges of the staging table and the checkpoint that they share. Later merges write slightly
+/// more, because the free pages become scattered.
 #[test]
 #[cfg(target_os = "linux")]
 fn slow_publishing_writes_under_two_kilobytes_per_message() {
     const HISTORY_LIMIT: u64 = 600;
-    const MEASURED_MESSAGES: u64 = 24_020;
-    let dir = tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .unwrap();
+    const PREFILL: u64 = 200 * HISTORY_LIMIT;
+    const FLUSHES: u64 = 82 * 30;
+    // The system's temporary directory may be in memory, where `write_bytes` counts nothing.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
-    let message = |n: u64| (format!("z.{}", n * 37 % 200), record(n, n / 200 + 1));
+    let message = |n: u64| (format!("home.{}", n % 200), record(n, n / 200 + 1));
     commit(&mut database, |transaction| {
-        // Insert in the order that earlier merges would have produced.
-        let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
-        messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
-        for (channel, record) in &messages {
+        // A burst is saved channel by channel.
+        let numbers = (0..200).flat_map(|first| (first..PREFILL).step_by(200));
+        for (channel, record) in numbers.map(message) {
             let text = sentence(record.hlc);
             let payload = Payload::Text(&text);
             transaction
-                .save(channel, &Record { payload, ..*record })
+                .save(&channel, &Record { payload, ..record })
                 .unwrap();
         }
     });
     while search::index_bulk(&mut database).unwrap() {}
     database.checkpoint().unwrap();
 
-    let before = bytes_written();
-    for first in (200 * HISTORY_LIMIT..)
-        .step_by(20)
-        .take(MEASURED_MESSAGES as usize / 20)
-    {
+    let before = io_counter("write_bytes");
+    for flush in 0..FLUSHES {
+        let first = PREFILL + 20 * flush;
         commit(&mut database, |transaction| {
             for (channel, record) in (first..first + 20).map(message) {
                 let text = sentence(record.hlc);
                 let payload = Payload::Text(&text);
-                save(
-                    transaction,
-                    &channel,
-                    Record { payload, ..record },
-                    HISTORY_LIMIT,
-                );
+                let record = Record { payload, ..record };
+                save(transaction, &channel, record, HISTORY_LIMIT);
             }
         });
         while search::index_bulk(&mut database).unwrap() {}
+        if flush % 3 == 2 {
+            database.sync().unwrap();
+        }
+        if flush % 5 == 4 {
+            let expiry = Expiry {
+                now_ms: record(first, 0).at_ms,
+                max_age_ms: 30 * 86_400_000,
+            };
+            while database
+                .clean(expiry, Some(Budget::UNLIMITED), 2_000)
+                .unwrap()
+            {}
+        }
     }
     database.checkpoint().unwrap();
 
-    let bytes_per_message = (bytes_written() - before) / MEASURED_MESSAGES;
+    let bytes_per_message = (io_counter("write_bytes") - before) / (20 * FLUSHES);
     println!("{bytes_per_message} bytes per message");
-    let merged = database
-        .reader()
-        .unwrap()
-        .query_one("SELECT sum(messages) FROM channel", &[])
-        .unwrap();
-    assert!(merged.get::<u64>(0).unwrap() <= 200 * HISTORY_LIMIT + 20);
-    assert!(
-        history::newest(
-            &mut *database.reader().unwrap(),
-            "z.0",
-            HlcRange::ALL,
-            1_000,
-            1 << 20
-        )
-        .unwrap()
-        .len() as u64
-            <= HISTORY_LIMIT + 1
-    );
-    assert!(
-        bytes_per_message < 2_000,
-        "{bytes_per_message} bytes per message"
-    );
+    let select = "SELECT max(messages), min(last_seq) FROM channel";
+    let merged = database.reader().unwrap().query_one(select, &[]).unwrap();
+    assert!(merged.get::<u64>(0).unwrap() <= HISTORY_LIMIT + 1);
+    assert!(merged.get::<u64>(1).unwrap() > HISTORY_LIMIT);
+    assert!(bytes_per_message < 2_000, "{bytes_per_message}");
 }
