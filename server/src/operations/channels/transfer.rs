@@ -28,6 +28,9 @@ use std::collections::BTreeSet;
 /// Maximum length in bytes of a message's `origin`, which names the server that assigned its
 /// sequence number. A server name with its numeric suffix needs about 40 bytes.
 const MAX_ORIGIN_BYTES: usize = 64;
+/// The highest sequence number to import. Later messages continue from it, and must stay within
+/// the integers that JavaScript and the database can represent.
+const MAX_SEQ: u64 = 1 << 52;
 
 /// Replies with up to `limit` of a channel's messages, starting after a given id or time. The
 /// messages are gathered from all servers. If more exist, the reply includes the id from which to
@@ -216,7 +219,7 @@ fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
         None => invalid("time", &message.at),
         // A future id would sort after the ids of newly published messages.
         Some((_, hlc)) if hlc >= max_hlc => invalid("time (in the future)", &message.at),
-        Some(_) if message.seq > i64::MAX as u64 => invalid("seq", &message.seq.to_string()),
+        Some(_) if message.seq > MAX_SEQ => invalid("seq", &message.seq.to_string()),
         Some(_) => Ok(()),
     }
 }
