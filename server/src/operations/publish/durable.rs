@@ -446,7 +446,7 @@ impl WriteOp for DurableBatch {
         // their sequence numbers.
         let mut min_seq = self.channel.durable_seq();
         if !state.has_durable_seq {
-            min_seq = min_seq.max(channels::sequence_watermark(transaction)?);
+            min_seq = min_seq.max(channels::sequence_watermark(transaction, name)?);
         }
 
         let duplicates = self.find_duplicates(transaction)?;

@@ -1,6 +1,7 @@
 //! Replay, expiry and eviction of stored messages, on both SQLite and PostgreSQL.
 
 use hubbub_shared::message::id::MessageId;
+use hubbub_store::repository::channels::sequence_watermark;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{
     Budget, Database, Durability, Expiry, HlcRange, Payload, Reader, Record, WriteIntent,
@@ -467,6 +468,14 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
     assert_eq!(storage.sql("SELECT count(*) FROM channel"), ["4"]);
     sweep(32, 1);
     assert_eq!(storage.sql("SELECT count(*) FROM channel"), ["3"]);
+
+    let imported = Record {
+        server: Some(MessageId::DURABLE),
+        ..record(9)
+    };
+    save(&mut *database, &[("imported".into(), imported)]);
+    let watermark = sequence_watermark(&mut *database.reader().unwrap(), "imported");
+    assert_eq!(watermark.unwrap(), 0);
 
     drop(database);
     let hub = storage.hub().args(["--keep=abandoned=1h"]).start();

@@ -308,10 +308,15 @@ pub(super) fn release_abandoned(
     sql.execute(raise, &[&ids]).map(|_| true)
 }
 
-/// Returns the highest sequence number of any abandoned durable channel, or 0. A channel's first
-/// durable message must get a higher one, in case the name was used before.
-pub fn sequence_watermark(sql: &mut dyn Sql) -> Result<u64, Error> {
-    sql.query_opt("SELECT seq FROM eviction_watermark WHERE id = 1", &[])?
+/// Returns the number that the sequence of a channel's durable messages must start after, in case
+/// the name was used before: the highest of any abandoned channel. Returns 0 if imported messages
+/// have started the sequence already.
+pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
+    // `+ 0` keeps the planner from scanning the durable messages of all channels.
+    let select = "SELECT seq FROM eviction_watermark WHERE id = 1 AND seq > 0 AND NOT EXISTS (
+        SELECT 1 FROM message
+        WHERE channel = (SELECT id FROM channel WHERE name = $1) AND server + 0 = 0)";
+    sql.query_opt(select, &[&name])?
         .map_or(Ok(0), |row| row.get(0))
 }
 
