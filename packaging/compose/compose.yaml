@@ -15,7 +15,7 @@ x-server: &server
   # Built from packaging/Dockerfile. No registry has this image.
   image: hubbub
   pull_policy: never
-  # Any other HUBBUB_ variable in this file configures all three servers.
+  # Any other HUBBUB_ variable in .env configures all three servers.
   env_file: .env
   environment:
     HUBBUB_BASE_URL: ${HUBBUB_BASE_URL:?set the public URL in .env}
