@@ -62,11 +62,12 @@ class PackageTests(Features):
         self.assertIn("erledigt", self.hubbub("history", "notes"))
 
     def test_features_on_postgres(self):
-        credentials = {"POSTGRES_USER": "hubbub", "POSTGRES_PASSWORD": DATABASE_PASSWORD}
-        postgres = Container("postgres", sandbox.postgres_image(), self.network, environment=credentials)
+        credentials = {"POSTGRES_PASSWORD": DATABASE_PASSWORD}
+        script = (sandbox.REPOSITORY / "packaging/compose/init.sql", "/docker-entrypoint-initdb.d/init.sql", True)
+        postgres = Container("postgres", sandbox.postgres_image(), self.network, environment=credentials, mounts=[script])
         self.addCleanup(postgres.stop, kill=True)
         postgres.start()
-        wait_until("PostgreSQL", lambda: postgres.exec("pg_isready"))
+        wait_until("PostgreSQL", lambda: postgres.exec("pg_isready", "--host=127.0.0.1"))
 
         self.start(store=DATABASE_URL)
         self.add_admin()
