@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
 /// is reported but is not a failure. The tables still count toward the size of the database.
-const LONG_RETENTION: [(&str, &str); 7] = [
+const LONG_RETENTION: [(&str, &str); 9] = [
     (
         "database: search terms",
         "GIN keeps the hashes of expired words",
@@ -28,7 +28,9 @@ const LONG_RETENTION: [(&str, &str); 7] = [
         "rows: channel (durable)",
         "empty ones last at least 30 days",
     ),
+    ("rows: counted", "one row per channel and server"),
     ("rows: mqtt_deletion", "logs the last 10,000 changes"),
+    ("rows: route_change", "logs the last 1,000 changes"),
 ];
 
 /// The kinds of channels, whose rows are counted separately because their lifetimes differ.
