@@ -431,11 +431,11 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
     let names = ["abandoned", "created", "monitored", "unexpired"].map(String::from);
     let messages: Vec<_> = names.into_iter().zip((0..).map(record)).collect();
     save(&mut *database, &messages);
-    storage.sql(&format!(
+    storage.sql(
         "UPDATE channel SET kept = true, created_ms = 0, last_seq = 41, stays = (name = 'created'),
             monitored = CASE name WHEN 'monitored' THEN 1 ELSE 0 END,
-            keep_ms = CASE WHEN name <> 'unexpired' THEN 1 END"
-    ));
+            keep_ms = CASE WHEN name <> 'unexpired' THEN 1 END",
+    );
 
     let mut sweep = |day: i64, channels| {
         let expiry = Expiry {
