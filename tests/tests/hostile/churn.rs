@@ -63,7 +63,7 @@ fn resources_return_to_baseline_after_churn() {
         churn_once(&hub, n);
     }
     let first = wait_for_stats("the first rounds to finish");
-    let rss_first = hub.process().rss();
+    let (heap_first, rss_first) = (hub.stat("memory_bytes"), hub.process().rss());
     let threads = hub.process().threads();
 
     for n in 600..1800 {
@@ -78,10 +78,16 @@ fn resources_return_to_baseline_after_churn() {
         (hub.process().threads() <= threads).then_some(())
     });
     // The list of closed clients grows to 10,000 entries by design. Allow 1 KiB for each of the
-    // 3,600 new entries.
+    // 3,600 new entries, and 1 MiB for the history.
+    let max_heap_growth = (3_600 << 10) + (1 << 20);
+    wait::until("temporary allocations to be freed", || {
+        (hub.stat("memory_bytes") < heap_first + max_heap_growth).then_some(())
+    });
+    // SQLite's page cache is outside that heap. How much of its 16 MB is in use depends on how far
+    // the background writes have progressed.
     let growth = hub.process().rss().saturating_sub(rss_first);
     assert!(
-        growth < (3_600 << 10) + (4 << 20),
+        growth < max_heap_growth + (16 << 20),
         "grew by {} KiB",
         growth >> 10
     );
