@@ -7,6 +7,7 @@ use super::reserved_names::ReservedNames;
 use super::rules;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
+use hubbub_shared::sort;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
@@ -200,7 +201,7 @@ impl AclCache {
             .filter_map(|(_, token)| token.issued_by.as_ref()?.token())
             .collect();
         inactive.retain(|(id, _)| !issuers.contains(id));
-        inactive.sort_by_key(|(_, token)| token.created_ms);
+        sort::by_key(&mut inactive, |(_, token)| token.created_ms);
         let prunable = inactive.into_iter().map(|(id, _)| id.to_owned()).collect();
         TokenUsage {
             usable: usable.len(),

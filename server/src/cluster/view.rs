@@ -13,6 +13,7 @@ use crate::services::{GatherTargets, RemoteServer, Services};
 use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
+use hubbub_shared::sort;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -390,7 +391,7 @@ impl ClusterView {
             .filter(|server| !is_replaced(server))
             .map(to_info)
             .collect();
-        others.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        sort::by(&mut others, |a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         rows.extend(others);
         rows
     }

@@ -27,6 +27,7 @@ pub use web::WebConfig;
 pub(crate) use web::parse_channels;
 
 use crate::logging::LogFormat;
+use hubbub_shared::sort;
 
 use clap::ArgMatches;
 use hubbub_hub::Retention;
@@ -194,7 +195,7 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
         temporary_dir,
         ..
     } = resolver;
-    settings.sort_by_key(|setting| {
+    sort::by_key(&mut settings, |setting| {
         OPTIONS
             .iter()
             .position(|option| option.name == setting.name)

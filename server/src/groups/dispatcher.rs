@@ -17,6 +17,7 @@ use futures::future::{Either, FutureExt, select};
 use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
 use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::sort;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
@@ -262,7 +263,7 @@ impl Dispatcher {
             true
         });
 
-        ready.sort_by_key(|(at, ..)| *at);
+        sort::by_key(&mut ready, |(at, ..)| *at);
         ready.truncate(MAX_GROUPS);
         let bytes = MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2);
         for (_, jobs, group) in &ready {

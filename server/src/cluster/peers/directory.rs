@@ -7,6 +7,7 @@
 use super::tables::{ClientRow, Table};
 use hubbub_hub::Owner;
 use hubbub_shared::names::fold_case;
+use hubbub_shared::sort;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use uuid::Uuid;
@@ -164,7 +165,7 @@ impl ClientDirectory {
                 Some((id, self.servers.get(&id)?.name.clone(), owner.clone()))
             })
             .collect();
-        servers.sort_unstable_by(|a, b| a.1.cmp(&b.1));
+        sort::by(&mut servers, |a, b| a.1.cmp(&b.1));
         servers
     }
 

@@ -19,6 +19,7 @@ use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::protocol::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
+use hubbub_shared::sort;
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -234,7 +235,9 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
                 }
             }
             let mut groups: Vec<_> = rows.into_values().collect();
-            groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
+            sort::by(&mut groups, |a, b| {
+                (&a.group, &a.channel).cmp(&(&b.group, &b.channel))
+            });
             Ok(Reply::Groups(GroupsReply {
                 groups,
                 missing: gathered.missing,

@@ -21,6 +21,7 @@ use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{DEFAULT_INVITATION_TTL, MAX_INVITATIONS, MAX_QR_BYTES};
 use hubbub_shared::protocol::people::{InviteInfo, InviteReply, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::sort;
 use qrcode::{Color, QrCode};
 
 /// The start of every invitation's secret.
@@ -101,7 +102,7 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
         .invitations()
         .filter(|(_, invitation)| invitation.expires_ms > call.turn.now.unix_ms)
         .collect();
-    pending.sort_by_key(|(_, invitation)| invitation.created_ms);
+    sort::by_key(&mut pending, |(_, invitation)| invitation.created_ms);
 
     let invites = pending
         .into_iter()

@@ -3,6 +3,7 @@
 
 use super::Fields;
 use crate::protocols::ntfy::publication::MAX_TITLE;
+use hubbub_shared::sort;
 use serde_json::Value;
 
 /// The maximum length of a message in bytes. Push services accept up to 4 KiB.
@@ -220,7 +221,7 @@ fn format_commits(commits: &[Value]) -> String {
 /// alerts that did not fit, if any.
 fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
-    alerts.sort_by_key(|alert| is_resolved(alert));
+    sort::by_key(&mut alerts, |alert| is_resolved(alert));
 
     let mut out = String::new();
     let mut shown = 0;
