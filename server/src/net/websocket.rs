@@ -79,7 +79,11 @@ pub fn push_frame(opcode: OpCode, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec
     let start = out.len();
     out.extend_from_slice(&[0; MIN_HEADER]);
     write(out);
+    write_header(opcode, out, start);
+}
 
+/// Replaces the placeholder at `start` with the header for the payload that follows it.
+fn write_header(opcode: OpCode, out: &mut Vec<u8>, start: usize) {
     let length = (out.len() - start - MIN_HEADER) as u64;
     let header = FrameHeader {
         opcode,

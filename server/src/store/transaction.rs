@@ -1,12 +1,26 @@
 //! Runs database transactions and queries on the store's threads, and returns their results as
 //! futures.
+//!
+//! These methods have well over a hundred callers. They erase the types of the work and its output, so
+//! that the queueing and the channel are compiled only once.
 
 use super::{Store, WriteOp};
+use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Durability, Error, Reader, Transaction, WriteIntent};
+use std::any::Any;
 use std::future::Future;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+type AnyOutput = Box<dyn Any + Send>;
+type Receiver = oneshot::Receiver<Result<AnyOutput, ProtocolError>>;
+type ReadWork = Box<dyn FnOnce(&mut dyn Reader) -> Result<AnyOutput, Error> + Send>;
+/// Returns the output, and whether access control has changed.
+type WriteWork = Box<dyn FnMut(&mut dyn Transaction) -> Result<(AnyOutput, bool), Error> + Send>;
 
 impl Store {
     /// Runs `work` in a transaction on the writer thread and returns its result once the commit is
@@ -88,6 +102,11 @@ impl Store {
         T: Send + 'static,
         W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
     {
+        let work: ReadWork = Box::new(|reader| Ok(Box::new(work(reader)?)));
+        PendingResult(self.queue_read(tenant, work), PhantomData)
+    }
+
+    fn queue_read(&self, tenant: u64, work: ReadWork) -> Receiver {
         let (sender, receiver) = oneshot::channel();
         self.read_for(tenant, move |reader| {
             if !sender.is_canceled() {
@@ -99,56 +118,75 @@ impl Store {
             }
             Box::new(|_, _| {})
         });
-        await_result(receiver)
+        receiver
     }
 
-    fn submit<T, W>(
+    fn submit<T: Send + 'static>(
         &self,
         durability: Durability,
         channels: Vec<String>,
-        work: W,
+        mut work: impl FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
-    where
-        T: Send + 'static,
-        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
-    {
+    ) -> PendingResult<T> {
+        let work: WriteWork = Box::new(move |transaction| {
+            let output = work(transaction)?;
+            let writes_acl = writes_acl(&output);
+            Ok((Box::new(output), writes_acl))
+        });
+        PendingResult(self.queue_write(durability, channels, work), PhantomData)
+    }
+
+    fn queue_write(
+        &self,
+        durability: Durability,
+        channels: Vec<String>,
+        work: WriteWork,
+    ) -> Receiver {
         let (sender, receiver) = oneshot::channel();
         self.write(Box::new(TransactionOp {
             work,
             durability,
             channels,
-            writes_acl,
+            writes_acl: false,
             output: None,
             sender,
         }));
-        await_result(receiver)
+        receiver
     }
 }
 
-async fn await_result<T>(
-    receiver: oneshot::Receiver<Result<T, ProtocolError>>,
-) -> Result<T, ProtocolError> {
-    receiver.await.unwrap_or_else(|_| {
-        Err(ProtocolError::new(
-            Code::Storage,
-            "this server is stopping; try another one",
-        ))
-    })
+/// The future result of queued work whose output has type `T`.
+struct PendingResult<T>(Receiver, PhantomData<fn() -> T>);
+
+impl<T: 'static> Future for PendingResult<T> {
+    type Output = Result<T, ProtocolError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        poll_output(&mut self.0, cx)
+            .map_ok(|output| *output.downcast().expect("the work returns a `T`"))
+    }
 }
 
-struct TransactionOp<T, W> {
-    work: W,
+fn poll_output(
+    receiver: &mut Receiver,
+    cx: &mut Context<'_>,
+) -> Poll<Result<AnyOutput, ProtocolError>> {
+    let stopping = || ProtocolError::new(Code::Storage, "this server is stopping; try another one");
+    receiver
+        .poll_unpin(cx)
+        .map(|result| result.unwrap_or_else(|_| Err(stopping())))
+}
+
+struct TransactionOp {
+    work: WriteWork,
     durability: Durability,
     channels: Vec<String>,
-    writes_acl: fn(&T) -> bool,
-    output: Option<T>,
-    sender: oneshot::Sender<Result<T, ProtocolError>>,
+    writes_acl: bool,
+    output: Option<AnyOutput>,
+    sender: oneshot::Sender<Result<AnyOutput, ProtocolError>>,
 }
 
-impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp
-    for TransactionOp<T, W>
-{
+impl WriteOp for TransactionOp {
     fn bytes(&self) -> usize {
         0
     }
@@ -168,11 +206,12 @@ impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp
     }
 
     fn writes_acl(&self) -> bool {
-        self.output.as_ref().is_some_and(self.writes_acl)
+        self.writes_acl
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        self.output = Some((self.work)(transaction)?);
+        let (output, writes_acl) = (self.work)(transaction)?;
+        (self.output, self.writes_acl) = (Some(output), writes_acl);
         Ok(())
     }
 

@@ -54,18 +54,18 @@ pub(crate) fn commit_then(
     plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
     finish: impl FnOnce(RequestContext<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let change = commit_future(&ctx, plan)?;
+    let change = commit_future(&ctx, Box::new(plan))?;
     spawn_then(ctx, change, finish)
 }
 
+/// Computes a change to access control from its current state.
+type Plan = Box<dyn Fn(AclContext<'_>) -> Result<Changes> + Send>;
+
 /// Returns the future that [`commit`] waits for. Once polled, it must not be canceled.
-pub(crate) fn commit_future<P>(
+pub(crate) fn commit_future(
     ctx: &RequestContext<'_>,
-    plan: P,
-) -> Result<impl Future<Output = Result<()>> + Send + use<P>>
-where
-    P: Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
-{
+    plan: Plan,
+) -> Result<impl Future<Output = Result<()>> + Send + use<>> {
     let (engine, client) = (ctx.server.engine()?.clone(), ctx.caller.client()?.clone());
     let (acl, access) = (ctx.server.acl.clone(), ctx.server.access.clone());
     let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);

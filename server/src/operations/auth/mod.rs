@@ -562,7 +562,7 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     };
 
     let ctx = call.into_context();
-    let committed = commit_future(&ctx, plan)?;
+    let committed = commit_future(&ctx, Box::new(plan))?;
     let (acl, login) = (ctx.server.access.clone(), ctx.caller.login.clone());
     let warning = async move {
         committed.await?;

@@ -504,7 +504,15 @@ pub fn spawn_then<T: Send + 'static>(
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     let task = ClientTask::detached(ctx.caller.client()?, future);
-    Ok(suspend_until(move || task.take(), finish))
+    Ok(suspend_for(task, Box::new(finish)))
+}
+
+/// Completes a suspended command with the output of its background work.
+type Finish<T> = Box<dyn FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync>;
+
+/// Takes a boxed `finish`, so that it is compiled once per output type instead of once per caller.
+fn suspend_for<T: Send + 'static>(task: ClientTask<T>, finish: Finish<T>) -> Outcome {
+    suspend_until(move || task.take(), finish)
 }
 
 /// Suspends a command until `poll` returns a value, and then completes it with `finish`.

@@ -4,7 +4,7 @@
 use crate::services::fair_queue::Flow;
 use crate::services::pool::{Ticket, WorkerPool};
 use crate::{rt, supervisor};
-use futures::future::{AbortHandle, FutureExt, abortable};
+use futures::future::{AbortHandle, BoxFuture, abortable};
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
@@ -77,8 +77,9 @@ impl<T: Send + 'static> ClientTask<T> {
         client: &Arc<Client>,
         future: impl Future<Output = T> + Send + 'static,
     ) -> ClientTask<T> {
-        let (future, abort) = abortable(future);
-        ClientTask::start(client, future.map(Result::ok), Some(abort))
+        let (output, task) = store_output(Box::pin(future));
+        let abort = Some(spawn_pending(client, task));
+        ClientTask { output, abort }
     }
 
     /// Spawns a task that runs to completion even if the handle is dropped.
@@ -86,7 +87,12 @@ impl<T: Send + 'static> ClientTask<T> {
         client: &Arc<Client>,
         future: impl Future<Output = T> + Send + 'static,
     ) -> ClientTask<T> {
-        ClientTask::start(client, future.map(Some), None)
+        let (output, task) = store_output(Box::pin(future));
+        spawn_pending(client, task);
+        ClientTask {
+            output,
+            abort: None,
+        }
     }
 
     /// Returns `true` if the output is available.
@@ -98,21 +104,29 @@ impl<T: Send + 'static> ClientTask<T> {
     pub fn take(&self) -> Option<T> {
         self.output.lock().take()
     }
+}
 
-    fn start(
-        client: &Arc<Client>,
-        future: impl Future<Output = Option<T>> + Send + 'static,
-        abort: Option<AbortHandle>,
-    ) -> ClientTask<T> {
-        let output = Arc::new(Mutex::new(None));
-        let (slot, pending) = (output.clone(), PendingCommand::new(client));
-        rt::spawn(async move {
-            let value = future.await;
-            *slot.lock() = value;
-            drop(pending);
-        });
-        ClientTask { output, abort }
-    }
+/// Returns a slot, and a task that stores the output of `future` in it.
+fn store_output<T: Send + 'static>(
+    future: BoxFuture<'static, T>,
+) -> (Arc<Mutex<Option<T>>>, BoxFuture<'static, ()>) {
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    let task = async move {
+        let value = future.await;
+        *slot.lock() = Some(value);
+    };
+    (output, Box::pin(task))
+}
+
+/// Spawns `task` as a pending command of `client`.
+fn spawn_pending(client: &Arc<Client>, task: BoxFuture<'static, ()>) -> AbortHandle {
+    let ((task, abort), pending) = (abortable(task), PendingCommand::new(client));
+    rt::spawn(async move {
+        let _ = task.await;
+        drop(pending);
+    });
+    abort
 }
 
 impl<T> Drop for ClientTask<T> {

@@ -149,7 +149,7 @@ fn commit_creation(
         || (stored.is_owner || is_free) && !request.is_configured(server);
     let (planned, others) = (request.clone(), stored.other_followers.clone());
     let plan = move |context: AclContext<'_>| planned.create(context, may_claim, &others);
-    let make_private = commit_future(&ctx, plan)?;
+    let make_private = commit_future(&ctx, Box::new(plan))?;
 
     let retention = Retention {
         seconds: None,
