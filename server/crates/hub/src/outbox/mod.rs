@@ -283,7 +283,7 @@ impl Outbox {
         }
         (queue.open, queue.ended) = (false, true);
         let before = queue.tail.len();
-        write_last(&mut queue.tail);
+        write_last(queue.tail_mut());
         queue.length += queue.tail.len() - before;
         queue.schedule()
     }
@@ -464,6 +464,19 @@ mod tests {
             .iter()
             .flat_map(|slice| slice.to_vec())
             .collect()
+    }
+
+    #[test]
+    fn closing_outboxes_does_not_grow_the_buffer_pool() {
+        for _ in 0..100 {
+            let outbox = Outbox::new(1 << 20);
+            let _ = outbox.close(false, |out| out.extend_from_slice(b"bye"));
+            let last = next(&outbox, Chunk::default()).expect("the final message is queued");
+            assert!(next(&outbox, last).is_none());
+        }
+        let pooled =
+            std::iter::repeat_with(buffers::acquire).take_while(|buffer| buffer.capacity() > 0);
+        assert_eq!(pooled.count(), 1);
     }
 
     #[test]
