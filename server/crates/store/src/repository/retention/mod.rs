@@ -89,11 +89,17 @@ impl Budget {
 
 /// Returns `true` if the database has more than `max` channel rows.
 pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
+    excess_channels(sql, max).map(|excess| excess > 0)
+}
+
+/// Returns by how many the stored channels exceed `max`.
+fn excess_channels(sql: &mut dyn Sql, max: usize) -> Result<usize, Error> {
     // Counting is slow, so check the greatest id first, which is an upper bound.
     let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1
-            THEN (SELECT count(*) FROM channel) > $1
-            ELSE false END";
-    sql.query_one(select, &[&max])?.get(0)
+            THEN (SELECT count(*) FROM channel)
+            ELSE 0 END";
+    let count: usize = sql.query_one(select, &[&max])?.get(0)?;
+    Ok(count.saturating_sub(max))
 }
 
 /// Deletes the oldest messages of a non-durable channel until it is within `limits` (messages and
@@ -193,10 +199,10 @@ impl Cleaner {
     ) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
-            let max_channels = budget.channels - budget.channels / 4;
-            let evicted_hlc = purge_channels(sql, expiry.now_ms, max_channels)?;
+            let excess = excess_channels(sql, budget.channels - budget.channels / 4)?;
+            let (purged, evicted_hlc) = purge_channels(sql, expiry.now_ms, excess)?;
             self.select_oversized(sql, budget)?;
-            let has_released = exceeds_channel_limit(sql, max_channels)?
+            let has_released = purged < excess
                 && release_abandoned(sql, expiry.now_ms, TOMBSTONE_TTL_MS, MAX_SWEEP_CHANNELS)?;
             if evicted_hlc > 0 || has_released {
                 // Locking channels after the hub or the watermark could deadlock, so leave the
@@ -341,17 +347,13 @@ impl Cleaner {
     }
 }
 
-/// Deletes old tombstones. If the number of channels exceeds `max`, also deletes the least
-/// recently used empty channels.
+/// Deletes old tombstones, and up to `excess` of the least recently used empty channels.
 ///
-/// Returns the greatest HLC value up to which the deleted channels had lost messages, or 0.
-fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
-    let mut evicted_hlc = 0;
-    if exceeds_channel_limit(sql, max)? {
-        let excess = sql
-            .query_one("SELECT count(*) FROM channel", &[])?
-            .get::<usize>(0)?
-            .saturating_sub(max);
+/// Returns the number of deleted rows, and the greatest HLC value up to which those channels had lost
+/// messages, or 0.
+fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usize, u64), Error> {
+    let (mut purged, mut evicted_hlc) = (0, 0);
+    if excess > 0 {
         let delete = "DELETE FROM channel WHERE id IN (
                 SELECT id FROM channel
                 WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
@@ -366,6 +368,7 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
                 &(now_ms - RELEASE_GRACE_MS),
             ],
         )? {
+            purged += 1;
             evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
         }
     }
@@ -374,5 +377,5 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
         "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
         AND messages = 0 AND NOT stays AND NOT kept";
     sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)])
-        .map(|_| evicted_hlc)
+        .map(|tombstones| (purged + tombstones as usize, evicted_hlc))
 }
