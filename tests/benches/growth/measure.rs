@@ -22,6 +22,8 @@ const BUSY_CHANNELS: usize = 50;
 const BUSY_MESSAGES: usize = 10_000;
 const BURST_MESSAGES: usize = 100_000;
 const NEW_CHANNELS: usize = 4_000;
+/// The number of starts that are measured. A start on a small database is too short for one sample.
+const STARTS: usize = 5;
 /// A replay is repeated until it has used this much CPU time.
 const MIN_REPLAY_TIME: Duration = Duration::from_millis(200);
 
@@ -35,11 +37,8 @@ pub(crate) fn all(
         postmaster: postgres.map(Postgres::process),
         ..Meter::default()
     };
-    let before = meter.read();
-    let builder = storage.hub().args(["--keep", KEEP_RULE]);
-    let hub = builder.try_start().map_err(anyhow::Error::msg)?;
-    meter.hub = Some(hub.process());
-    let start_ms = (meter.read() - before).total().as_secs_f64() * 1e3;
+    let (hub, start_time) = start_repeatedly(storage, &mut meter)?;
+    let start_ms = start_time.as_secs_f64() * 1e3;
 
     let mut observer = Observer::open(storage)?;
     meter.observer_pid = postgres.map(|_| observer.backend_pid()).transpose()?;
@@ -59,6 +58,31 @@ pub(crate) fn all(
     session.publish_to_new_channels()?;
     session.publish_and_expire()?;
     session.finish()
+}
+
+/// Starts a server [`STARTS`] times. Returns the last one, and the median CPU time of a start.
+fn start_repeatedly(storage: &Storage, meter: &mut Meter) -> Result<(Hub, Duration)> {
+    let mut times = Vec::new();
+    loop {
+        meter.hub = None;
+        let before = meter.read();
+        let builder = storage.hub().args(["--keep", KEEP_RULE]);
+        let mut hub = builder.try_start().map_err(anyhow::Error::msg)?;
+        meter.hub = Some(hub.process());
+        times.push((meter.read() - before).total());
+        if times.len() == STARTS {
+            times.sort();
+            return Ok((hub, times[STARTS / 2]));
+        }
+        stop(&mut hub)?;
+    }
+}
+
+fn stop(hub: &mut Hub) -> Result<()> {
+    hub.terminate();
+    let status = hub.wait_exit();
+    ensure!(status.success(), "{status}\n{}", hub.log());
+    Ok(())
 }
 
 /// One server's lifetime.
@@ -306,9 +330,7 @@ impl Session<'_> {
     }
 
     fn finish(mut self) -> Result<BTreeMap<Metric, f64>> {
-        self.hub.terminate();
-        let status = self.hub.wait_exit();
-        ensure!(status.success(), "{status}\n{}", self.hub.log());
+        stop(&mut self.hub)?;
         self.observer.delete_expired_channels()?;
         Ok(self.values)
     }
