@@ -82,6 +82,11 @@ fn poll_message(stream: &mut (impl Stream<Item = Delivery> + Unpin)) -> Option<M
     }
 }
 
+/// Returns `true` for the jobs that the workers reject in every attempt.
+fn always_fails(id: u64) -> bool {
+    id.is_multiple_of(30)
+}
+
 /// Receives durable messages from the cursor that the previous session reached.
 fn resume_subscription(worker: &mut Worker, tokens: &Tokens, since: &mut Since) {
     let client = worker.library("", &tokens.admin);
@@ -91,7 +96,16 @@ fn resume_subscription(worker: &mut Worker, tokens: &Tokens, since: &mut Since) 
         while let Some(message) = poll_message(&mut subscription) {
             let promise = match message.channel.as_str() {
                 SCHEDULED_CHANNEL => Promise::Schedule,
-                DEAD_LETTERS => Promise::Job,
+                DEAD_LETTERS if find_tag(message.data.get()).is_some_and(always_fails) => {
+                    Promise::Job
+                }
+                DEAD_LETTERS => {
+                    let job = message.data.get();
+                    worker
+                        .run
+                        .fail(format!("a job that can succeed was dead-lettered: {job}"));
+                    Promise::Job
+                }
                 _ => Promise::DurableDelivery,
             };
             worker.ledger().arrive_tagged(message.data.get(), promise);
@@ -141,7 +155,9 @@ fn process_jobs(worker: &mut Worker, tokens: &Tokens) {
         while let Some(job) = poll_message(&mut jobs) {
             let id = find_tag(job.data.get()).expect("jobs have tags");
             let reply = match (id % 30, job.attempt) {
-                (0, _) | (1, 1) => block_on(client.nack(&job, Duration::from_secs(1))),
+                (kind, attempt) if always_fails(id) || (kind, attempt) == (1, 1) => {
+                    block_on(client.nack(&job, Duration::from_secs(1)))
+                }
                 (2, 1) => continue,
                 _ => {
                     worker.ledger().arrive(id, Promise::Job);
