@@ -25,10 +25,10 @@ use workload::{Generator, Workload};
 const PREFILL_MESSAGES: usize = workload::TOPICS * broker::HISTORY_MESSAGES;
 /// A server counts as settled once it has written nothing for this long.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
-/// The shortest run that includes all periodic writes.
-const FULL_RUN_MINUTES: u64 = 180;
 /// How many times to wait for that, before measuring regardless.
 const SETTLE_ATTEMPTS: usize = 5;
+/// The shortest run that includes all periodic writes.
+const FULL_RUN_MINUTES: u64 = 180;
 
 /// Measure the bytes written to disk per message. Fails if Hubbub on SQLite misses a target.
 #[derive(Parser)]
