@@ -123,6 +123,7 @@ fn invalid_import_is_rejected_with_line_numbers(storage: &Storage) {
             "invalid channel in an imported message",
         ),
         ("\"seq\":1,", "", 1, "lines 1 to 1: bad-argument"),
+        (":1,", ":9223372036854775807,", 1, "invalid seq"),
     ] {
         std::fs::write(&file, valid.replacen(from, to, 1)).unwrap();
         let args = [
