@@ -135,9 +135,7 @@ fn decode_base62(digits: &[u8]) -> Option<u64> {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.to_text()
-            .iter()
-            .try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
+        f.write_str(str::from_utf8(&self.to_text()).expect("base-62 digits are ASCII"))
     }
 }
 

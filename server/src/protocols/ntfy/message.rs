@@ -117,19 +117,10 @@ impl<'a> Content<'a> {
 
 /// Appends a message as a JSON object.
 pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    let time = chrono::DateTime::parse_from_rfc3339(message.at)
-        .unwrap_or_default()
-        .timestamp();
+    let at = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default();
+    push_id_and_time(message.id.unwrap_or_default(), at.timestamp_millis(), out);
     let headers = Headers::trusted(message.headers);
-    let content = Content::from_message(message.channel, &headers, message.payload);
-    push_json(
-        &JsonEvent {
-            id: message.id.unwrap_or_default(),
-            time,
-            content,
-        },
-        out,
-    );
+    push_remaining_fields(message.channel, &headers, message.payload, out);
 }
 
 /// Returns the timestamp embedded in `id`, in Unix milliseconds. It is capped at the current time,
