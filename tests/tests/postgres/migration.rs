@@ -2,8 +2,10 @@
 
 use crate::{history, publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
+use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub, wait};
+use serde_json::json;
 use std::path::Path;
 use std::process::Command;
 
@@ -193,6 +195,79 @@ fn migration_round_trip_preserves_all_data() {
         "from beta"
     );
     hub.client(Encoding::Json).call(&login).ok();
+}
+
+#[test]
+fn migration_preserves_sequence_numbers_and_gaps_without_messages() {
+    let Some(pg) = postgres::shared() else {
+        return;
+    };
+    let (url, sqlite) = (pg.create_database(), Backend::Sqlite.storage().unwrap());
+    let path = sqlite.path().to_str().unwrap();
+    let alpha = || sqlite.hub();
+    let migrate = |direction| {
+        let args = [
+            "migrate",
+            direction,
+            &url,
+            "--name",
+            "alpha",
+            "--data-dir",
+            path,
+        ];
+        hubbubd(args).ok().to_owned()
+    };
+    // Creates a durable channel, publishes one message and deletes the channel again.
+    let next_seq = |hub: &Hub| {
+        let mut admin = hub.operator();
+        admin.call("create orders keep=1d").ok();
+        let seq = admin.call("publish orders x").json()["seq"].clone();
+        admin.call("delete orders").ok();
+        seq
+    };
+    let has_gap = |hub: &Hub, cursor: &str| {
+        let events = subscriber(hub, &format!("trimmed since={cursor}")).drain_events();
+        events.iter().any(|event| event.json["code"] == "gap")
+    };
+    // Only a subscriber that has missed the expired messages gets a gap notice.
+    let check_gaps = |hub: &Hub, old_cursor: &str| {
+        assert!(has_gap(hub, old_cursor));
+        let mut client = hub.client(Encoding::Json);
+        client.call_json(json!({"op": "hello", "ids": true})).ok();
+        let reply = client.call("subscribe trimmed");
+        let [id, position] = ["id", "position"].map(|key| reply.json()[key].as_str().unwrap());
+        assert!(!has_gap(hub, &format!("{id}.{position}")));
+    };
+
+    let hub = alpha().start();
+    let mut admin = hub.operator();
+    admin.call("create trimmed keep=1d").ok();
+    let first = admin.call("publish trimmed 1").json()["id"].clone();
+    let cursor = first.as_str().unwrap();
+    admin.call("publish trimmed 2").ok();
+    admin.call("create trimmed keep=1s").ok();
+    drop(admin);
+    wait::until("the messages to expire", || {
+        // A change of retention starts a cleanup.
+        assert!(next_seq(&hub).is_u64());
+        let stored = sqlite.sql("SELECT messages FROM channel WHERE name = 'trimmed'");
+        (stored == ["0"]).then_some(())
+    });
+    let last_seq = next_seq(&hub).as_u64().unwrap();
+    check_gaps(&hub, cursor);
+    stop(hub);
+
+    migrate("--to");
+    let hub = with_postgres(&url, alpha()).start();
+    check_gaps(&hub, cursor);
+    assert_eq!(next_seq(&hub), last_seq + 1);
+    stop(hub);
+
+    pg.wait_for(&url, ALL_DISCONNECTED);
+    migrate("--from");
+    let hub = alpha().start();
+    check_gaps(&hub, cursor);
+    assert_eq!(next_seq(&hub), last_seq + 2);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use crate::migrations::TABLES;
 use crate::repository::channels;
 use crate::repository::history::{self, Query};
+use crate::sql::Dialect;
 use crate::{
     ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction,
     WriteIntent,
@@ -75,7 +76,14 @@ pub fn copy(
         }
     }
 
+    // The last durable message may have been deleted.
+    let position = history::last_position(&mut *reader)?;
     transact(target, Durability::Sync, |sql| {
+        let raise = match sql.dialect() {
+            Dialect::Sqlite => "UPDATE deleted_position SET position = $1 WHERE position < $1",
+            Dialect::Postgres => "UPDATE durable_position SET position = $1 WHERE position < $1",
+        };
+        sql.execute(raise, &[&position])?;
         sql.advance_sequences()?;
         sql.execute("UPDATE hub SET copying_from = NULL", &[])
             .map(drop)
@@ -168,10 +176,16 @@ fn copy_channel(
             channel.published,
             channel.created_ms,
         )?;
-        channels::copy(reader, &mut *transaction, name)?;
-        if next_page_after.is_none() && channel.retention.is_some() {
-            let last_stored = page.iter().map(|(_, record)| record.seq).max().unwrap_or(0);
-            transaction.init_durable_seq(name, channel.last_seq.max(last_stored))?;
+        if next_page_after.is_none() {
+            channels::copy(reader, &mut *transaction, name)?;
+            // A channel that was deleted or is no longer durable continues its sequence numbers if
+            // it becomes durable again.
+            let mut seq = channels::durable_seq(reader, name)?;
+            if channel.retention.is_some() {
+                let last_stored = page.iter().map(|(_, record)| record.seq).max().unwrap_or(0);
+                seq = seq.max(channel.last_seq).max(last_stored);
+            }
+            transaction.init_durable_seq(name, seq)?;
         }
         transaction.commit()?;
         progress(page.len() as u64);

@@ -10,6 +10,7 @@
 
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
+use crate::sql::Dialect;
 use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";
@@ -341,20 +342,32 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     attachment::delete_by_channel(sql, name).map(drop)
 }
 
-/// Copies the metadata of a channel to its row in another database.
+/// Returns the last sequence number that the database has assigned to a durable message of a
+/// channel, or 0. Excludes messages that are still in SQLite's staging table.
+pub(crate) fn durable_seq(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
+    let select = match sql.dialect() {
+        Dialect::Sqlite => "SELECT durable_seq FROM channel WHERE name = $1",
+        Dialect::Postgres => "SELECT last_seq FROM channel WHERE name = $1",
+    };
+    sql.query_one(select, &[&name])?.get(0)
+}
+
+/// Copies a channel's settings, and the state that outlives its messages, to its row in another
+/// database. The messages must have been copied already.
 pub(crate) fn copy(
     source: &mut dyn Sql,
     target: &mut dyn Transaction,
     name: &str,
 ) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored
+            keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored, evicted_place, last_place
         FROM channel
         WHERE name = $1";
     let update = "UPDATE channel
         SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
             kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
-            deleted_ms = $12, cleared_ms = $13, monitored = $14
+            deleted_ms = $12, cleared_ms = $13, monitored = $14, evicted_place = $15,
+            last_place = CASE WHEN last_place < $16 THEN $16 ELSE last_place END
         WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;

@@ -399,6 +399,7 @@ impl Transaction for SqliteTransaction<'_> {
             let cached = this.writer.channels.find(this.connection, channel)?;
             if let Some(cached) = cached.filter(|cached| cached.durable_seq == 0) {
                 cached.durable_seq = seq;
+                cached.last_seq = cached.last_seq.max(seq);
             }
             Ok(())
         })
