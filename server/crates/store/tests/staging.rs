@@ -143,6 +143,48 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
 }
 
 #[test]
+fn disk_budget_counts_staged_messages_and_deletes_the_oldest() {
+    let mut database = Sqlite::in_memory(1 << 24).unwrap();
+    commit(&mut database, |transaction| {
+        for seq in 1..=10 {
+            assert_eq!(save(transaction, "a", record(seq, seq), 100), seq > 1);
+        }
+    });
+    let mut reader = database.reader().unwrap();
+    let mut sweep = |messages: u64| {
+        let size = record(0, 0).bytes() + retention::MESSAGE_OVERHEAD_BYTES as u64;
+        let mut budget = Some(Budget {
+            bytes: messages * size,
+            ..Budget::UNLIMITED
+        });
+        while database.clean(Expiry::NEVER, budget.take(), 100).unwrap() {}
+        let stored = history::newest(&mut *reader, "a", HlcRange::ALL, 100, 1 << 20);
+        (staged_count(&database), seqs(&stored.unwrap()))
+    };
+    assert_eq!(sweep(10), (9, Vec::from_iter(1..=10)));
+    assert_eq!(sweep(3), (0, vec![8, 9, 10]));
+}
+
+#[test]
+fn full_history_still_stages_messages() {
+    let mut database = Sqlite::in_memory(1 << 24).unwrap();
+    let size = record(0, 0).bytes() + retention::MESSAGE_OVERHEAD_BYTES as u64;
+    let budget = Budget {
+        bytes: 160 * size,
+        ..Budget::UNLIMITED
+    };
+    let mut merges = 0;
+    for seq in 1..=320 {
+        commit(&mut database, |transaction| {
+            save(transaction, "a", record(seq, seq), 10_000);
+        });
+        while database.clean(Expiry::NEVER, Some(budget), 1_000).unwrap() {}
+        merges += usize::from(staged_count(&database) == 0);
+    }
+    assert!((10..=20).contains(&merges), "{merges}");
+}
+
+#[test]
 fn channel_eviction_includes_staged_messages() {
     let mut database = Sqlite::in_memory(1 << 24).unwrap();
     commit(&mut database, |transaction| {
@@ -445,9 +487,22 @@ fn slow_publishing_writes_under_two_kilobytes_per_message() {
 
     let bytes_per_message = (io_counter("write_bytes") - before) / (20 * FLUSHES);
     println!("{bytes_per_message} bytes per message");
-    let select = "SELECT max(messages), min(last_seq) FROM channel";
-    let merged = database.reader().unwrap().query_one(select, &[]).unwrap();
-    assert!(merged.get::<u64>(0).unwrap() <= HISTORY_LIMIT + 1);
-    assert!(merged.get::<u64>(1).unwrap() > HISTORY_LIMIT);
-    assert!(bytes_per_message < 2_000, "{bytes_per_message}");
+    // The lower bound is the payload itself. It fails if the file system does not count writes.
+    assert!(
+        (100..2_000).contains(&bytes_per_message),
+        "{bytes_per_message}"
+    );
+
+    let mut reader = database.reader().unwrap();
+    let last_seq = (PREFILL + 20 * FLUSHES) / 200;
+    for (channel, _) in (0..200).map(message) {
+        let page = history::newest(&mut *reader, &channel, HlcRange::ALL, 10_000, 1 << 24).unwrap();
+        let count = page.len() as u64;
+        // Staged messages are not yet subject to the limit.
+        assert!(
+            (HISTORY_LIMIT..HISTORY_LIMIT * 5 / 4).contains(&count),
+            "{count}"
+        );
+        assert_eq!(seqs(&page), Vec::from_iter(last_seq + 1 - count..=last_seq));
+    }
 }

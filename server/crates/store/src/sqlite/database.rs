@@ -359,6 +359,15 @@ impl Database for Sqlite {
         limit: usize,
     ) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
+        // A sweep sees only merged messages. It would free too little, and delete newer messages
+        // before older staged ones.
+        if let Some(budget) = budget
+            && self
+                .begin_write(Durability::Relaxed, Purpose::Deletion)?
+                .is_staged_over_budget(budget)?
+        {
+            self.merge_staged(None);
+        }
 
         // Move the cleaner out of `self`, so that an error resets its progress.
         let mut cleaner = std::mem::take(&mut self.cleaner);

@@ -87,6 +87,13 @@ impl Budget {
     };
 }
 
+/// Returns the bytes that count toward [`Budget::bytes`], excluding SQLite's staging table.
+pub(crate) fn disk_usage(sql: &mut dyn Sql) -> Result<u64, Error> {
+    let select = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
+        WHERE NOT kept AND name IS NOT NULL";
+    sql.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)
+}
+
 /// Returns `true` if the database has more than `max` channel rows.
 pub fn exceeds_channel_limit(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
     excess_channels(sql, max).map(|excess| excess > 0)
@@ -282,13 +289,7 @@ impl Cleaner {
     fn select_oversized(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
         self.select_oversized_durable(sql, false)?;
 
-        let select_total =
-            "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
-            WHERE NOT kept AND name IS NOT NULL";
-        self.excess_bytes = sql
-            .query_one(select_total, &[&MESSAGE_OVERHEAD_BYTES])?
-            .get::<u64>(0)?
-            .saturating_sub(budget.bytes) as i64;
+        self.excess_bytes = disk_usage(sql)?.saturating_sub(budget.bytes) as i64;
         if self.excess_bytes == 0 {
             return Ok(());
         }

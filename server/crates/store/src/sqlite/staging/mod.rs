@@ -16,8 +16,8 @@ pub(super) use durable::{CommitShape, DurableStaging};
 use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
 use crate::page::to_columns;
-use crate::repository::retention::{needs_trim, trim_now};
-use crate::{Error, Expiry, Record, Sql};
+use crate::repository::retention::{MESSAGE_OVERHEAD_BYTES, disk_usage, needs_trim, trim_now};
+use crate::{Budget, Error, Expiry, Record, Sql};
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
@@ -141,6 +141,14 @@ impl SqliteTransaction<'_> {
         self.writer.traffic.record_staged(records.len());
         self.last_hlc = self.last_hlc.max(last.hlc);
         Ok(true)
+    }
+
+    /// Returns `true` if the history exceeds `budget`, and staged messages take up a sixteenth of it.
+    /// Without that slack, a full history would be merged a few messages at a time.
+    pub(super) fn is_staged_over_budget(&mut self, budget: Budget) -> Result<bool, Error> {
+        let select = "SELECT coalesce(sum(message.bytes + $1), 0) FROM staged_message";
+        let staged: u64 = self.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)?;
+        Ok(staged > budget.bytes / 16 && staged + disk_usage(self)? > budget.bytes)
     }
 
     /// Returns the number of staged rows. Counting visits every page, so the result is cached.
