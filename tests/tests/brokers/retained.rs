@@ -76,3 +76,20 @@ fn remote_message_is_delivered_either_retained_or_live() {
         assert_consecutive_values(cluster.hub(0), cluster.hub(1), expiry_s);
     }
 }
+
+#[test]
+fn multi_level_wildcard_receives_retained_message_of_parent() {
+    let hub = Hub::start();
+    let mut sensor = Connect::default().connect(&hub);
+    // `%` and `%25` are escaped differently as a whole topic than as one of several levels.
+    let topics = ["a", "%", "%25"];
+    for topic in topics {
+        sensor.publish(topic, "x", RETAIN);
+    }
+    for topic in topics {
+        let mut app = Connect::default().connect(&hub);
+        app.subscribe(&format!("{topic}/#"), 0);
+        assert_eq!(app.receive_and_ack(), format!("{topic} x"));
+        app.assert_no_packets();
+    }
+}

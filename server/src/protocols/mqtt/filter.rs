@@ -65,10 +65,11 @@ impl TopicFilter {
         }
 
         let pattern = TOPICS.pattern(levels)?;
-        let parent = pattern
-            .as_str()
-            .strip_suffix(".>")
-            .map(Pattern::parse)
+        // The parent of `/#` would be the empty topic, which does not exist.
+        let parent = levels
+            .strip_suffix("/#")
+            .filter(|parent| !parent.is_empty())
+            .map(|parent| TOPICS.pattern(parent))
             .transpose()?;
 
         // In MQTT, shared subscriptions form one group only if both the share name and the filter
@@ -147,4 +148,23 @@ pub(super) fn split_share(text: &str) -> (Option<&str>, &str) {
     };
     let (group, levels) = shared.split_once('/').unwrap_or_default();
     (Some(group), levels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn multi_level_wildcard_matches_its_parent_topic() {
+        let matches = |filter: String, topic: &str| {
+            let parsed = TopicFilter::new(&filter, 0, 0).parse().expect("valid");
+            let mut patterns = parsed.parent.iter().chain([&parsed.pattern]);
+            patterns.any(|pattern| pattern.matches(&TOPICS.channel(topic)))
+        };
+        for topic in ["a", "a/b", "a/", "/", "%", "%25", "$SYS"] {
+            assert!(matches(format!("{topic}/#"), topic), "{topic}");
+        }
+        assert!(!matches("/#".to_owned(), "%"));
+        assert!(!matches("%/#".to_owned(), "%25"));
+    }
 }

@@ -37,8 +37,17 @@ impl RetainedScan {
     /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
     pub(crate) fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
+        let mut search = Search::new(&parsed.pattern);
+        // The parent sorts before the pattern's prefix if they are escaped differently, as in `%/#`.
+        if let Some(parent) = parsed
+            .parent
+            .as_ref()
+            .filter(|parent| !parent.has_wildcards())
+        {
+            search.advance_to(&parent.as_str().into());
+        }
         Some(RetainedScan {
-            search: Search::new(&parsed.pattern),
+            search,
             filter,
             parsed,
             unsettled: None,
