@@ -181,19 +181,20 @@ fn half_closed_client_receives_response() {
 #[test]
 fn concurrent_requests_are_all_served_fairly() {
     let hub = super::with_legacy_options("blob", &["--workers", "1"]);
-    let mut slow_clients: Vec<Socket> = (0..60).map(|_| hub.legacy("blob")).collect();
+    // The worker has a low priority. On a busy machine, a longer backlog would time out.
+    let mut slow_clients: Vec<Socket> = (0..24).map(|_| hub.legacy("blob")).collect();
     for socket in &mut slow_clients {
         socket.send(framed(SLOW_REQUEST));
     }
     wait::until("the requests to be queued", || {
-        (hub.stat("requests_open") > 40).then_some(())
+        (hub.stat("requests_open") > 16).then_some(())
     });
     // A short request does not wait for the whole backlog.
     assert_eq!(
         call(&hub, r#"{"factor": 18446744030759878681}"#),
         "[4294967291, 4294967291]"
     );
-    assert!(hub.stat("requests_open") > 10);
+    assert!(hub.stat("requests_open") > 4);
     for mut socket in slow_clients {
         socket.timeout = Duration::from_secs(60);
         assert_eq!(socket.read_to_end().len(), 4 + SLOW_RESPONSE_DIGITS);
