@@ -1,6 +1,6 @@
 //! Commands that list and delete MQTT's retained messages and persistent sessions.
 
-use super::context::{Call, Outcome, Result, Server, reply_done, spawn_then};
+use super::context::{Call, Outcome, Result, RetainedChannels, Server, reply_done, spawn_then};
 use crate::auth::Visibility;
 use crate::engine::Hint;
 use crate::store::Store;
@@ -26,8 +26,7 @@ pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
     let (store, tenant) = (store(call.server)?, call.server.tenant_of(call.caller).id);
     let (store, limit) = (store.clone(), max_rows(&call)?);
-    let index = call.server.retained_channels.get().cloned();
-    let index = index.ok_or_else(no_database)?;
+    let index = index(call.server)?;
 
     let list = async move {
         let is_exact = !pattern.has_wildcards();
@@ -94,11 +93,16 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let not_found = ProtocolError::bad_argument(format!(
         "{channel} has no retained message; use retained to list them"
     ));
-    let deleted = store(call.server)?.transact(move |sql| retained::delete(sql, &channel));
+    let (store, index) = (store(call.server)?.clone(), index(call.server)?);
+    let deleted = async move {
+        index.flush_all_servers().await;
+        let delete = store.transact(move |sql| retained::delete(sql, &channel));
+        delete.await
+    };
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
-        // Notify all servers even if the database had no retained message, because a server may
-        // hold one that it has not written yet.
+        // Notify all servers even if the database had no retained message, because a server that
+        // did not respond may hold one that it has not written yet.
         ctx.server.cluster.peers.hints.broadcast(Hint::Retained);
         if !existed {
             return Err(not_found);
@@ -162,6 +166,11 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
 /// server's MQTT state.
 fn store(server: &Server) -> Result<&Arc<Store>> {
     server.store.as_ref().ok_or_else(no_database)
+}
+
+fn index(server: &Server) -> Result<Arc<dyn RetainedChannels>> {
+    let index = server.retained_channels.get().cloned();
+    index.ok_or_else(no_database)
 }
 
 fn no_database() -> ProtocolError {

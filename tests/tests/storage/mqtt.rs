@@ -9,6 +9,7 @@ use hubbub_tests::{Cluster, Hub, Storage, hub, hubbub, on_every_store, wait};
 
 on_every_store!(
     retained_messages_are_binary_and_deleted_with_channel,
+    unretain_finds_message_buffered_on_peer,
     expired_retained_messages_free_quota,
     queued_messages_survive_crash_of_server_holding_session,
     takeover_resends_only_unacknowledged_messages,
@@ -96,6 +97,19 @@ fn retained_messages_are_binary_and_deleted_with_channel(storage: &Storage) {
     check(&hub);
     hub.kill();
     check(&storage.hub().start());
+}
+
+fn unretain_finds_message_buffered_on_peer(storage: &Storage) {
+    let cluster = start_pair(storage);
+    let mut camera = client(cluster.hub(0));
+    // A large QoS 0 message stays in the buffer for seconds. The properties are empty.
+    let image = [&text("camera")[..], &[0], &[b'x'; 40_000]];
+    camera.socket.send(packet(PUBLISH | RETAIN, &image));
+    camera.assert_no_packets();
+
+    let mut operator = cluster.hub(1).operator();
+    operator.call("unretain camera").ok();
+    assert_eq!(operator.call("unretain camera").code(), "bad-argument");
 }
 
 fn expired_retained_messages_free_quota(storage: &Storage) {

@@ -51,6 +51,10 @@ const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
 
 /// An index of the channels that have a retained message.
 pub(crate) trait RetainedChannels: Send + Sync {
+    /// Makes all servers save the updates that they have accepted, and refreshes the index. Times
+    /// out if the database or a peer is unavailable.
+    fn flush_all_servers(self: Arc<Self>) -> BoxFuture<'static, ()>;
+
     /// Returns the first `limit` visible channels that match `pattern`, in byte order. Unless the
     /// database is failing, it then contains their messages.
     fn find(

@@ -335,8 +335,7 @@ impl RetainedStore {
         let (this, pending) = (self.clone(), PendingCommand::new(client));
         rt::spawn(async move {
             let _pending = pending;
-            this.flush_peers().await;
-            this.synchronize().await;
+            this.clone().flush_all_servers().await;
 
             let (start, last_seen_at) = (Instant::now(), this.state.lock().cache.last_seen_at);
             if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
@@ -402,6 +401,13 @@ impl RetainedStore {
 }
 
 impl RetainedChannels for RetainedStore {
+    fn flush_all_servers(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.flush_peers().await;
+            self.synchronize().await;
+        })
+    }
+
     fn find(
         self: Arc<Self>,
         pattern: Pattern,
@@ -409,8 +415,7 @@ impl RetainedChannels for RetainedStore {
         limit: usize,
     ) -> BoxFuture<'static, Vec<String>> {
         Box::pin(async move {
-            self.flush_peers().await;
-            self.synchronize().await;
+            self.clone().flush_all_servers().await;
 
             let (mut search, mut channels, mut lookups) = (Search::new(&pattern), Vec::new(), 0);
             while channels.len() < limit
