@@ -181,7 +181,9 @@ async fn serve(
     rt::spawn(tasks::enforce_acls(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
         server.acl.start(engine, &writer);
-        server.channel_sync.start(engine, &writer);
+        server
+            .channel_sync
+            .start(engine, &server.conversations, &writer);
         server.conversations.start(engine, &writer).await?;
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }

@@ -1,7 +1,8 @@
 //! Commits channel metadata changes and keeps this server's cache in sync with the database.
 
+use super::conversations::Conversations;
 use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Hint};
+use super::{Barrier, Engine, Hint, POLL_INTERVAL};
 use crate::cluster::ClusterView;
 use crate::net::writer::Writer;
 use crate::rt;
@@ -13,6 +14,7 @@ use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
 use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
+use std::collections::HashSet;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -33,8 +35,23 @@ pub struct ChannelSync {
     /// How far the cache has read the database's log of channel changes, or `None` before the first
     /// load. Locked during updates.
     cursor: Mutex<Option<FeedCursor>>,
+    unflushed: Mutex<Unflushed>,
+    started: OnceLock<Started>,
+}
+
+/// The channels that have just become durable. Servers may still have unsaved messages that were
+/// published to them before. A flush task runs unless both sets are empty.
+#[derive(Default)]
+struct Unflushed {
+    waiting: HashSet<String>,
+    in_progress: HashSet<String>,
+}
+
+struct Started {
+    engine: Engine,
+    conversations: Arc<Conversations>,
     /// Makes peers refresh their caches.
-    barrier: OnceLock<Arc<Barrier>>,
+    barrier: Arc<Barrier>,
 }
 
 impl ChannelSync {
@@ -46,8 +63,24 @@ impl ChannelSync {
             cluster,
             quotas,
             cursor: Mutex::default(),
-            barrier: OnceLock::new(),
+            unflushed: Mutex::default(),
+            started: OnceLock::new(),
         }
+    }
+
+    /// Returns `true` if new messages of a channel are committed to the shared database.
+    pub fn is_durable(&self, name: &str) -> bool {
+        let channels = &self.hub.channels;
+        channels.tail.origin().is_some() && channels.retention(name).is_some()
+    }
+
+    /// Returns `true` if a channel's entire history is in the shared database, so that peers need
+    /// not be queried.
+    pub fn is_fully_stored(&self, name: &str) -> bool {
+        let unflushed = self.unflushed.lock();
+        self.is_durable(name)
+            && !unflushed.waiting.contains(name)
+            && !unflushed.in_progress.contains(name)
     }
 
     /// Commits the change that `plan` derives from a channel's stored state, and returns the
@@ -131,10 +164,7 @@ impl ChannelSync {
         affects_messages: bool,
     ) -> Result<(), ProtocolError> {
         let deadline = Instant::now() + SYNC_TIMEOUT;
-        let barrier = self
-            .barrier
-            .get()
-            .expect("ChannelSync::start was called at startup");
+        let barrier = &self.started().barrier;
         futures::join!(self.refresh(engine), barrier.wait(SYNC_TIMEOUT)).0?;
 
         // An unreachable peer sees the change only when it polls the database.
@@ -146,9 +176,9 @@ impl ChannelSync {
 
     /// Applies a channel's settings that a publish has just committed, and asks the peers to do the
     /// same without waiting for them.
-    pub fn announce(&self, channel: StoredChannel) {
+    pub fn announce(self: &Arc<Self>, channel: StoredChannel) {
         self.apply(channel);
-        if let Some(barrier) = self.barrier.get().cloned() {
+        if let Some(barrier) = self.started.get().map(|started| started.barrier.clone()) {
             rt::spawn(async move { barrier.wait(SYNC_TIMEOUT).await });
         }
     }
@@ -168,16 +198,54 @@ impl ChannelSync {
     /// immediately, and all others at the next database poll.
     ///
     /// Must be called before the first peer connects and before the first [`ChannelSync::commit`].
-    pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
-        let (this, engine) = (self.clone(), engine.clone());
-        self.barrier.get_or_init(|| {
-            Barrier::start_for_cache("channels", &self.cluster, writer, move |_| {
-                this.refresh(&engine)
-            })
+    pub fn start(
+        self: &Arc<Self>,
+        engine: &Engine,
+        conversations: &Arc<Conversations>,
+        writer: &Arc<Writer>,
+    ) {
+        let handles = (self.clone(), engine.clone());
+        let refresh = move |_| handles.0.refresh(&handles.1);
+        self.started.get_or_init(|| Started {
+            engine: engine.clone(),
+            conversations: conversations.clone(),
+            barrier: Barrier::start_for_cache("channels", &self.cluster, writer, refresh),
         });
     }
 
-    fn update(&self, sql: &mut dyn Reader) -> Result<(), Error> {
+    fn started(&self) -> &Started {
+        self.started
+            .get()
+            .expect("ChannelSync::start was called at startup")
+    }
+
+    /// Makes all servers save the messages of the [`Unflushed`] channels, until none are left.
+    async fn flush_earlier_messages(self: Arc<Self>) {
+        let Started {
+            engine,
+            conversations,
+            barrier,
+        } = self.started();
+        loop {
+            let names = {
+                let unflushed = &mut *self.unflushed.lock();
+                unflushed.in_progress = std::mem::take(&mut unflushed.waiting);
+                Vec::from_iter(unflushed.in_progress.iter().cloned())
+            };
+            if names.is_empty() {
+                return;
+            }
+
+            // A peer that has passed the barrier accepts no more non-durable messages for them.
+            barrier.wait(SYNC_TIMEOUT).await;
+            let flush = || conversations.flush_channels(engine, names.clone());
+            while flush().await.is_err() {
+                rt::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    fn update(self: &Arc<Self>, sql: &mut dyn Reader) -> Result<(), Error> {
         let (cache, mut cached_cursor) = (&self.hub.channels, self.cursor.lock());
         // Read the cursor before the rows. Any newer rows are simply applied again on the next
         // update.
@@ -215,7 +283,7 @@ impl ChannelSync {
     }
 
     fn apply(
-        &self,
+        self: &Arc<Self>,
         StoredChannel {
             name,
             metadata,
@@ -236,8 +304,18 @@ impl ChannelSync {
             retention: metadata.retention.map(from_stored_retention),
             lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };
+        let becomes_durable =
+            metadata.retention.is_some() && self.started.get().is_some() && !self.is_durable(&name);
+        // Holding the lock keeps the flush task from starting on a channel that is not durable yet.
+        let unflushed = becomes_durable.then(|| self.unflushed.lock());
         self.hub
             .channels
             .set_metadata(&name, metadata, deleted_version, Now::read());
+        if let Some(mut unflushed) = unflushed {
+            if unflushed.waiting.is_empty() && unflushed.in_progress.is_empty() {
+                rt::spawn(self.clone().flush_earlier_messages());
+            }
+            unflushed.waiting.insert(name);
+        }
     }
 }

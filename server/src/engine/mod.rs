@@ -3,7 +3,7 @@
 mod acl_sync;
 pub(crate) mod attachments;
 mod barrier;
-mod channel_sync;
+pub mod channel_sync;
 pub mod conversations;
 mod history;
 mod inbox;
@@ -16,7 +16,6 @@ pub use crate::cluster::peers::hints::Hint;
 pub use crate::store::{CommitHook, FlushScope, WriteOp};
 pub use acl_sync::AclSync;
 pub use barrier::{Barrier, Rpc};
-pub use channel_sync::{ChannelChange, ChannelSync};
 pub use history::{HistoryEntry, Page, Seek};
 pub use inbox::Inboxes;
 pub use poller::{Poller, RefreshTrigger};

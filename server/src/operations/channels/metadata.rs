@@ -4,7 +4,7 @@
 //! the cache may be stale.
 
 use crate::config::retention;
-use crate::engine::ChannelChange;
+use crate::engine::channel_sync::ChannelChange;
 use crate::operations::auth::ownership::{ChannelPrivileges, check_unused_then};
 use crate::operations::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,

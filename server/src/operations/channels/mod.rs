@@ -427,8 +427,8 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
 
     let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
     // Events about a server are published and stored on that server only.
-    let include_peers = !is_server_local(&channel)
-        && !super::publish::durable::is_in_shared_database(&channel, &call.server.hub);
+    let include_peers =
+        !is_server_local(&channel) && !call.server.channel_sync.is_fully_stored(&channel);
     let request = PeerRequest::History {
         channel,
         limit,

@@ -56,8 +56,8 @@ pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
     };
 
     let patterns = vec![Pattern::parse(&channel)?];
-    let include_peers = !is_server_local(&channel)
-        && !crate::operations::publish::durable::is_in_shared_database(&channel, &call.server.hub);
+    let include_peers =
+        !is_server_local(&channel) && !call.server.channel_sync.is_fully_stored(&channel);
     let mut local = None;
     run_incrementally(call, move |ctx| {
         let (server, client) = (ctx.server, ctx.caller.client.clone());

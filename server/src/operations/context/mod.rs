@@ -14,9 +14,10 @@ use crate::cluster::ClusterView;
 use crate::cluster::rpc::PeerRequest;
 use crate::cluster::rpc::lists::{self, Listing, Merge};
 use crate::delivery::Routes;
+use crate::engine::channel_sync::ChannelSync;
 use crate::engine::conversations::Conversations;
 use crate::engine::schedules::Schedules;
-use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
+use crate::engine::{AclSync, Engine, Inboxes};
 use crate::services::pool::{Priority, WorkerPool};
 use crate::services::{
     GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, Lookup, ReplyTo, Services,

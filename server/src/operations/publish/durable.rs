@@ -672,9 +672,3 @@ fn origin(hub: &Hub) -> &str {
         .origin()
         .map_or(&hub.origin, |origin| origin)
 }
-
-/// Returns `true` if a channel's entire history is in the shared database, so that peers need not
-/// be queried.
-pub(crate) fn is_in_shared_database(name: &str, hub: &Hub) -> bool {
-    hub.channels.tail.origin().is_some() && hub.channels.retention(name).is_some()
-}

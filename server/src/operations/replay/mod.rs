@@ -21,7 +21,6 @@ use self::memory_pages::MemoryPages;
 use super::Server;
 use super::channels::subscribe_reply;
 use super::context::{Caller, Outcome, RequestContext, Result, run_incrementally};
-use super::publish::durable::is_in_shared_database;
 use crate::cluster::rpc::{PeerRequest, lists};
 use crate::rt;
 use crate::services::{
@@ -180,7 +179,7 @@ impl Replay {
         let allows_for_skew = may_be_from_peer
             && !subscriptions
                 .iter()
-                .all(|subscription| is_durable(&subscription.pattern, hub));
+                .all(|subscription| is_durable(&subscription.pattern, server));
 
         let position = match start {
             ReplayStart::AfterClientCursor(Cursor {
@@ -265,7 +264,7 @@ impl Replay {
                     if self.attempts < MAX_ATTEMPTS {
                         continue;
                     }
-                    self.skip_database(hub)?;
+                    self.skip_database(ctx.server)?;
                     // This server cannot catch up without the database, so stop waiting for it to
                     // do so.
                     self.database_position = None;
@@ -338,9 +337,9 @@ impl Replay {
     /// Fails with `storage` if durable messages may be missing and the client's cursor has no
     /// position. Such a client could not request them later, because newer messages would move its
     /// cursor past them.
-    fn skip_database(&mut self, hub: &Hub) -> Result<()> {
+    fn skip_database(&mut self, server: &Server) -> Result<()> {
         let may_be_durable = |subscription: &Subscription| {
-            subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, hub)
+            subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, server)
         };
         if self.sent_position >= self.live_position
             || !self.subscriptions.iter().any(may_be_durable)
@@ -409,8 +408,10 @@ impl Replay {
         self.is_request_pending = true;
         self.live_position = hub.channels.tail.lock().position();
 
-        let all_durable = patterns.iter().all(|pattern| is_durable(pattern, hub));
-        let peers = if all_durable {
+        let is_fully_stored = |pattern: &Pattern| {
+            !pattern.has_wildcards() && server.channel_sync.is_fully_stored(pattern.as_str())
+        };
+        let peers = if patterns.iter().all(is_fully_stored) {
             GatherTargets::default()
         } else {
             server.cluster.all_targets()
@@ -702,8 +703,8 @@ fn is_hidden(channel: &str, subscriptions: &[Subscription], hub: &Hub) -> bool {
 }
 
 /// Returns whether a pattern is the name of a durable channel.
-fn is_durable(pattern: &Pattern, hub: &Hub) -> bool {
-    !pattern.has_wildcards() && is_in_shared_database(pattern.as_str(), hub)
+fn is_durable(pattern: &Pattern, server: &Server) -> bool {
+    !pattern.has_wildcards() && server.channel_sync.is_durable(pattern.as_str())
 }
 
 /// Moves `id` back by the maximum clock skew. The result precedes every id that a peer may have

@@ -92,3 +92,36 @@ fn subscriber_moving_between_servers_misses_nothing() {
         );
     }
 }
+
+#[test]
+fn unsaved_messages_are_read_after_channel_becomes_durable() {
+    let cluster = Cluster::joined(2);
+    let mut publisher = cluster.client(0, Encoding::Json);
+    let mut reader = cluster.client(1, Encoding::Json);
+    // A server saves its first few batches early, so later rounds have more unsaved messages.
+    for round in 0..12 {
+        let channel = format!("room{round}");
+        let publish = |n| json!({"op": "publish", "channel": channel, "data": n});
+        for n in 0..3 {
+            publisher.call_json(publish(n)).ok();
+        }
+        let make_durable = [
+            json!({"op": "create", "channel": channel, "keep": "1d"}),
+            json!({"op": "alert", "action": "open", "channel": channel, "text": "down"}),
+        ];
+        publisher.call_json(make_durable[round % 2].clone()).ok();
+        publisher.call_json(publish(3)).ok();
+
+        let history = reader.call(&format!("history {channel}"));
+        let messages = history.json()["messages"].as_array().unwrap().iter();
+        let numbers = messages.filter_map(|message| message["data"].as_u64());
+        assert_eq!(Vec::from_iter(numbers), [0, 1, 2, 3], "{channel}");
+
+        reader.call(&format!("subscribe {channel} since=1h")).ok();
+        let events = reader.drain_events();
+        let numbers = events
+            .iter()
+            .filter_map(|event| event.json["data"].as_u64());
+        assert_eq!(Vec::from_iter(numbers), [0, 1, 2, 3], "{channel}");
+    }
+}
