@@ -23,6 +23,7 @@ use hubbub_store::repository::usage::{self, Resource, Usage};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::collections::HashSet;
+use std::time::Duration;
 
 /// The longest key that is used as it is, in bytes. It equals the limit of ntfy's sequence ids.
 const MAX_KEY_BYTES: usize = 64;
@@ -156,6 +157,22 @@ pub(crate) fn apply(
     Ok(headers)
 }
 
+/// Returns the object and the change for the audit log, if a message has acknowledged or resolved
+/// an alert. `headers` is the result of [`apply`].
+pub(crate) fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(String, String)> {
+    let id = headers.get(header::ID)?;
+    let change = match (
+        AlertState::from_headers(headers.as_json())?,
+        ack_duration(headers),
+    ) {
+        (AlertState::Acked, Some(time)) => format!("acked for {}s", time.as_secs()),
+        (AlertState::Acked, None) if headers.get(header::DUPLICATE).is_none() => "acked".to_owned(),
+        (AlertState::Resolved, _) => "resolved".to_owned(),
+        _ => return None,
+    };
+    Some((format!("alert/{channel}/{id}"), change))
+}
+
 /// Returns the payload that an alert's row stores.
 pub(crate) fn payload(alert: &Alert) -> Payload<'_> {
     if alert.is_json {
@@ -235,7 +252,7 @@ fn open(
 }
 
 /// Acknowledges an alert. Returns `false` if it was acknowledged already; only the expiry of that
-/// acknowledgment can then be changed.
+/// acknowledgment can then be changed, and whoever changes it becomes its author.
 fn acknowledge(
     pager: &mut Pager<'_>,
     alert: &mut Alert,
@@ -246,11 +263,9 @@ fn acknowledge(
     if was_open {
         (alert.acked_by, alert.acked_ms) = (Some(message.author.to_owned()), Some(pager.now_ms));
     }
-    if let Some(Ok(time)) = headers
-        .get(header::ACK_FOR)
-        .map(|text| duration::parse(&text))
-    {
-        alert.acked_until_ms = Some(pager.now_ms + time.min(MAX_ALERT_TIME).as_millis() as i64);
+    if let Some(time) = ack_duration(headers) {
+        alert.acked_by = Some(message.author.to_owned());
+        alert.acked_until_ms = Some(pager.now_ms + time.as_millis() as i64);
     }
     alerts::update(pager.sql, alert)?;
 
@@ -259,6 +274,12 @@ fn acknowledge(
     }
     pager.advance(alert)?;
     Ok(was_open)
+}
+
+/// Returns how long the acknowledgment with these headers lasts, if it expires.
+fn ack_duration(headers: &Headers<'_>) -> Option<Duration> {
+    let time = duration::parse(&headers.get(header::ACK_FOR)?).ok()?;
+    Some(time.min(MAX_ALERT_TIME))
 }
 
 fn resolve(

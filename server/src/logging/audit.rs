@@ -1,4 +1,4 @@
-//! Audit logging of failed logins and access control changes. Secrets are never logged.
+//! Audit logging of failed logins, and of changes to access and paging. Secrets are never logged.
 
 use hubbub_hub::{Client, LogLimit, Principal};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::LazyLock;
 use std::time::Instant;
 
@@ -61,20 +62,45 @@ pub(crate) fn login_failed(
     );
 }
 
-/// Logs an access control change made by `client`, such as editing an account, token, rule or ban,
-/// or closing a connection. Not rate-limited.
-pub(crate) fn access_changed(client: &Client, object: &str, change: &str) {
-    let principal = client.principal();
-    let by = match &principal {
-        Principal::Account(account, _) => &*account.name,
-        Principal::Operator => "$operator",
-        Principal::Anonymous => "$anonymous",
-    };
-    log::info!(
-        by,
-        addr:% = client.ip(),
-        object,
-        change;
-        "access changed"
-    );
+/// Whoever makes a change. An account is never known by its connection's name, which it can choose.
+#[derive(Clone)]
+pub(crate) struct Actor {
+    /// The identity in the audit log: an account name, an e-mail address, or a role that starts
+    /// with `$`.
+    pub id: String,
+    /// The name that lists show as the author of the change.
+    pub name: String,
+    /// The client's address. Deferred work, such as a scheduled message, has none.
+    pub addr: Option<IpAddr>,
+}
+
+impl Actor {
+    /// Identifies a principal. `client_name` is used only if it is anonymous.
+    pub(crate) fn new(principal: &Principal, client_name: &str, addr: Option<IpAddr>) -> Actor {
+        let (id, name) = match principal {
+            Principal::Account(account, _) => (&*account.name, principal.to_string()),
+            Principal::Operator => ("$operator", principal.to_string()),
+            Principal::Anonymous => ("$anonymous", client_name.to_owned()),
+        };
+        Actor {
+            id: id.to_owned(),
+            name,
+            addr,
+        }
+    }
+
+    /// Writes a change to the audit log. Not rate-limited.
+    ///
+    /// Call it from the task that commits the change. The code that replies to a command does not
+    /// run if the client has disconnected.
+    pub(crate) fn log(&self, object: &str, change: &str) {
+        let addr = self.addr.map(|addr| addr.to_string());
+        log::info!(
+            by = self.id.as_str(),
+            addr = addr.as_deref().unwrap_or("-"),
+            object,
+            change;
+            "access changed"
+        );
+    }
 }

@@ -4,6 +4,7 @@ use super::context::{Call, Outcome, Result, RetainedChannels, Server, reply_done
 use crate::auth::Visibility;
 use crate::engine::Hint;
 use crate::store::Store;
+use futures::TryFutureExt;
 use hubbub_hub::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
@@ -94,10 +95,11 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
         "{channel} has no retained message; use retained to list them"
     ));
     let (store, index) = (store(call.server)?.clone(), index(call.server)?);
+    let audit = audit_deletion(&call, format!("retained/{channel}"));
     let deleted = async move {
         index.flush_all_servers().await;
         let delete = store.transact(move |sql| retained::delete(sql, &channel));
-        delete.await
+        delete.await.inspect(audit)
     };
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
@@ -152,7 +154,9 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     let Ok(id) = text.parse() else {
         return Err(not_found);
     };
-    let deleted = store(call.server)?.transact(move |sql| sessions::delete(sql, id));
+    let deleted = store(call.server)?
+        .transact(move |sql| sessions::delete(sql, id))
+        .inspect_ok(audit_deletion(&call, format!("session/{id}")));
     spawn_then(call.into_context(), deleted, move |ctx, existed| {
         if !existed? {
             return Err(not_found);
@@ -160,6 +164,16 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
         ctx.server.cluster.peers.hints.broadcast(Hint::Sessions);
         reply_done(format!("discarded session {id}"))
     })
+}
+
+/// Returns a function that is told whether `object` existed, and if so logs its deletion.
+fn audit_deletion(call: &Call<'_>, object: String) -> impl FnOnce(&bool) + use<> {
+    let actor = call.caller.actor();
+    move |existed: &bool| {
+        if *existed {
+            actor.log(&object, "deleted");
+        }
+    }
 }
 
 /// Returns this server's database. If it is not shared with the cluster, it holds only this

@@ -133,8 +133,9 @@ pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
         );
         return Err(ProtocolError::bad_argument(message));
     }
+    let actor = call.caller.actor();
     log::info!(
-        by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64;
+        by = actor.id.as_str(), within_ms = timeout.as_millis() as u64;
         "drain requested"
     );
     call.server.request_drain(timeout);

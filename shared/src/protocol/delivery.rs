@@ -160,11 +160,11 @@ pub struct AlertInfo {
     pub priority: u8,
     /// The number of messages that have opened this occurrence, including duplicates.
     pub count: u64,
-    /// The name of the client that opened the alert.
+    /// Who opened the alert: an account, `the operator`, or the name of an anonymous client.
     pub opened_by: String,
     /// When the alert was opened (RFC 3339).
     pub opened_at: String,
-    /// Who acknowledged the alert: a client's name, or the address that an e-mail was sent to.
+    /// Who acknowledged the alert, as in `opened_by`, or the address that an e-mail was sent to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acked_by: Option<String>,
     /// When the alert was acknowledged (RFC 3339).
@@ -173,7 +173,7 @@ pub struct AlertInfo {
     /// When the acknowledgment expires and the alert reopens (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acked_until: Option<String>,
-    /// The name of the client that resolved the alert.
+    /// Who resolved the alert, as in `opened_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved_by: Option<String>,
     /// When the alert was resolved (RFC 3339).
@@ -285,7 +285,7 @@ pub struct AlertsReply {
 pub struct SilenceInfo {
     /// The channel or pattern.
     pub channel: String,
-    /// The name of the client that set the silence.
+    /// Who set the silence: an account, `the operator`, or the name of an anonymous client.
     pub by: String,
     /// The reason; empty if none was given.
     pub reason: String,

@@ -2,7 +2,7 @@
 
 use crate::auth::records::{Account, Changes, Token};
 use crate::auth::{AccessControl, AclCache};
-use crate::logging::audit;
+use crate::logging::audit::Actor;
 use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_hub::{Client, Credential, Login, Principal, Timestamp};
 use hubbub_shared::names::{fold_case, quote};
@@ -69,6 +69,7 @@ pub(crate) fn commit_future(
     let (engine, client) = (ctx.server.engine()?.clone(), ctx.caller.client()?.clone());
     let (acl, access) = (ctx.server.acl.clone(), ctx.server.access.clone());
     let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);
+    let actor = ctx.caller.actor();
 
     let validate = move |access: &AccessControl| {
         let context = AclContext {
@@ -91,7 +92,7 @@ pub(crate) fn commit_future(
     };
     Ok(async move {
         let on_commit = |changes: &Changes| {
-            audit(&client, &access.cache(), changes);
+            audit(&actor, &access.cache(), changes);
             renew_login(&client, &access, changes);
         };
         acl.commit(&engine, validate, on_commit).await
@@ -142,8 +143,8 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
 }
 
 /// Writes `changes` to the audit log, omitting secrets. `cache` must still hold the previous state.
-fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
-    let log = |object: String, change: &str| audit::access_changed(client, &object, change);
+fn audit(actor: &Actor, cache: &AclCache, changes: &Changes) {
+    let log = |object: String, change: &str| actor.log(&object, change);
     let expiry_suffix = |at_ms: Option<i64>| {
         at_ms
             .map(|at_ms| format!(" until {}", Timestamp::from_unix_ms(at_ms)))
@@ -233,5 +234,8 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
             },
         );
         log(format!("private/{channel}"), &change);
+    }
+    if changes.welcome.is_some() {
+        actor.log("welcome", "changed");
     }
 }

@@ -11,6 +11,7 @@ use crate::operations::context::{
     validate_short_text,
 };
 use crate::store::to_stored_retention;
+use futures::TryFutureExt;
 use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
 use hubbub_hub::{Hub, Now, Retention, Timestamp};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
@@ -152,10 +153,12 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
         Ok(Ok(ChannelChange::Delete))
     };
     let (engine, tenant) = (server.engine()?.clone(), server.tenant_of(caller));
+    let actor = caller.actor();
     let committed = server
         .channel_sync
         .clone()
-        .commit(engine, tenant.id, name, plan);
+        .commit(engine, tenant.id, name, plan)
+        .inspect_ok(move |previous| actor.log(&format!("channel/{}", previous.name), "deleted"));
     spawn_then(ctx, committed, |_, previous| {
         reply_done(format!("deleted {}", previous?.name))
     })
@@ -186,14 +189,23 @@ impl Server {
             channels.open_for_publish(name, 0, || tenant, now)?;
         }
 
+        let audit_entry = caller.map(Caller::actor).zip(update.retention);
+        let audit = move |previous: &StoredChannel| {
+            if let Some((actor, requested)) = audit_entry {
+                let keep = requested.map_or_else(|| "none".to_owned(), retention::format);
+                actor.log(
+                    &format!("channel/{}", previous.name),
+                    &format!("retention {keep}"),
+                );
+            }
+        };
+
         let plan = UpdatePlan {
             update,
             privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| {
                 ChannelPrivileges::of(self, caller, name)
             }),
-            author: caller
-                .map_or(self.hub.name.as_str(), |caller| caller.name.as_str())
-                .to_owned(),
+            author: caller.map_or_else(|| self.hub.name.clone(), |caller| caller.actor().name),
             now_ms: now.unix_ms,
             tenant,
             reservation: self.reserve_channel(tenant, name, now),
@@ -206,7 +218,8 @@ impl Server {
         Ok(self
             .channel_sync
             .clone()
-            .commit(engine, tenant.id, name.to_owned(), plan))
+            .commit(engine, tenant.id, name.to_owned(), plan)
+            .inspect_ok(audit))
     }
 
     /// Reserves memory and quota for one more permanent channel. Dropping the returned guard

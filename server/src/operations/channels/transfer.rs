@@ -167,15 +167,18 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
         .iter()
         .filter(|name| !server.hub.channels.metadata.is_permanent(name));
     let created = try_join_all(non_permanent.map(create).collect::<Result<Vec<_>>>()?);
+    let actor = caller.actor();
     let added = async move {
         created.await?;
-        let names = channels.iter().cloned().collect();
-        engine
-            .store
-            .transact_channels(names, move |sql| {
-                store::import(sql, &channels, &messages, &hub)
-            })
-            .await
+        let names: Vec<_> = channels.iter().cloned().collect();
+        let import = engine.store.transact_channels(names.clone(), move |sql| {
+            store::import(sql, &channels, &messages, &hub)
+        });
+        import.await.inspect(|_| {
+            for name in names {
+                actor.log(&format!("channel/{name}"), "imported messages");
+            }
+        })
     };
     spawn_then(
         RequestContext {

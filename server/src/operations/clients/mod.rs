@@ -11,7 +11,6 @@ use super::context::{
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use crate::cluster::rpc::{self, Kick, PeerRequest};
 use crate::cluster::view::into_remote_servers;
-use crate::logging::audit;
 use crate::services::{GatherTargets, GatheredResponses};
 use hubbub_hub::{Client, Timestamp, TurnContext, seconds};
 use hubbub_shared::encoding::Outgoing;
@@ -342,15 +341,15 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         }
     };
     let closed_locally = kick.close(&local, &server.hub, call.turn);
+    // A peer closes the connections even if its response is lost.
+    if closed_locally > 0 || !remote.is_empty() {
+        call.caller.actor().log(&format!("client/{name}"), "kicked");
+    }
 
-    let (admin, name) = (call.caller.client()?.clone(), kick.name.clone());
+    let name = kick.name.clone();
     let finish = move |mut gathered: GatheredResponses<'_>| {
         let counts = collect_successes(Some(Ok(closed_locally)), &mut gathered)?;
         let was_connected = counts.iter().any(|closed| *closed > 0);
-        // A server that responds late still closes the connections.
-        if was_connected || !gathered.missing.is_empty() {
-            audit::access_changed(&admin, &format!("client/{name}"), "kicked");
-        }
         if !gathered.missing.is_empty() {
             let missing = gathered.missing.join(", ");
             let message =

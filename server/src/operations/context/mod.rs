@@ -18,6 +18,7 @@ use crate::engine::channel_sync::ChannelSync;
 use crate::engine::conversations::Conversations;
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, Engine, Inboxes};
+use crate::logging::audit::Actor;
 use crate::services::pool::{Priority, WorkerPool};
 use crate::services::{
     GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, Lookup, ReplyTo, Services,
@@ -354,6 +355,12 @@ impl Caller {
         self.login
             .as_ref()
             .map_or(&Principal::Anonymous, |login| &login.principal)
+    }
+
+    /// Returns the caller as the author of a change.
+    pub(crate) fn actor(&self) -> Actor {
+        let addr = self.client.as_ref().map(|client| client.ip());
+        Actor::new(self.principal(), self.name.as_str(), addr)
     }
 
     /// Returns `true` if the caller uses the native text protocol.

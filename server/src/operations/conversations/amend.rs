@@ -7,7 +7,6 @@ use super::copies::Original;
 use super::parse_id;
 use crate::auth::AccessControl;
 use crate::engine::{Engine, Hint, attachments};
-use crate::logging::audit;
 use crate::operations::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
 use hubbub_hub::{Login, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
@@ -90,6 +89,7 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         server.tenant_of(caller).id,
         format!("message/{channel}/{id}"),
     );
+    let actor = caller.actor();
     let committed = async move {
         // If the flush fails, a message can exist without being in the database.
         let flushed = sync.flush_channels(&engine, vec![channel.clone()]).await;
@@ -110,6 +110,9 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
             .store
             .transact_channels(vec![channel], write)
             .await??;
+        if is_moderator {
+            actor.log(&subject, "deleted");
+        }
         engine.hints.broadcast(Hint::Retained);
         let result = if is_deletion {
             amendment.delete_dead_letters(&engine, tenant).await
@@ -119,11 +122,8 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         sync.propagate(&engine).await;
         result
     };
-    spawn_then(call.into_context(), committed, move |ctx, committed| {
+    spawn_then(call.into_context(), committed, move |_, committed| {
         committed?;
-        if is_moderator {
-            audit::access_changed(ctx.caller.client()?, &subject, "deleted");
-        }
         let verb = if is_deletion { "deleted" } else { "edited" };
         reply_done(format!("{verb} message {id}"))
     })

@@ -7,12 +7,11 @@ use super::{arguments, lists};
 use crate::alerts::transition::{self, key_of, normalize_key};
 use crate::auth::AccessControl;
 use crate::delivery::{RouteTable, Routes};
-use crate::operations::context::{
-    Call, Caller, Outcome, RequestContext, Result, Server, spawn_then,
-};
+use crate::logging::audit::Actor;
+use crate::operations::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
 use crate::operations::publish::PublishFuture;
 use crate::operations::publish::effects::AlertAuthor;
-use hubbub_hub::{ANONYMOUS_PREFIX, Login, Now, Principal, TurnContext};
+use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
@@ -342,21 +341,11 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
             state,
             ack_for_s,
             from: ctx.caller.name.clone(),
-            by: author_name(ctx.caller),
+            by: ctx.caller.actor(),
         };
         let published = ctx.server.change_alert(&alert, change, ctx.turn)?;
         reply_after(ctx, published, Selector::Id(alert.id))
     })
-}
-
-/// Returns the name under which an alert or a silence records the caller. The operator is identified
-/// by its role unless it has chosen a name.
-pub(super) fn author_name(caller: &Caller) -> String {
-    let is_unnamed = caller.name.as_str().starts_with(ANONYMOUS_PREFIX);
-    match caller.principal() {
-        Principal::Operator if is_unnamed => "the operator".to_owned(),
-        _ => caller.name.to_string(),
-    }
 }
 
 /// Returns the alert of `channel` that `selector` names, or else its only unresolved one.
@@ -425,8 +414,8 @@ pub(super) struct Change {
     pub ack_for_s: Option<u64>,
     /// The publisher of the message.
     pub from: ClientName,
-    /// The name that the alert records.
-    pub by: String,
+    /// The author that the alert and the audit log record.
+    pub by: Actor,
 }
 
 impl Server {
@@ -458,7 +447,11 @@ impl Server {
         } else {
             "Resolved"
         };
-        let text = format!("{verb} by {by}: {}", transition::payload(alert).to_text());
+        let text = format!(
+            "{verb} by {}: {}",
+            by.name,
+            transition::payload(alert).to_text()
+        );
         let message = Message {
             payload: Payload::Text(&text).into(),
             headers,
@@ -473,7 +466,7 @@ impl Server {
         };
         let author = AlertAuthor {
             tenant: None,
-            name: Some(by),
+            actor: Some(by),
             precondition: Some(Arc::new(move |sql| {
                 Ok(alerts::get(sql, id)?.is_some_and(|alert| has_effect(alert.state())))
             })),

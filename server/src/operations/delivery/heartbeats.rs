@@ -132,6 +132,7 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
 
     let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
     let channel_sync = server.channel_sync.clone();
+    let actor = caller.actor();
     let added = async move {
         let requested = match requested.cron {
             Some(_) => rt::unblock(move || resolve_cron(requested)).await?,
@@ -142,6 +143,8 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
             .store
             .transact_channels(channels, move |sql| write(sql, &hub, &editor, &requested));
         let added = write.await??;
+        let change = if added.is_new { "added" } else { "set" };
+        actor.log(&format!("monitor/{}", added.monitor.channel), change);
 
         engine
             .hints
@@ -304,6 +307,8 @@ fn write(
 fn delete(call: Call<'_>, channel: String) -> Result<Outcome> {
     let editor = Editor::new(call.server, call.caller);
     let summary = format!("deleted the monitor of {channel}");
+    let actor = call.caller.actor();
+    let object = format!("monitor/{channel}");
     let delete = call
         .server
         .engine()?
@@ -320,8 +325,9 @@ fn delete(call: Call<'_>, channel: String) -> Result<Outcome> {
             }
             monitors::delete(sql, &channel).map(Ok)
         });
-    spawn_then(call.into_context(), delete, |_, deleted| {
-        deleted??;
+    let deleted = async move { delete.await?.inspect(|()| actor.log(&object, "deleted")) };
+    spawn_then(call.into_context(), deleted, |_, deleted| {
+        deleted?;
         reply_done(summary)
     })
 }

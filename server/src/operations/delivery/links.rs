@@ -4,6 +4,7 @@
 //! for as long as both exist and the route may send the alert's channel.
 
 use super::alerts::{Change, describe};
+use crate::logging::audit::Actor;
 use crate::operations::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::Now;
 use hubbub_shared::message::alert::AlertState;
@@ -81,7 +82,11 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         // An address is not a valid name, so the hub publishes on its behalf.
         from: ClientName::parse(&link.recipient)
             .or_else(|_| ClientName::parse(&ctx.server.hub.name))?,
-        by: link.recipient,
+        by: Actor {
+            id: link.recipient.clone(),
+            name: link.recipient,
+            ..ctx.caller.actor()
+        },
     };
     let published = ctx.server.change_alert(&link.row, change, ctx.turn)?;
     spawn_then(ctx, published, |_, published| {

@@ -5,7 +5,7 @@ use crate::auth::AccessControl;
 use crate::delivery::hours::{Hours, time_zone};
 use crate::delivery::{Endpoint, Route, RouteTable, Routes, SigningKeys, Source, Wakeups};
 use crate::engine::{Engine, Hint};
-use crate::logging::audit;
+use crate::logging::audit::Actor;
 use crate::operations::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
 use crate::rt;
 use hubbub_hub::{Login, Now, Principal, is_server_local};
@@ -253,17 +253,9 @@ fn add(call: Call<'_>) -> Result<Outcome> {
     };
 
     let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
-    let added = route.commit(engine, cache, server.tenant_of(caller).id);
-    spawn_then(call.into_context(), added, |ctx, reply| {
-        let reply = reply?;
-        if reply.created {
-            let RouteInfo {
-                id, source, target, ..
-            } = &reply.route;
-            let change = format!("added from {source} to {target}");
-            audit::access_changed(ctx.caller.client()?, &format!("route/{id}"), &change);
-        }
-        Ok(Outcome::Reply(Reply::Route(Box::new(reply))))
+    let added = route.commit(engine, cache, server.tenant_of(caller).id, caller.actor());
+    spawn_then(call.into_context(), added, |_, reply| {
+        Ok(Outcome::Reply(Reply::Route(Box::new(reply?))))
     })
 }
 
@@ -412,6 +404,7 @@ impl NewRoute {
         engine: Engine,
         cache: Arc<Routes>,
         tenant: u64,
+        actor: Actor,
     ) -> Result<RouteReply> {
         if self.conditions.hours.is_some() || self.conditions.tz.is_some() {
             let conditions = std::mem::take(&mut self.conditions);
@@ -421,12 +414,20 @@ impl NewRoute {
         let keys = rt::unblock(SigningKeys::generate).await;
         let definition = self.definition();
         let secret = definition.secret.clone();
+        let summary = format!(
+            "from {} to {} {}",
+            self.source,
+            self.endpoint.masked(),
+            definition.conditions
+        );
 
         let access = cache.access.clone();
         let write = engine
             .store
             .transact(move |sql| self.write(sql, &definition, &keys, &access));
         let (id, created) = write.await??;
+        let verb = if created { "added" } else { "set" };
+        actor.log(&format!("route/{id}"), &format!("{verb} {summary}"));
         cache.propagate(&engine).await;
         engine
             .hints
@@ -651,21 +652,29 @@ fn delete(call: Call<'_>) -> Result<Outcome> {
         .join(", ");
 
     let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let actor = call.caller.actor();
     let deleted = async move {
         let delete = engine.store.transact(move |sql| {
             lock_hub(sql)?;
             routes::delete(sql, &ids)
         });
         delete.await?;
+        for route in found {
+            let change = format!(
+                "deleted from {} to {}",
+                route.source,
+                route.endpoint.masked()
+            );
+            actor.log(&format!("route/{}", route.id), &change);
+        }
         cache.propagate(&engine).await;
         Ok(())
     };
     spawn_then(
         call.into_context(),
         deleted,
-        move |ctx, deleted: Result<()>| {
+        move |_, deleted: Result<()>| {
             deleted?;
-            audit::access_changed(ctx.caller.client()?, &format!("route/{names}"), "deleted");
             reply_done(format!("deleted route {names}"))
         },
     )
@@ -685,6 +694,7 @@ fn retry(call: Call<'_>) -> Result<Outcome> {
     }
 
     let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let actor = call.caller.actor();
     let retried = async move {
         let write = engine.store.transact(move |sql| {
             lock_hub(sql)?;
@@ -699,6 +709,7 @@ fn retry(call: Call<'_>) -> Result<Outcome> {
             routes::count_jobs(sql, id)
         });
         let waiting = write.await?;
+        actor.log(&format!("route/{id}"), "retried");
         cache.propagate(&engine).await;
 
         let mut wakeups = Wakeups::default();

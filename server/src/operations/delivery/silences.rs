@@ -1,6 +1,5 @@
 //! The `silence` and `silences` commands.
 
-use super::alerts::author_name;
 use super::{arguments, lists};
 use crate::engine::Hint;
 use crate::operations::context::{
@@ -41,10 +40,12 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
     };
 
     let tenant = server.tenant_of(caller);
+    let actor = caller.actor();
+    let object = format!("silence/{pattern}");
     let template = Silence {
         pattern: pattern.to_string(),
         tenant: tenant.to_string(),
-        author: author_name(caller),
+        author: actor.name.clone(),
         reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
         since_ms: 0,
         until_ms: 0,
@@ -66,6 +67,11 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
 
     let committed = async move {
         let silence = write.await??;
+        let change = match &silence {
+            Some(silence) => format!("set until {}", lists::time(silence.until_ms)),
+            None => "lifted".to_owned(),
+        };
+        actor.log(&object, &change);
         cache.propagate(&engine).await;
         engine
             .hints

@@ -121,7 +121,7 @@ impl Server {
     ) -> Result<PublishFuture> {
         let author = AlertAuthor {
             tenant: None,
-            name: None,
+            actor: None,
             precondition: Some(precondition),
         };
         let (channel, from) = (

@@ -157,7 +157,7 @@ impl Server {
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
         turn.consume_budget(job.payload.len());
         turn.record_command();
-        let author = AlertAuthor::publisher(Tenant::default());
+        let author = AlertAuthor::publisher(Tenant::default(), None);
         self.publish_authorized(
             &channel,
             &from,

@@ -295,11 +295,14 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let id = group.id;
+    let actor = caller.actor();
+    let object = format!("group/{}/{}", key.0, key.1);
     let delete = async move {
         engine
             .store
             .transact(move |sql| repository::delete(sql, id))
             .await?;
+        actor.log(&object, "deleted");
         engine.hints.broadcast(Hint::Groups);
         Ok(())
     };

@@ -7,6 +7,7 @@ use crate::alerts::{make_durable, monitor};
 use crate::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use crate::engine::Envelope;
 use crate::engine::channel_sync::ChannelSync;
+use crate::logging::audit::Actor;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
 use hubbub_shared::message::alert::AlertState;
@@ -29,17 +30,17 @@ pub(crate) type Precondition =
 pub(crate) struct AlertAuthor {
     /// The tenant that new alerts are charged to, or `None` if the hub has composed the message.
     pub tenant: Option<Tenant>,
-    /// The name to record instead of the publisher's.
-    pub name: Option<String>,
+    /// The author that alerts and the audit log record, or `None` for the hub itself.
+    pub actor: Option<Actor>,
     pub precondition: Option<Precondition>,
 }
 
 impl AlertAuthor {
     /// Returns the author for an ordinary publish by `tenant`.
-    pub(crate) fn publisher(tenant: Tenant) -> AlertAuthor {
+    pub(crate) fn publisher(tenant: Tenant, actor: Option<Actor>) -> AlertAuthor {
         AlertAuthor {
             tenant: Some(tenant),
-            name: None,
+            actor,
             precondition: None,
         }
     }
@@ -78,6 +79,8 @@ pub(super) struct Effects {
     /// transaction changes their headers and may run again.
     alerts: Option<Box<(RecordBuffer, AlertAuthor)>>,
     wakeups: Wakeups,
+    /// The objects and changes to write to the audit log after the commit.
+    audit_entries: Vec<(String, String)>,
     /// The channel's settings, if the transaction has made it durable.
     new_settings: Option<Box<StoredChannel>>,
 }
@@ -100,9 +103,14 @@ impl Effects {
             is_routed: is_direct_channel(&channel.name)
                 || context.routes.jobs_per_message(channel, items) > 0,
             alert_count,
-            alerts: (alert_count > 0)
-                .then(|| Box::new((messages.clone(), AlertAuthor::publisher(Tenant::default())))),
+            alerts: (alert_count > 0).then(|| {
+                Box::new((
+                    messages.clone(),
+                    AlertAuthor::publisher(Tenant::default(), None),
+                ))
+            }),
             wakeups: Wakeups::default(),
+            audit_entries: Vec::new(),
             new_settings: None,
         }
     }
@@ -188,7 +196,10 @@ impl Effects {
             let message = state.map(|state| AlertMessage {
                 channel,
                 id: first_id.offset_by(index),
-                author: author.name.as_deref().unwrap_or(record.from),
+                author: author
+                    .actor
+                    .as_ref()
+                    .map_or(record.from, |actor| &actor.name),
                 tenant: author.tenant,
                 state,
                 item: &record.item,
@@ -196,6 +207,12 @@ impl Effects {
             let changed = message.map(|message| transition::apply(&mut pager, &message));
             headers.push(changed.transpose()?);
         }
+
+        self.audit_entries = headers
+            .iter()
+            .flatten()
+            .filter_map(|headers| transition::audit_entry(channel, headers))
+            .collect();
 
         let items: Vec<_> = std::iter::zip(&records, &headers)
             .map(|(record, headers)| Item {
@@ -250,8 +267,15 @@ impl Effects {
         self.wakeups.route_count()
     }
 
-    /// Updates the caches and wakes the tasks. Call it after the commit.
+    /// Writes the audit log, updates the caches and wakes the tasks. Call it after the commit.
     pub(super) fn finish(&self) {
+        if let Some((_, author)) = self.alerts.as_deref()
+            && let Some(actor) = &author.actor
+        {
+            for (object, change) in &self.audit_entries {
+                actor.log(object, change);
+            }
+        }
         if let Some(settings) = &self.new_settings {
             self.context.channel_sync.announce((**settings).clone());
         }

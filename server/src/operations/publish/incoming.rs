@@ -7,8 +7,10 @@
 //! application's privileges.
 
 use super::durable::{DurableBatch, InDoubtCommit};
-use super::effects::EffectContext;
+use super::effects::{AlertAuthor, EffectContext};
+use crate::logging::audit::Actor;
 use crate::store::WriteOp;
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Now, Publisher, Timestamp, TurnContext,
 };
@@ -84,15 +86,16 @@ impl WriteOp for PublishIncoming {
             };
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
             let items = [to_item(&record)];
-            batches.push(DurableBatch::new(
-                context,
-                channel,
-                &publisher,
-                &from,
-                &items,
-                Vec::new(),
-                at,
-            ));
+            let batch =
+                DurableBatch::new(context, channel, &publisher, &from, &items, Vec::new(), at);
+            batches.push(batch.with_alert_author(|| {
+                let actor = Actor {
+                    id: "$database".to_owned(),
+                    name: from.to_string(),
+                    addr: None,
+                };
+                AlertAuthor::publisher(Tenant::default(), Some(actor))
+            }));
         };
         transaction.take_incoming(&names, Self::MAX_MESSAGES, MAX_BYTES, &mut add_batch)?;
         batches

@@ -452,7 +452,7 @@ impl Server {
             message.item(),
         );
         check_size(item.payload, item.headers, &self.hub.limits)?;
-        let author = AlertAuthor::publisher(self.tenant_of(caller));
+        let author = AlertAuthor::publisher(self.tenant_of(caller), Some(caller.actor()));
         self.publish_authorized(&grant.channel, &caller.name, item, author, job, turn)
     }
 
@@ -675,7 +675,7 @@ impl Server {
                 return batch
                     .with_pipeline_receipt(pipeline_receipt)
                     .with_session(session.cloned())
-                    .with_alert_author(|| AlertAuthor::publisher(tenant()))
+                    .with_alert_author(|| AlertAuthor::publisher(tenant(), Some(caller.actor())))
                     .submit(self)
                     .map(|()| PublishState::Committing);
             }
