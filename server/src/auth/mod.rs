@@ -47,6 +47,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 /// Maximum total number of accounts, tokens, rules and bans (roughly ten megabytes).
 const MAX_RECORDS: usize = 100_000;
 
+/// The default name of the operator's connections. Other clients cannot choose it.
+pub(crate) const OPERATOR_NAME: &str = "operator";
+
 /// The permissions of anonymous clients until the first account is created. After that, anonymous
 /// clients have only the permissions that rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -715,7 +718,12 @@ impl AccessControl {
     ) -> Result<bool, ProtocolError> {
         let cache = self.cache();
         let Some(account_name) = cache.reserved.reserving_account(name.as_str()) else {
-            return Ok(false);
+            let is_reserved = name.as_str().eq_ignore_ascii_case(OPERATOR_NAME);
+            if is_reserved && login.is_none_or(|login| login.principal != Principal::Operator) {
+                let message = format!("{name} is reserved for the operator; choose another name");
+                return Err(ProtocolError::new(Code::NameTaken, message));
+            }
+            return Ok(is_reserved);
         };
         if login
             .and_then(Login::account)

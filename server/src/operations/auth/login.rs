@@ -215,9 +215,7 @@ impl Server {
 
         if previous != Principal::Anonymous && previous.account() != principal.account() {
             self.clear_identity(client, default_name(&principal), turn);
-        } else if principal.account().is_some()
-            && client.name().as_str().starts_with(ANONYMOUS_PREFIX)
-        {
+        } else if client.name().as_str().starts_with(ANONYMOUS_PREFIX) {
             self.assign_name(client, default_name(&principal), turn);
         }
         self.reauthorize(client, turn);

@@ -19,7 +19,7 @@ use super::context::{
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
 use crate::auth::rules::sort;
 use crate::auth::{
-    AclCache, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
+    AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
 };
 use crate::rt;
 use hubbub_hub::quota::memory;
@@ -164,7 +164,8 @@ pub(super) fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Ac
 /// Parses the name of an account. Fails with `bad-name` if it is invalid or reserved.
 pub(super) fn parse_account_name(name: &str) -> Result<ClientName> {
     let parsed = ClientName::parse(name)?;
-    if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(ANONYMOUS_PREFIX) {
+    if [EVERYONE, OPERATOR_NAME].contains(&&*fold_case(name)) || name.starts_with(ANONYMOUS_PREFIX)
+    {
         return Err(ProtocolError::new(
             Code::BadName,
             format!("{name} is reserved and cannot be an account name"),

@@ -9,7 +9,7 @@ pub(crate) mod task;
 use self::task::ClientTask;
 use super::auth::passwords::PasswordVerifier;
 use super::publish::effects::EffectContext;
-use crate::auth::{AccessControl, Visibility};
+use crate::auth::{AccessControl, OPERATOR_NAME, Visibility};
 use crate::cluster::ClusterView;
 use crate::cluster::rpc::PeerRequest;
 use crate::cluster::rpc::lists::{self, Listing, Merge};
@@ -429,11 +429,13 @@ impl Caller {
     }
 }
 
-/// Returns the name of a principal's account, or a generated name if it has no account.
+/// Returns the name that a principal's connection has unless it chooses another.
 pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
-    principal
-        .account()
-        .map_or_else(random_name, |account| ClientName::parse(&account.name).ok())
+    match principal {
+        Principal::Account(account, _) => ClientName::parse(&account.name).ok(),
+        Principal::Operator => ClientName::parse(OPERATOR_NAME).ok(),
+        Principal::Anonymous => random_name(),
+    }
 }
 
 /// One invocation of a command.

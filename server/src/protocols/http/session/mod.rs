@@ -398,7 +398,8 @@ impl Session {
                 }
                 None => {}
             }
-            self.is_named = !self.client.name().as_str().starts_with(ANONYMOUS_PREFIX);
+            let is_generated = self.client.name().as_str().starts_with(ANONYMOUS_PREFIX);
+            self.is_named = self.credentials.is_none() && !is_generated;
         }
         if self.is_logged_in_with(&credentials) {
             return Ok(None);
