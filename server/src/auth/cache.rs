@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
 /// The accounts, tokens, rules and bans of one [`Version`] of the database.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct AclCache {
     pub(super) version: Version,
     /// The names of all accounts, including deleted ones, with the time of their last deletion.

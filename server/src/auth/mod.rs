@@ -194,6 +194,13 @@ impl AccessControl {
         self.changed.notify(usize::MAX);
     }
 
+    /// Returns a separate instance that evaluates `cache`, such as the state within a transaction.
+    pub(crate) fn with_cache(&self, cache: AclCache) -> AccessControl {
+        let other = AccessControl::new(self.operator.clone(), self.anonymous);
+        other.replace(cache, !self.is_open());
+        other
+    }
+
     /// Returns `true` if more records can be added. Half of the capacity is reserved for admins.
     pub fn has_capacity(&self, for_admin: bool) -> bool {
         self.cache().row_count()

@@ -13,6 +13,7 @@ const TOKEN_BYTES: usize = 32;
 
 /// The operator token of this process. Implements neither `Debug` nor `Display`, so that it cannot
 /// be logged by accident.
+#[derive(Clone)]
 pub struct OperatorToken(String);
 
 impl OperatorToken {

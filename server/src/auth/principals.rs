@@ -8,6 +8,7 @@ use super::records::{Account, Changes, Invitation, Role, Token};
 use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
 use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_TOKEN_DEPTH;
 use std::collections::BTreeSet;
@@ -262,6 +263,22 @@ impl AccessControl {
                 .account()
                 .map_or(Ok(()), |id| cache.check_not_banned(&id.name, now_ms))
         })
+    }
+
+    /// Returns `true` if a principal has not been revoked, and has all `permissions` on a channel or
+    /// pattern.
+    pub(crate) fn still_allows(
+        &self,
+        principal: &Principal,
+        permissions: &[Permission],
+        channel: &str,
+        now_ms: i64,
+    ) -> bool {
+        let login = self.login(principal.clone());
+        self.check_not_revoked(principal, now_ms).is_ok()
+            && permissions.iter().all(|permission| {
+                self.allows(Some(&login), *permission, SubjectKind::Channel, channel)
+            })
     }
 
     /// Checks that a connection from `addr` may use a login.

@@ -11,7 +11,7 @@ use hubbub_shared::names::fold_case;
 use std::collections::{BTreeSet, HashMap};
 
 /// The case-folded names of all accounts, including deleted ones, by skeleton.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct ReservedNames(HashMap<String, BTreeSet<Box<str>>>);
 
 impl ReservedNames {

@@ -6,17 +6,19 @@ use super::job::{self, Delivery, EncodedJob, Subject};
 use super::route::{Path, Route};
 use super::table::RouteTable;
 use super::wakeups::Wakeups;
-use crate::auth::AccessControl;
-use crate::engine::Envelope;
-use hubbub_hub::Item;
+use crate::auth::{AccessControl, digest};
+use crate::engine::{Envelope, Hint};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{AccountId, Item};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::message::{Headers, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
-use hubbub_shared::names::is_system_channel;
+use hubbub_shared::names::{fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_HOPS;
 use hubbub_store::repository::routes::RouteId;
+use hubbub_store::repository::{self, inbox};
 use hubbub_store::{Error, Transaction};
 use std::collections::{BTreeMap, HashSet};
 
@@ -193,6 +195,48 @@ pub(crate) fn enqueue_direct(
         let channel = stored.map(|stored| &*stored.channel);
         let job = delivery.encode(channel, fit(&Item::new(payload), route));
         write(transaction, route.id, &[job], wakeups)?;
+    }
+    Ok(())
+}
+
+/// Sends a direct message from the hub to the inboxes and devices of `recipients`, except through
+/// the route `failing`. It replaces an unread report about that route, or with the same text.
+pub(crate) fn enqueue_report(
+    sql: &mut dyn Transaction,
+    table: &RouteTable,
+    recipients: &[AccountId],
+    text: &str,
+    failing: Option<RouteId>,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    const SENDER: &str = "$hub";
+
+    let at_ms = repository::now_ms(sql)?;
+    let key = failing.map_or_else(|| digest(&[text]), |id| format!("route-{id}"));
+    let envelope = inbox::Envelope {
+        from: SENDER.to_owned(),
+        at_ms,
+        stored: None,
+    };
+    let stored = (envelope, Item::new(Payload::Text(text)).to_message());
+    for account in recipients {
+        let name = fold_case(&account.name);
+        let Some(queue) = inbox::open(sql, &name, account.serial)? else {
+            continue;
+        };
+        inbox::push(sql, queue, Tenant::default().id, Some(&key), &stored)?;
+        wakeups.hints.insert(Hint::Inbox(name.to_string()));
+
+        let message = DirectMessage {
+            to: name,
+            from: SENDER.to_owned(),
+            notification_id: format!("msg_{}", digest(&[&key, &at_ms.to_string()])),
+            at_ms,
+            payload: Payload::Text(text).to_buf(),
+            is_confidential: false,
+            stored: None,
+        };
+        enqueue_direct(sql, table, &message, failing, wakeups)?;
     }
     Ok(())
 }

@@ -17,7 +17,9 @@ mod sending;
 mod table;
 mod wakeups;
 
-pub(crate) use enqueue::{DirectMessage, enqueue_direct, enqueue_messages, enqueue_stored_direct};
+pub(crate) use enqueue::{
+    DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
+};
 pub(crate) use route::{Endpoint, Path, Route, Source};
 pub(crate) use sending::send;
 pub(crate) use table::{RouteTable, SigningKeys};

@@ -229,6 +229,24 @@ impl RouteTable {
         }
     }
 
+    /// Checks that a route is permitted at `now_ms`, and leads out of the hub. The error explains
+    /// why it sends nothing.
+    pub(crate) fn check_route(
+        &self,
+        route: &Route,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<(), String> {
+        route.authorize_source(access, now_ms)?;
+        let is_permitted = |last: &Arc<Route>| last.authorize_source(access, now_ms).is_ok();
+        match &route.endpoint {
+            Endpoint::Person(name) if !self.routes_of(name).iter().any(is_permitted) => {
+                Err(format!("{name} has no usable device or address"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the paths from a channel to targets outside the hub, regardless of their conditions
     /// and permissions. Paths to a person come first, so that they prevail over another path to the
     /// same destination.

@@ -1,9 +1,9 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
 use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Hint, RefreshTrigger};
+use super::{Barrier, Engine, RefreshTrigger};
 use crate::auth::AccessControl;
-use crate::auth::records::Changes;
+use crate::auth::records::{Changes, Version};
 use crate::cluster::ClusterView;
 use crate::net::writer::Writer;
 use crate::rt;
@@ -12,8 +12,9 @@ use futures::channel::oneshot;
 use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -67,8 +68,8 @@ impl AclSync {
     /// Commits the changes returned by `plan`, and deletes the tokens that these changes revoke.
     ///
     /// `plan` runs on the database writer thread, possibly more than once. While it runs, the cache
-    /// is up to date and no other server can change the ACLs. `on_commit` runs just before the
-    /// cache is updated.
+    /// is up to date and no other server can change the ACLs. `write` then stores the changes in
+    /// the same transaction. `on_commit` receives its output just before the cache is updated.
     ///
     /// The future completes once this server has re-authorized its clients and each peer has done
     /// so or timed out. It must not be canceled.
@@ -76,12 +77,13 @@ impl AclSync {
     /// # Errors
     ///
     /// Returns the error from `plan`, or `storage` if the commit fails.
-    pub async fn commit(
+    pub async fn commit<T: Send + 'static>(
         &self,
         engine: &Engine,
         mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
-        on_commit: impl FnOnce(&Changes),
-    ) -> Result<(), ProtocolError> {
+        write: impl Fn(&mut dyn Transaction, &Changes) -> Result<(Version, T), Error> + Send + 'static,
+        on_commit: impl FnOnce(&Changes, &T),
+    ) -> Result<T, ProtocolError> {
         let busy_error = || {
             ProtocolError::new(
                 Code::Storage,
@@ -100,11 +102,9 @@ impl AclSync {
                     Ok(changes) => changes,
                     Err(error) => return Ok(Err(error)),
                 };
-                let cache = access.cache();
-                cache.revoke_orphans(&mut changes);
-                let notified_admins = acl::notify_admins(sql, &cache, &changes)?;
-                let version = acl::write(sql, &cache, &changes)?;
-                Ok(Ok((version, notified_admins, changes)))
+                access.cache().revoke_orphans(&mut changes);
+                let (version, output) = write(sql, &changes)?;
+                Ok(Ok((version, output, changes)))
             },
             |output| {
                 output
@@ -112,21 +112,17 @@ impl AclSync {
                     .is_ok_and(|(.., changes)| changes.affects_acl() || changes.revokes_token())
             },
         );
-        let (version, notified_admins, changes) = transaction.await??;
-        on_commit(&changes);
+        let (version, output, changes) = transaction.await??;
+        on_commit(&changes, &output);
         self.cluster.access.apply(version, changes);
         drop(guard);
-        // Signal to all servers that these admins have a new notification in their inbox.
-        for admin in notified_admins {
-            engine.hints.broadcast(Hint::Inbox(admin));
-        }
 
         let barrier = self
             .barrier
             .get()
             .expect("AclSync::start was called at startup");
         futures::join!(barrier.wait(SYNC_TIMEOUT), self.await_local_enforcement());
-        Ok(())
+        Ok(output)
     }
 
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.
@@ -209,6 +205,14 @@ impl AclSync {
             *latest = (*latest).max(*at_ms);
         }
         uses
+    }
+
+    /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`, or nothing while
+    /// the database is unavailable.
+    pub async fn authors(&self, engine: &Engine, tenant_id: u64) -> BTreeMap<String, String> {
+        let stored = engine.store.query(tenant_id, |sql| acl::authors(sql));
+        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
+        stored.and_then(Result::ok).unwrap_or_default()
     }
 
     /// Waits until this server has re-authorized its connected clients.

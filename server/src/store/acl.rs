@@ -15,10 +15,8 @@ use crate::auth::new_ping_key;
 use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
 use crate::auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
-use hubbub_hub::quota::Tenant;
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::fold_case;
-use hubbub_store::repository::{self, channels, inbox, lock_hub, monitors, queue, routes};
+use hubbub_store::repository::{self, inbox, lock_hub, monitors, queue, routes};
 use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,9 +28,6 @@ const LOG_LENGTH: i64 = 1_000;
 /// The maximum number of rows in an incremental cache update. An update of this size holds the
 /// cache's lock for a few milliseconds.
 const MAX_KEYS: usize = 2_500;
-
-/// The maximum number of names per list in a notification to admins.
-const MAX_LISTED_NAMES: usize = 20;
 
 /// The primary keys of the rows modified by a change.
 #[derive(Default, Serialize, Deserialize)]
@@ -163,74 +158,48 @@ pub(crate) fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
 
-/// If `changes` delete an account that owns channels, routes or monitors, reports that to every
-/// remaining admin in a stored direct message. Returns the recipients.
-///
-/// Must be called before [`write()`], which transfers the routes and monitors.
-pub(crate) fn notify_admins(
+/// Returns the access control state that `sql` sees, or `None` if that is the cached state.
+pub(crate) fn load_if_changed(
     sql: &mut dyn Sql,
-    cache: &AclCache,
+    access: &AccessControl,
+) -> Result<Option<AccessControl>, Error> {
+    if version(sql)? == access.cache().version() {
+        return Ok(None);
+    }
+    load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
+}
+
+/// Records who has set the rules and bans in `changes`.
+pub(crate) fn write_authors(
+    sql: &mut dyn Sql,
     changes: &Changes,
-) -> Result<Vec<String>, Error> {
-    let mut recipients = Vec::new();
-    for (key, account) in
-        deleted(&changes.accounts).filter_map(|key| Some((key, cache.account(key)?)))
-    {
-        let owner = stored_owner(account);
-        let route_ids = routes::transferable(sql, key, &owner)?;
-        let owned = [
-            (
-                "channels",
-                channels::owned_by(sql, &channel_owner(&account.password_principal()))?,
-            ),
-            (
-                "routes",
-                route_ids.iter().map(ToString::to_string).collect(),
-            ),
-            (
-                "heartbeat monitors, with new ping URLs,",
-                monitors::owned_by(sql, &owner)?,
-            ),
-        ];
-
-        let mut clauses = Vec::new();
-        for (kind, mut names) in owned.into_iter().filter(|(_, names)| !names.is_empty()) {
-            if names.len() > MAX_LISTED_NAMES {
-                let omitted = names.split_off(MAX_LISTED_NAMES).len();
-                names.push(format!("and {omitted} more"));
-            }
-            clauses.push(format!(
-                "its {kind} now belong to the admins: {}",
-                names.join(" ")
-            ));
-        }
-        if clauses.is_empty() {
-            continue;
-        }
-
-        let text = format!(
-            "the account {} was deleted, and {}",
-            account.name,
-            clauses.join("; ")
-        );
-        let envelope = inbox::Envelope {
-            from: "$hub".to_owned(),
-            at_ms: repository::now_ms(sql)?,
-            stored: None,
-        };
-        let message = (
-            envelope,
-            hubbub_hub::Item::new(Payload::Text(&text)).to_message(),
-        );
-        for admin in cache.accounts().filter(|other| other.role == Role::Admin) {
-            let key = fold_case(&admin.name);
-            if let Some(queue) = inbox::open(sql, &key, admin.serial)? {
-                inbox::push(sql, queue, Tenant::default().id, None, &message)?;
-                recipients.push(key.into());
-            }
+    author: &Principal,
+) -> Result<(), Error> {
+    let rules = changes
+        .rules
+        .iter()
+        .map(|((grantee, subject), new)| (format!("rule/{grantee}/{subject}"), new.is_some()));
+    let bans = changes
+        .bans
+        .iter()
+        .map(|(target, new)| (format!("ban/{target}"), new.is_some()));
+    for (object, exists) in rules.chain(bans) {
+        sql.execute("DELETE FROM acl_author WHERE object = $1", &[&object])?;
+        if exists && let Some(account) = author.account() {
+            let insert = "INSERT INTO acl_author (object, author) VALUES ($1, $2)";
+            sql.execute(insert, &[&object, &&*account.name])?;
         }
     }
-    Ok(recipients)
+    Ok(())
+}
+
+/// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`. These names are not
+/// cached.
+pub(crate) fn authors(sql: &mut dyn Sql) -> Result<BTreeMap<String, String>, Error> {
+    let rows = sql.query("SELECT object, author FROM acl_author", &[])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
 }
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
@@ -570,7 +539,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
 }
 
 /// Returns the value that is stored as the owner of an account's routes and monitors.
-fn stored_owner(account: &Account) -> String {
+pub(crate) fn stored_owner(account: &Account) -> String {
     account.password_principal().without_credential().to_json()
 }
 

@@ -150,11 +150,12 @@
  * @property {string} account
  * @property {string | null} [label]
  * @property {string[] | null} [can] The scopes. Absent if the token has all account permissions.
+ * @property {string} [by] The account that created the token.
  * @property {string | null} [used_at]
  * @property {string | null} [expires_at]
  */
-/** @typedef {{ who: string, subject: string, access: string }} Rule */
-/** @typedef {{ whom: string, reason: string, until?: string | null }} Ban */
+/** @typedef {{ who: string, subject: string, access: string, by?: string }} Rule */
+/** @typedef {{ whom: string, reason: string, until?: string | null, by?: string }} Ban */
 /**
  * @typedef {object} AccessInfo
  * @property {AccountInfo[]} accounts

@@ -47,7 +47,7 @@ pub struct RouteInfo {
 pub enum RouteState {
     /// The latest attempt succeeded, or there has been none.
     Ok,
-    /// The latest attempt failed.
+    /// The latest attempt failed, or the route lacks a permission or leads to no target.
     Failing,
     /// The target responded that it no longer exists, so the route is disabled.
     Ended,

@@ -672,6 +672,9 @@ pub struct TokenInfo {
     /// When the token was last used (RFC 3339), accurate to about a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<String>,
+    /// The account that created the token. Absent for the operator, and hidden from non-admins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
 }
 
 /// An ACL rule.
@@ -684,6 +687,9 @@ pub struct RuleInfo {
     pub access: Access,
     /// A channel pattern, `service:NAME` or `person:NAME`.
     pub subject: String,
+    /// The account that set the rule. Absent for the operator, and hidden from non-admins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
 }
 
 /// A ban on an account or IP address.
@@ -697,6 +703,9 @@ pub struct BanInfo {
     pub until: Option<String>,
     /// The reason sent to rejected clients.
     pub reason: String,
+    /// The account that set the ban. Absent for the operator, and hidden from non-admins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
 }
 
 /// The reply to `access`.

@@ -43,6 +43,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/031_quota_usage.sql"),
     include_str!("../migrations/032_route_changes.sql"),
     include_str!("../migrations/033_sequence_watermark.sql"),
+    include_str!("../migrations/034_authors.sql"),
     // Append here.
 ];
 
@@ -64,6 +65,7 @@ pub(crate) const TABLES: &[&str] = &[
     "token",
     "acl_rule",
     "ban",
+    "acl_author",
     "acl_state",
     "acl_change",
     "inbox",

@@ -1,25 +1,21 @@
 //! Writes the results of deliveries: acknowledgments, retries, dead letters and the status of
 //! routes.
 
-use crate::auth::records::Role;
-use crate::auth::{AccessControl, digest};
-use crate::delivery::enqueue::{DirectMessage, enqueue_direct};
+use crate::auth::AccessControl;
+use crate::auth::records::{Account, Role};
+use crate::delivery::enqueue::enqueue_report;
 use crate::delivery::job::{AlertNotice, Delivery, alert_job_key};
 use crate::delivery::route::{Endpoint, Route};
 use crate::delivery::table::RouteTable;
 use crate::delivery::wakeups::Wakeups;
-use crate::engine::{Envelope, Failure, Hint};
-use hubbub_hub::Item;
-use hubbub_hub::quota::Tenant;
+use crate::engine::{Envelope, Failure};
 use hubbub_notify::{Outcome, Verdict};
-use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::AlertState;
-use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::delivery::{DeliveryReason, DeliveryState};
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::routes::{self, Definition, PURGE_QUEUE, RouteId};
-use hubbub_store::repository::{self, alerts, envelope, inbox};
+use hubbub_store::repository::{self, alerts, envelope};
 use hubbub_store::{Error, Transaction};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -284,8 +280,6 @@ impl<'a> Recorder<'a> {
     /// Sends a direct message to a route's owner, or to the admins if the operator owns it. The
     /// person that the route leads from receives it too.
     fn notify_owner(&mut self, route: &Route, text: &str) -> Result<(), Error> {
-        const SENDER: &str = "$hub";
-
         let owner = route.owner.principal.account();
         let recipients: Vec<_> = self
             .access
@@ -295,42 +289,16 @@ impl<'a> Recorder<'a> {
                 let is_owner = owner.map_or(account.role == Role::Admin, |id| *id == account.id());
                 is_owner || route.is_for(&account.password_principal())
             })
-            .map(|account| (fold_case(&account.name), account.serial))
+            .map(Account::id)
             .collect();
 
-        let key = format!("route-{}", route.id);
-        let stored = (
-            inbox::Envelope {
-                from: SENDER.to_owned(),
-                at_ms: self.now_ms,
-                stored: None,
-            },
-            Item::new(Payload::Text(text)).to_message(),
-        );
-        for (name, serial) in recipients {
-            let Some(queue) = inbox::open(self.sql, &name, serial)? else {
-                continue;
-            };
-            inbox::push(self.sql, queue, Tenant::default().id, Some(&key), &stored)?;
-            self.wakeups.hints.insert(Hint::Inbox(name.to_string()));
-
-            let message = DirectMessage {
-                to: name,
-                from: SENDER.to_owned(),
-                notification_id: format!("msg_{}", digest(&[&key, &self.now_ms.to_string()])),
-                at_ms: self.now_ms,
-                payload: Payload::Text(text).to_buf(),
-                is_confidential: false,
-                stored: None,
-            };
-            enqueue_direct(
-                self.sql,
-                self.table,
-                &message,
-                Some(route.id),
-                &mut self.wakeups,
-            )?;
-        }
-        Ok(())
+        enqueue_report(
+            self.sql,
+            self.table,
+            &recipients,
+            text,
+            Some(route.id),
+            &mut self.wakeups,
+        )
     }
 }

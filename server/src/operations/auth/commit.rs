@@ -1,5 +1,6 @@
 //! Commits changes to accounts, tokens, rules and bans, and writes them to the audit log.
 
+use super::revocation::{self, Consequences};
 use crate::auth::records::{Account, Changes, Token};
 use crate::auth::{AccessControl, AclCache};
 use crate::logging::audit::Actor;
@@ -8,6 +9,7 @@ use hubbub_hub::{Client, Credential, Login, Principal, Timestamp};
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Transaction;
 use std::sync::Arc;
 
 /// The state that a change is validated against.
@@ -90,12 +92,28 @@ pub(crate) fn commit_future(
         }
         Ok(changes)
     };
+    let routes = ctx.server.routes.clone();
+    let write = {
+        let routes = routes.clone();
+        let author = ctx.caller.principal().clone();
+        move |sql: &mut dyn Transaction, changes: &Changes| {
+            revocation::write(sql, &routes, changes, &author)
+        }
+    };
     Ok(async move {
-        let on_commit = |changes: &Changes| {
+        let on_commit = |changes: &Changes, consequences: &Consequences| {
             audit(&actor, &access.cache(), changes);
+            for (object, change) in &consequences.audit_entries {
+                actor.log(object, change);
+            }
             renew_login(&client, &access, changes);
         };
-        acl.commit(&engine, validate, on_commit).await
+        let consequences = acl.commit(&engine, validate, write, on_commit).await?;
+        if !consequences.audit_entries.is_empty() {
+            routes.propagate(&engine).await;
+        }
+        routes.wake(consequences.wakeups);
+        Ok(())
     })
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod enforce;
 pub(crate) mod login;
 pub(crate) mod ownership;
 pub(crate) mod passwords;
+pub(crate) mod revocation;
 mod rule_warning;
 
 use self::commit::{AclContext, commit, commit_future, commit_then};
@@ -22,6 +23,7 @@ use crate::auth::{
     AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
 };
 use crate::rt;
+use futures::future::OptionFuture;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal, Timestamp};
 use hubbub_shared::names::{
@@ -39,7 +41,7 @@ use hubbub_shared::protocol::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
 };
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -651,27 +653,35 @@ fn list_access(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
         server.access.clone(),
     );
     let tenant = server.tenant_of(call.caller).id;
+    let is_admin = access.is_admin(call.caller.login.as_deref());
     let listing = async move {
-        let last_used = match engine {
-            Some(engine) => acl.token_last_used(&engine, tenant, account.clone()).await,
-            None => HashMap::new(),
+        let (last_used, authors) = match engine {
+            Some(engine) => futures::join!(
+                acl.token_last_used(&engine, tenant, account.clone()),
+                OptionFuture::from(is_admin.then(|| acl.authors(&engine, tenant))),
+            ),
+            None => Default::default(),
         };
-        rt::unblock(move || build_list(&access, account.as_deref(), &last_used)).await
+        rt::unblock(move || build_list(&access, account.as_deref(), &last_used, authors.as_ref()))
+            .await
     };
     spawn_then(call.into_context(), listing, |_, reply| {
         Ok(Outcome::Reply(reply))
     })
 }
 
+/// Builds the reply to `access`. `authors` is `None` if the caller may not see who made the entries.
 fn build_list(
     access: &crate::auth::AccessControl,
     account: Option<&str>,
     last_used: &HashMap<String, i64>,
+    authors: Option<&BTreeMap<String, String>>,
 ) -> Reply {
     let is_included =
         |grantee: &str| account.is_none_or(|account| account.eq_ignore_ascii_case(grantee));
     let format_time = |at_ms: i64| Timestamp::from_unix_ms(at_ms).to_string();
     let cache = access.cache();
+    let author = |object: String| authors?.get(&object).cloned();
     let mut reply = AccessReply::default();
 
     for Account {
@@ -699,18 +709,23 @@ fn build_list(
             can: token.restrictions.clone(),
             expires_at: token.expires_ms.map(format_time),
             used_at: last_used.get(id).copied().map(format_time),
+            by: authors
+                .and(token.issuer().account())
+                .map(|issuer| issuer.name.to_string()),
         });
     }
     for (target, Ban { until_ms, reason }) in cache.bans().filter(|(target, _)| is_included(target))
     {
         reply.bans.push(BanInfo {
             whom: target.to_owned(),
+            by: author(format!("ban/{target}")),
             until: until_ms.map(format_time),
             reason: reason.clone(),
         });
     }
 
     let to_info = |(grantee, rule): (String, Rule)| RuleInfo {
+        by: author(format!("rule/{}/{}", fold_case(&grantee), rule.subject)),
         who: grantee,
         access: rule.access,
         subject: rule.subject.to_string(),

@@ -186,9 +186,9 @@ fn describe(
             continue;
         };
         let mut status = stored.status;
-        // A route without permission makes no attempts, so it has no stored error.
+        // A route without permission or a target makes no attempts, so it has no stored error.
         let now_ms = Now::read().unix_ms;
-        if let Err(reason) = route.authorize_source(access, now_ms) {
+        if let Err(reason) = table.check_route(route, access, now_ms) {
             (status.is_failing, status.error, status.error_ms) = (true, Some(reason), Some(now_ms));
         }
 

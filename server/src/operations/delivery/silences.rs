@@ -2,14 +2,16 @@
 
 use super::{arguments, lists};
 use crate::engine::Hint;
+use crate::operations::auth::revocation::SILENCE_PERMISSIONS;
 use crate::operations::context::{
     Call, Outcome, Result, reply_done, spawn_then, validate_short_text,
 };
+use crate::store::acl;
 use hubbub_hub::quota::{Tenant, exceeded};
 use hubbub_shared::names::{Pattern, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::silences::{self, Silence};
@@ -42,18 +44,30 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
     let tenant = server.tenant_of(caller);
     let actor = caller.actor();
     let object = format!("silence/{pattern}");
+    let principal = caller.principal().clone();
     let template = Silence {
         pattern: pattern.to_string(),
         tenant: tenant.to_string(),
         author: actor.name.clone(),
+        principal: principal.to_json(),
         reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
         since_ms: 0,
         until_ms: 0,
     };
     let name = template.pattern.clone();
     let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
+    let access = server.access.clone();
     let write = engine.store.transact(move |sql| {
         lock_hub(sql)?;
+        // A revocation that has committed in the meantime could not lift this silence.
+        let newer = acl::load_if_changed(sql, &access)?;
+        let access = newer.as_ref().unwrap_or(&access);
+        let now_ms = repository::now_ms(sql)?;
+        if !access.still_allows(&principal, SILENCE_PERMISSIONS, pattern.as_str(), now_ms) {
+            let message = format!("a silence requires read-write access to {pattern}");
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
+
         let result = match seconds {
             Some(seconds) => set(sql, &template, seconds, tenant)?.map(Some),
             None => lift(sql, &pattern)?.map(|()| None),

@@ -133,7 +133,7 @@ export function tokensSection({ state, actions: { dashboard } }) {
     });
 
   /** @param {DeepReadonly<TokenInfo>} token */
-  const row = ({ id, label, can, account, used_at, expires_at }) => {
+  const row = ({ id, label, can, account, by, used_at, expires_at }) => {
     const revoke = {
       label: "Revoke",
       confirmation: `Revoke ${label || id}?`,
@@ -145,6 +145,7 @@ export function tokensSection({ state, actions: { dashboard } }) {
         label || id,
         can?.join(", ") ?? "all account permissions",
         account,
+        by ?? "",
         formatAge(used_at),
         formatExpiry(expires_at),
       ],
@@ -152,7 +153,7 @@ export function tokensSection({ state, actions: { dashboard } }) {
     };
   };
 
-  const headings = ["Label", "Scope", "Account", "Last used", "Expires"];
+  const headings = ["Label", "Scope", "Account", "By", "Last used", "Expires"];
   return new Section({
     id: "tokens",
     title: "Tokens",
@@ -224,7 +225,7 @@ export function rulesSection({ state, actions: { dashboard } }) {
     });
 
   /** @param {Readonly<Rule>} rule */
-  const row = ({ who, subject, access }) => {
+  const row = ({ who, subject, access, by }) => {
     const edit = { label: "Edit", run: () => openForm({ who, subject, access }) };
     const remove = {
       label: "Delete",
@@ -237,6 +238,7 @@ export function rulesSection({ state, actions: { dashboard } }) {
         el("span", { class: who === "everyone" ? "dimmed" : "name" }, who),
         subject,
         ACCESS_LABELS[access],
+        by ?? "",
       ],
       actions: state.isAdmin ? [edit, remove] : [],
     };
@@ -252,6 +254,7 @@ export function rulesSection({ state, actions: { dashboard } }) {
       { heading: "Account" },
       { heading: "Subject" },
       { heading: "Access" },
+      { heading: "By" },
       TWO_ACTIONS_COLUMN,
     ],
     emptyText: () => (state.isAdmin ? "No rules" : null),
@@ -267,14 +270,15 @@ export function bansSection({ state, actions: { dashboard } }) {
     columns: [
       { heading: "Name or address" },
       { heading: "Reason" },
+      { heading: "By" },
       { heading: "Expires" },
       ACTION_COLUMN,
     ],
     emptyText: () => null,
     rows: ({ access }) =>
-      (access?.bans ?? []).map(({ whom, reason, until }) => ({
+      (access?.bans ?? []).map(({ whom, reason, by, until }) => ({
         key: whom,
-        cells: [whom, reason, formatExpiry(until)],
+        cells: [whom, reason, by ?? "", formatExpiry(until)],
         actions: state.isAdmin ? [{ label: "Unban", run: () => dashboard.unban(whom) }] : [],
       })),
   });

@@ -756,6 +756,12 @@ pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
 
 impl RowWriter<'_> {
     fn access(&mut self, list: &AccessReply) {
+        let field = |label, value: &Option<String>| {
+            value
+                .as_ref()
+                .map(|value| format!(" {label}={value}"))
+                .unwrap_or_default()
+        };
         for account in &list.accounts {
             let password = if account.password {
                 ""
@@ -774,30 +780,24 @@ impl RowWriter<'_> {
                 .flatten()
                 .map(|rule| format!(" can={rule}"))
                 .collect::<String>();
-            let time = |label, at: &Option<String>| {
-                at.as_ref()
-                    .map(|at| format!(" {label}={at}"))
-                    .unwrap_or_default()
-            };
-            let times = time("expires", &token.expires_at) + &time("used", &token.used_at);
+            let fields = field("expires", &token.expires_at)
+                + &field("used", &token.used_at)
+                + &field("by", &token.by);
             self.row(&format!(
-                "token {} {}{restrictions}{times} {}",
+                "token {} {}{restrictions}{fields} {}",
                 token.id, token.account, token.label
             ));
         }
         for rule in &list.rules {
+            let by = field("by", &rule.by);
             self.row(&format!(
-                "rule {} {} {}",
+                "rule {} {} {}{by}",
                 rule.who, rule.subject, rule.access
             ));
         }
         for ban in &list.bans {
-            let until = ban
-                .until
-                .as_ref()
-                .map(|until| format!(" until={until}"))
-                .unwrap_or_default();
-            self.row(&format!("ban {}{until} {}", ban.whom, ban.reason));
+            let fields = field("until", &ban.until) + &field("by", &ban.by);
+            self.row(&format!("ban {}{fields} {}", ban.whom, ban.reason));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::commands::messaging::schedules::format_timestamp;
 use clap::Args;
-use hubbub_client::reply::{AccessReply, DecisionReply, TokenInfo};
+use hubbub_client::reply::{AccessReply, DecisionReply, RuleInfo, TokenInfo};
 use hubbub_console::connect::{Globals, parse_reply};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::Output;
@@ -70,6 +70,7 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
         ("ACCOUNT", Align::Left),
         ("ACCESS", Align::Left),
         ("SUBJECT", Align::Left),
+        ("BY", Align::Left),
         ("", Align::Left),
     ]);
     for account in &reply.accounts {
@@ -80,16 +81,18 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
             .collect();
         let note = if account.password { "" } else { "tokens only" };
         let row = |access: &str, subject: &str, note: &str| {
-            [&account.name, access, subject, note].map(str::to_owned)
+            [&account.name, access, subject, "", note].map(str::to_owned)
         };
         if account.role == "admin" {
             permissions.add_row(row("all", "", "admin"));
-        } else if rules.is_empty() {
+            continue;
+        }
+
+        for rule in &rules {
+            permissions.add_row(rule_row(&account.name, rule, note));
+        }
+        if rules.is_empty() {
             permissions.add_row(row("same as everyone", "", note));
-        } else {
-            for rule in rules {
-                permissions.add_row(row(&rule.access.to_string(), &rule.subject, note));
-            }
         }
     }
 
@@ -99,20 +102,16 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
         .filter(|rule| rule.who == "everyone")
         .collect();
     for rule in &everyone_rules {
-        permissions.add_row([
-            rule.who.clone(),
-            rule.access.to_string(),
-            rule.subject.clone(),
-            String::new(),
-        ]);
+        permissions.add_row(rule_row(&rule.who, rule, ""));
     }
     if everyone_rules.is_empty() {
-        permissions.add_row(["everyone", "none", ">", "login required"].map(str::to_owned));
+        permissions.add_row(["everyone", "none", ">", "", "login required"].map(str::to_owned));
     }
 
     let mut bans = Table::new(&[
         ("BANNED", Align::Left),
         ("UNTIL", Align::Left),
+        ("BY", Align::Left),
         ("REASON", Align::Left),
     ]);
     for ban in &reply.bans {
@@ -120,7 +119,12 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
             .until
             .as_deref()
             .map_or_else(|| "permanent".to_owned(), format_timestamp);
-        bans.add_row([ban.whom.clone(), until, ban.reason.clone()]);
+        bans.add_row([
+            ban.whom.clone(),
+            until,
+            ban.by.clone().unwrap_or_default(),
+            ban.reason.clone(),
+        ]);
     }
 
     let tables = [permissions, token_table(&reply.tokens), bans].map(|table| table.render(style));
@@ -131,12 +135,18 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
     tables.join("\n")
 }
 
+fn rule_row(grantee: &str, rule: &RuleInfo, note: &str) -> [String; 5] {
+    let by = rule.by.as_deref().unwrap_or_default();
+    [grantee, &rule.access.to_string(), &rule.subject, by, note].map(str::to_owned)
+}
+
 fn token_table(list: &[TokenInfo]) -> Table {
     let mut tokens = Table::new(&[
         ("TOKEN", Align::Left),
         ("ACCOUNT", Align::Left),
         ("LABEL", Align::Left),
         ("SCOPE", Align::Left),
+        ("BY", Align::Left),
         ("LAST USED", Align::Left),
         ("EXPIRES", Align::Left),
     ]);
@@ -161,6 +171,7 @@ fn token_table(list: &[TokenInfo]) -> Table {
             token.account.clone(),
             token.label.clone(),
             quoted_list(&scope),
+            token.by.clone().unwrap_or_default(),
             last_used,
             expires,
         ]);
@@ -247,23 +258,23 @@ mod tests {
                 {"who": "deploy", "access": "write", "subject": "builds.>"},
                 {"who": "everyone", "access": "read", "subject": "status"},
             ],
-            "bans": [{"whom": "10.0.0.7", "reason": "too loud"}],
+            "bans": [{"whom": "10.0.0.7", "reason": "too loud", "by": "Ann"}],
         });
         let list: AccessReply = serde_json::from_value(list).expect("a reply");
         assert_eq!(
             render_access(&list, Style::PLAIN),
             "\
-ACCOUNT   ACCESS            SUBJECT
-Ann       all                         admin
+ACCOUNT   ACCESS            SUBJECT   BY
+Ann       all                             admin
 bob       same as everyone
-deploy    write             builds.>  tokens only
+deploy    write             builds.>      tokens only
 everyone  read              status
 
-TOKEN  ACCOUNT  LABEL  SCOPE           LAST USED  EXPIRES
-3f9c   deploy   ci     write=builds.>  never      never
+TOKEN  ACCOUNT  LABEL  SCOPE           BY  LAST USED  EXPIRES
+3f9c   deploy   ci     write=builds.>      never      never
 
-BANNED    UNTIL      REASON
-10.0.0.7  permanent  too loud
+BANNED    UNTIL      BY   REASON
+10.0.0.7  permanent  Ann  too loud
 "
         );
     }

@@ -173,6 +173,20 @@ pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<V
     rows.iter().map(decode).collect()
 }
 
+/// Returns the id, the channel and the acknowledgment's author of each acknowledged alert.
+pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>, Error> {
+    let select = "SELECT id, channel, acked_by FROM alert
+        WHERE resolved_ms IS NULL AND acked_by IS NOT NULL";
+    let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
+    sql.query(select, &[])?.iter().map(decode).collect()
+}
+
+/// Makes the acknowledgment of an alert expire now, so that its timer reopens it.
+pub fn expire_acknowledgment(sql: &mut dyn Sql, id: AlertId) -> Result<(), Error> {
+    let update = "UPDATE alert SET acked_until_ms = now_ms() WHERE id = $1";
+    sql.execute(update, &[&id]).map(drop)
+}
+
 /// Returns the number of open alerts and the number of acknowledged ones.
 pub fn count_unresolved(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     let select = "SELECT count(*) - count(acked_ms), count(acked_ms) FROM alert

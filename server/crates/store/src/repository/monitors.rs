@@ -152,6 +152,14 @@ pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
+/// Returns the channel and the owner of every monitor.
+pub fn owners(sql: &mut dyn Sql) -> Result<Vec<(String, String)>, Error> {
+    let rows = sql.query("SELECT channel, owner FROM monitor ORDER BY channel", &[])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
+}
+
 /// Gives a channel's monitor a new owner, which is a principal as JSON, and a new ping key.
 pub fn transfer(
     sql: &mut dyn Sql,

@@ -13,8 +13,10 @@ pub struct Silence {
     pub pattern: String,
     /// The tenant whose quota the silence counts toward.
     pub tenant: String,
-    /// The name of the client that set the silence.
+    /// The name that lists show as the author.
     pub author: String,
+    /// The principal that set the silence, as JSON.
+    pub principal: String,
     pub reason: String,
     pub since_ms: i64,
     pub until_ms: i64,
@@ -22,7 +24,8 @@ pub struct Silence {
 
 /// Returns the silences that have not ended, sorted by their end.
 pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
-    let select = "SELECT pattern, tenant, author, reason, since_ms, until_ms FROM silence
+    let select =
+        "SELECT pattern, tenant, author, reason, since_ms, until_ms, principal FROM silence
         WHERE until_ms > now_ms() ORDER BY until_ms, pattern";
     let decode = |row: &Row| {
         Ok(Silence {
@@ -32,6 +35,7 @@ pub fn current(sql: &mut dyn Sql) -> Result<Vec<Silence>, Error> {
             reason: row.get(3)?,
             since_ms: row.get(4)?,
             until_ms: row.get(5)?,
+            principal: row.get(6)?,
         })
     };
     sql.query(select, &[])?.iter().map(decode).collect()
@@ -44,8 +48,9 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
         "DELETE FROM silence WHERE until_ms <= now_ms() OR pattern = $1",
         &[&silence.pattern],
     )?;
-    let insert = "INSERT INTO silence (pattern, tenant, author, reason, since_ms, until_ms)
-        VALUES ($1, $2, $3, $4, $5, $6)";
+    let insert = "INSERT INTO silence
+            (pattern, tenant, author, reason, since_ms, until_ms, principal)
+        VALUES ($1, $2, $3, $4, $5, $6, $7)";
     sql.execute(
         insert,
         &[
@@ -55,6 +60,7 @@ pub fn put(sql: &mut dyn Sql, silence: &Silence) -> Result<(), Error> {
             &silence.reason,
             &silence.since_ms,
             &silence.until_ms,
+            &silence.principal,
         ],
     )?;
     routes::bump_version(sql, &[])

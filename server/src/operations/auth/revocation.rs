@@ -1,0 +1,271 @@
+//! What happens to an account's changes when it is deleted or loses a permission.
+//!
+//! The transaction that changes access control compares the permissions before and after. Whatever
+//! holds pages back ends with its author's permission. Whatever stops working, or outlives its
+//! author, is reported to the admins.
+
+use crate::auth::records::{Account, Changes, Role, Version};
+use crate::auth::{AccessControl, AclCache};
+use crate::delivery::{Route, RouteTable, Routes, Wakeups, enqueue_report};
+use crate::store::acl;
+use hubbub_hub::Principal;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::access::Permission;
+use hubbub_store::repository::{self, alerts, channels, monitors, routes, silences};
+use hubbub_store::{Error, Sql, Transaction};
+use std::cell::OnceCell;
+
+/// The permissions that the author of a silence needs on its pattern for as long as it lasts.
+pub(crate) const SILENCE_PERMISSIONS: &[Permission] = &[Permission::Read, Permission::Write];
+
+/// The maximum number of entries per list in a report to the admins.
+const MAX_LISTED: usize = 20;
+
+/// The work that remains after a change to access control has committed.
+#[derive(Default)]
+pub(super) struct Consequences {
+    /// The affected silences, alerts, routes and monitors, as objects and changes for the audit log.
+    pub audit_entries: Vec<(String, String)>,
+    pub wakeups: Wakeups,
+}
+
+/// Writes the `changes` that `author` makes, together with their consequences. Requires the hub lock
+/// and an up-to-date ACL cache.
+pub(super) fn write(
+    sql: &mut dyn Transaction,
+    routes: &Routes,
+    changes: &Changes,
+    author: &Principal,
+) -> Result<(Version, Consequences), Error> {
+    let cache = routes.access.cache();
+    let mut consequences = Consequences::default();
+    if !changes.affects_acl() && !changes.revokes_token() {
+        return Ok((acl::write(sql, &cache, changes)?, consequences));
+    }
+
+    let mut report = describe_departures(sql, &cache, changes)?;
+    let old_table = routes.current_table(sql)?;
+    let version = acl::write(sql, &cache, changes)?;
+    acl::write_authors(sql, changes, author)?;
+    let table = routes.current_table(sql)?;
+
+    let comparison = Comparison {
+        before: &routes.access,
+        after: OnceCell::new(),
+        changes,
+        author,
+        now_ms: repository::now_ms(sql)?,
+    };
+    comparison.resume_paging(sql, &table, &mut consequences)?;
+    let mut impaired = comparison.impaired_routes(&old_table, &table);
+    impaired.extend(comparison.impaired_monitors(sql)?);
+    if !impaired.is_empty() {
+        let entries = impaired
+            .iter()
+            .map(|(object, change)| format!("{object} {change}"));
+        let entries = abbreviate(entries.collect()).join("; ");
+        report.push(format!("a change by {author} affects paging: {entries}"));
+    }
+    consequences.audit_entries.extend(impaired);
+
+    if !report.is_empty() {
+        let cache = comparison.after().cache();
+        let admins: Vec<_> = cache
+            .accounts()
+            .filter(|account| account.role == Role::Admin)
+            .map(Account::id)
+            .collect();
+        let wakeups = &mut consequences.wakeups;
+        enqueue_report(sql, &table, &admins, &report.join("; "), None, wakeups)?;
+    }
+    Ok((version, consequences))
+}
+
+/// The permissions before and after a change to access control.
+struct Comparison<'a> {
+    before: &'a AccessControl,
+    /// Computed on first use, because that copies the cache.
+    after: OnceCell<AccessControl>,
+    changes: &'a Changes,
+    author: &'a Principal,
+    now_ms: i64,
+}
+
+impl Comparison<'_> {
+    fn after(&self) -> &AccessControl {
+        self.after.get_or_init(|| {
+            let mut cache = AclCache::clone(&self.before.cache());
+            cache.apply(cache.version(), self.changes.clone());
+            self.before.with_cache(cache)
+        })
+    }
+
+    /// Returns `true` if a principal had all `permissions` on a channel, and no longer has.
+    fn loses(&self, principal: &Principal, permissions: &[Permission], channel: &str) -> bool {
+        let allows = |access: &AccessControl| {
+            access.still_allows(principal, permissions, channel, self.now_ms)
+        };
+        allows(self.before) && !allows(self.after())
+    }
+
+    /// Returns `true` if `owner` makes the change and is not an admin. Reporting the effects on its
+    /// own routes and monitors would let it fill the inboxes of the admins.
+    fn is_own_change(&self, owner: &Principal) -> bool {
+        owner.account() == self.author.account()
+            && !self
+                .before
+                .is_admin(Some(&self.before.login(owner.clone())))
+    }
+
+    /// Ends the silences and acknowledgments whose author loses the permission for them.
+    fn resume_paging(
+        &self,
+        sql: &mut dyn Sql,
+        table: &RouteTable,
+        consequences: &mut Consequences,
+    ) -> Result<(), Error> {
+        let entries = &mut consequences.audit_entries;
+        let mut resumed = Vec::new();
+        for (pattern, silence) in table.silences(self.now_ms) {
+            let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
+            if self.loses(&principal, SILENCE_PERMISSIONS, pattern.as_str()) {
+                silences::delete(sql, &silence.pattern)?;
+                let change = format!("lifted, because {principal} lost access");
+                entries.push((format!("silence/{pattern}"), change));
+                resumed.push(pattern.clone());
+            }
+        }
+
+        for (id, channel, name) in alerts::acknowledged(sql)? {
+            let principal = self
+                .before
+                .cache()
+                .account(&name)
+                .map(Account::password_principal);
+            let Some(principal) = principal.as_ref().map(Principal::without_credential) else {
+                continue;
+            };
+            let loses = |permission| self.loses(&principal, &[permission], &channel);
+            if loses(Permission::Read) || loses(Permission::Write) {
+                alerts::expire_acknowledgment(sql, id)?;
+                let change = format!("reopened, because {name} lost access");
+                entries.push((format!("alert/{channel}/{id}"), change));
+                resumed.extend(Pattern::parse(&channel));
+            }
+        }
+
+        if !resumed.is_empty() {
+            alerts::expedite_timers(sql, &resumed)?;
+            consequences.wakeups.add_queue(alerts::TIMER_QUEUE);
+        }
+        Ok(())
+    }
+
+    /// Returns audit entries for the routes that worked, and now stop or lose their admin.
+    fn impaired_routes(&self, old: &RouteTable, new: &RouteTable) -> Vec<(String, String)> {
+        let problem = |route: &Route| {
+            let Some(current) = new.get(route.id).filter(|new| !new.definition.is_ended) else {
+                return Some("has ended".to_owned());
+            };
+            if let Err(reason) = new.check_route(current, self.after(), self.now_ms) {
+                return Some(format!("sends nothing, because {reason}"));
+            }
+            let is_demoted = self.before.is_admin(Some(&route.owner))
+                && !self.after().is_admin(Some(&current.owner));
+            (is_demoted && route.endpoint.target().is_some())
+                .then(|| format!("belongs to the former admin {}", route.owner.principal))
+        };
+
+        let mut entries = Vec::new();
+        for route in old.routes() {
+            if !route.definition.is_ended
+                && !is_preference(route)
+                && !self.is_own_change(&route.owner.principal)
+                && let Some(problem) = problem(route)
+                && old.check_route(route, self.before, self.now_ms).is_ok()
+            {
+                let target = route.endpoint.masked();
+                let change = format!("from {} to {target} {problem}", route.source);
+                entries.push((format!("route/{}", route.id), change));
+            }
+        }
+        entries
+    }
+
+    /// Returns audit entries for the monitors whose owner can no longer publish their pings.
+    fn impaired_monitors(&self, sql: &mut dyn Sql) -> Result<Vec<(String, String)>, Error> {
+        let mut entries = Vec::new();
+        for (channel, owner) in monitors::owners(sql)? {
+            let owner = serde_json::from_str(&owner).unwrap_or_default();
+            if self.loses(&owner, &[Permission::Write], &channel) && !self.is_own_change(&owner) {
+                let change = format!("rejects pings, because {owner} lost access");
+                entries.push((format!("monitor/{channel}"), change));
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// Returns `true` if a route concerns only its owner, and is not a step of an escalation.
+fn is_preference(route: &Route) -> bool {
+    let conditions = &route.conditions;
+    route.is_for(&route.owner.principal) && conditions.after_s.or(conditions.repeat_s).is_none()
+}
+
+/// Describes what remains of the accounts that `changes` delete or demote. Must be called before
+/// [`acl::write`], which transfers their routes and monitors.
+fn describe_departures(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &Changes,
+) -> Result<Vec<String>, Error> {
+    let mut report = Vec::new();
+    for (key, new) in &changes.accounts {
+        let Some(account) = cache.account(key) else {
+            continue;
+        };
+        let event = match new {
+            None => "deleted",
+            Some(new) if account.role == Role::Admin && new.role != Role::Admin => "demoted",
+            Some(_) => continue,
+        };
+
+        let mut clauses = Vec::new();
+        let mut list = |kind: &str, names: Vec<String>| {
+            if !names.is_empty() {
+                let names = abbreviate(names).join(" ");
+                clauses.push(format!("its {kind} now belong to the admins: {names}"));
+            }
+        };
+        if new.is_none() {
+            let channel_owner = acl::channel_owner(&account.password_principal());
+            list("channels", channels::owned_by(sql, &channel_owner)?);
+            let owner = acl::stored_owner(account);
+            let ids = routes::transferable(sql, key, &owner)?;
+            list("routes", ids.iter().map(ToString::to_string).collect());
+            let monitors = monitors::owned_by(sql, &owner)?;
+            list("heartbeat monitors, with new ping URLs,", monitors);
+        }
+        let mut authored = acl::authors(sql)?;
+        authored.retain(|_, author| *author == account.name);
+        list("rules and bans", authored.into_keys().collect());
+
+        if !clauses.is_empty() {
+            let clauses = clauses.join("; ");
+            report.push(format!(
+                "the account {} was {event}, and {clauses}",
+                account.name
+            ));
+        }
+    }
+    Ok(report)
+}
+
+/// Replaces the entries beyond [`MAX_LISTED`] with their number.
+fn abbreviate(mut entries: Vec<String>) -> Vec<String> {
+    if entries.len() > MAX_LISTED {
+        let omitted = entries.split_off(MAX_LISTED).len();
+        entries.push(format!("and {omitted} more"));
+    }
+    entries
+}
