@@ -83,7 +83,7 @@ pub(super) struct Request {
 pub(super) struct ScatterGather {
     /// The keys and names of servers that have not responded yet.
     pub waiting: Vec<(u64, Arc<str>)>,
-    /// The names of servers that are unreachable or timed out.
+    /// The names of servers that are unreachable, timed out or responded with an error.
     pub missing: Vec<String>,
     /// The responses received so far, as JSON.
     pub responses: Vec<Result<String, ProtocolError>>,
@@ -110,7 +110,7 @@ pub struct GatheredResponses<'a> {
     pub hub: &'a Hub,
     /// The responses as JSON, in order of arrival.
     pub responses: Vec<Result<String, ProtocolError>>,
-    /// The names of the servers that did not respond.
+    /// The names of the servers that did not respond, or responded with an error.
     pub missing: Vec<String>,
     pub turn: &'a mut TurnContext,
 }

@@ -467,6 +467,12 @@ impl Services {
                 return;
             };
             if let PendingKind::ScatterGather(gather) = &mut pending.kind {
+                if result.is_err() && server != DATABASE_KEY {
+                    let failed = gather.waiting.iter().find(|(key, _)| *key == server);
+                    gather
+                        .missing
+                        .extend(failed.map(|(_, name)| name.to_string()));
+                }
                 gather
                     .responses
                     .push(result.map(|response| response.to_str().into_owned()));

@@ -420,7 +420,7 @@ pub(crate) fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Pag
                     has_failed = true;
                 }
             },
-            // Ignore other errors: a server of a different version may not support the request.
+            // A peer that responds with another error is reported as missing.
             Err(error) => has_failed |= error.code == Code::Storage,
         }
     }

@@ -353,7 +353,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         if !gathered.missing.is_empty() {
             let missing = gathered.missing.join(", ");
             let message =
-                format!("{name} may still be connected to {missing}, which did not respond");
+                format!("{name} may still be connected to {missing}, which did not confirm");
             return Err(ProtocolError::new(Code::Timeout, message));
         }
         if !was_connected {
