@@ -1,6 +1,6 @@
 // Requests that use the HTTP API instead of the WebSocket.
 
-/** @import { SignupArgs, TokenArgs } from "./protocol.js" */
+/** @import { NewToken, SignupArgs, TokenArgs } from "./protocol.js" */
 
 /** An error response from the hub. */
 export class HttpError extends Error {
@@ -62,7 +62,7 @@ export async function createTokenWithPassword(args, account, password) {
     headers: { Authorization: `Basic ${btoa(String.fromCharCode(...utf8))}` },
     body: JSON.stringify({ action: "create", ...args }),
   });
-  /** @type {{ token?: string, error?: string }} */
+  /** @type {NewToken & { error?: string }} */
   const reply = await response.json();
   if (!response.ok) throw new Error(reply.error);
   return reply;

@@ -247,6 +247,7 @@
 /** @typedef {GroupOptions & { channels?: string[], since?: string }} SubscribeArgs */
 /** @typedef {{ data: string, headers?: Record<string, string> }} Content */
 /** @typedef {{ name?: string, password?: string, role?: string, can?: string }} AccountArgs */
+/** @typedef {{ token?: string, expires_at?: string }} NewToken */
 /** @typedef {{ of?: string, label?: string, expires?: string, can?: string }} TokenArgs */
 /** @typedef {{ label?: string, expires?: string, channels?: string }} InviteArgs */
 /**
@@ -339,7 +340,7 @@
  * @property {Command<NoArgs, { silences: SilenceInfo[], truncated?: boolean }>} silences
  * @property {Command<NoArgs, { messages_out: number }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
- * @property {Command<TokenArgs & { action: "create" | "delete" }, { token?: string }>} token
+ * @property {Command<TokenArgs & { action: "create" | "delete" }, NewToken>} token
  * @property {Command<{ channel: string }, { topic: string }>} topic
  * @property {Command<{ whom: string }>} unban
  * @property {Command<{ channels: string[] }>} unsubscribe

@@ -743,6 +743,10 @@ pub struct TokenReply {
     pub id: String,
     /// The account that the token authenticates.
     pub account: String,
+    /// When the token expires (RFC 3339). This is earlier than requested if the token that created
+    /// it expires first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
 }
 
 /// The reply to `reverse` and `welcome`.

@@ -398,7 +398,11 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         .map(|account| account.name.clone());
     let name = stored_name.unwrap_or_else(|| name.to_owned());
     let label = validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
-    let expires_ms = parse_expiry(command, "expires", now.unix_ms)?;
+    // A stolen token must not be exchanged for one that lasts longer.
+    let expires_ms = parse_expiry(command, "expires", now.unix_ms)?
+        .into_iter()
+        .chain(server.access.token_expiry(call.caller.principal()))
+        .min();
     let restrictions = parse_rules(command, MAX_TOKEN_RULES)?;
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
@@ -406,6 +410,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         token: secret,
         id: id.clone(),
         account: name.clone(),
+        expires_at: expires_ms.map(|at_ms| Timestamp::from_unix_ms(at_ms).to_string()),
     });
 
     let namespace = call.caller.principal().namespace();
@@ -443,10 +448,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
             account: account.name.clone(),
             hash: hash.clone(),
             label: label.clone(),
-            expires_ms: expires_ms
-                .into_iter()
-                .chain(context.access.token_expiry(issuer))
-                .min(),
+            expires_ms,
             restrictions: restrictions.clone(),
             serial: account.serial,
             issued_by: Some(issuer.clone()),

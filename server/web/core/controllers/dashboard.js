@@ -147,19 +147,19 @@ export class DashboardController {
   }
 
   /**
-   * Creates a token and returns its secret.
+   * Creates a token and returns its secret and expiry.
    * @param {TokenArgs} args
-   * @param {string} [password] The user's own password. Without it, the new token is revoked when
-   *   the user logs out.
+   * @param {string} [password] The user's own password. Without it, the new token cannot outlive
+   *   the current login.
    */
   async createToken(args, password) {
     const { account } = this.#store.state.user;
-    const { token } =
+    const created =
       account && password
         ? await createTokenWithPassword(args, account, password)
         : await this.#connection.request("token", { ...args, action: "create" });
     this.refresh();
-    return token;
+    return created;
   }
 
   /** @param {string} id */

@@ -15,6 +15,9 @@ const NO_ACCOUNTS = "No accounts. Login is not required.";
 const ACCOUNTS_HIDDEN =
   "Only admins can view accounts. To get admin access, log in with the token from " +
   "operator.token in the server's data directory.";
+const TOKEN_HINT =
+  "Without your password, the token expires with this login at the latest, and a token for your " +
+  "own account is revoked when you log out.";
 
 /** @type {Record<string, string>} */
 const ACCESS_LABELS = {
@@ -35,7 +38,7 @@ const ACCOUNT_FIELDS = [
 const TOKEN_FIELDS = [
   { name: "of", label: "Account", isRequired: true },
   { name: "label", label: "Label", placeholder: "phone" },
-  { name: "expires", label: "Expires in", placeholder: "90d (default: never)" },
+  { name: "expires", label: "Expires in", placeholder: "90d" },
   { name: "can", label: "Scope", placeholder: "write=builds.>" },
 ];
 /** @type {Field} */
@@ -43,7 +46,7 @@ const OWN_PASSWORD_FIELD = {
   name: "ownPassword",
   label: "Your password",
   isPassword: true,
-  placeholder: "Keeps the token valid after logout",
+  placeholder: "For a token that outlives this login",
 };
 /** @type {Field[]} */
 const RULE_FIELDS = [
@@ -121,13 +124,15 @@ export function tokensSection({ state, actions: { dashboard } }) {
     openEditForm(formContainer, {
       // The operator has no account and therefore no password.
       fields: state.user.account ? [...TOKEN_FIELDS, OWN_PASSWORD_FIELD] : TOKEN_FIELDS,
+      hint: state.user.account ? TOKEN_HINT : undefined,
       async submit({ ownPassword, ...args }) {
-        const token = await dashboard.createToken(args, ownPassword);
+        const { token, expires_at } = await dashboard.createToken(args, ownPassword);
         return el(
           "span",
           {},
           el("code", {}, token),
-          " Copy this token now. It is shown only once.",
+          " Copy this token now. It is shown only once. ",
+          expires_at ? `It expires ${formatExpiry(expires_at)}.` : "It does not expire.",
         );
       },
     });

@@ -37,8 +37,11 @@ export function formatAge(timestamp) {
 }
 
 /** @param {string | null} [timestamp] */
-export const formatExpiry = (timestamp) =>
-  timestamp ? `in ${formatDuration((Date.parse(timestamp) - Date.now()) / 1000)}` : "never";
+export function formatExpiry(timestamp) {
+  if (!timestamp) return "never";
+  const seconds = (Date.parse(timestamp) - Date.now()) / 1000;
+  return seconds > 0 ? `in ${formatDuration(seconds)}` : "expired";
+}
 
 export class Section {
   /** @param {SectionSpec} spec */

@@ -709,7 +709,14 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             },
             decision.why
         ),
-        Reply::Token(token) => format!("token {} of {}: {}", token.id, token.account, token.token),
+        Reply::Token(token) => {
+            let expiry = token.expires_at.as_ref().map(|at| format!(" until {at}"));
+            let expiry = expiry.unwrap_or_default();
+            format!(
+                "token {} of {}{expiry}: {}",
+                token.id, token.account, token.token
+            )
+        }
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
         Reply::Stats(stats) => {

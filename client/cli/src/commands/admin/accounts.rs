@@ -1,6 +1,7 @@
 //! The access control commands: `account`, `token`, `allow`, `deny`, `kick`, `ban` and `unban`.
 
 use crate::commands::admin::access;
+use crate::commands::messaging::schedules::format_timestamp;
 use clap::{Args, Subcommand};
 use hubbub_client::people::RuleReply;
 use hubbub_client::reply::{AccessReply, TokenReply};
@@ -290,7 +291,7 @@ Examples:
   hubbub token create ann --can 'publish=builds.>'
   HUBBUB_TOKEN=$(hubbub token create deploy) ./deploy.sh
 
-The token is shown only once.")]
+The token is shown only once. It cannot outlive the token that you are logged in with.")]
     Create(CreateTokenArgs),
     /// Delete a token and disconnect the clients that use it
     #[command(after_help = "\
@@ -363,6 +364,9 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
                  HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
                 reply.id
             ));
+            if let Some(at) = &reply.expires_at {
+                print_notice(&format!("the token expires {}", format_timestamp(at)));
+            }
             Ok(())
         })
         .await
