@@ -610,11 +610,26 @@ impl AccessControl {
         grantee: &str,
         permission: Permission,
         subject: &Subject,
+        now_ms: i64,
     ) -> (bool, String) {
         let cache = self.cache();
         let login = cache
             .account(grantee)
             .map(|account| self.login(account.password_principal()));
+        if let Err(error) = cache.check_not_banned(grantee, now_ms) {
+            return (false, error.message.into_owned());
+        }
+        if subject.kind == SubjectKind::Channel && is_system_channel(&subject.pattern) {
+            return match self.authorize_system_channel(
+                login.as_ref(),
+                None,
+                permission,
+                &subject.pattern,
+            ) {
+                Ok(()) => (true, format!("{grantee} has {permission} on {subject}")),
+                Err(error) => (false, error.message.into_owned()),
+            };
+        }
         if cache.is_admin(login.as_ref()) {
             return (true, format!("{grantee} is an admin"));
         }

@@ -25,7 +25,7 @@ use crate::auth::{
 use crate::rt;
 use futures::future::OptionFuture;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal, Timestamp};
+use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Now, Principal, Timestamp};
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
@@ -635,10 +635,12 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
         _ => return Err(ProtocolError::bad_argument("right must be read or write")),
     };
     let subject: Subject = command.required("subject")?.parse()?;
-    let (allowed, reason) =
-        server
-            .access
-            .explain(grantee.as_deref().unwrap_or(EVERYONE), permission, &subject);
+    let (allowed, reason) = server.access.explain(
+        grantee.as_deref().unwrap_or(EVERYONE),
+        permission,
+        &subject,
+        call.turn.now.unix_ms,
+    );
     Ok(Outcome::Reply(Reply::Decision(DecisionReply {
         allowed,
         why: reason,
@@ -716,8 +718,11 @@ fn build_list(
                 .map(|issuer| issuer.name.to_string()),
         });
     }
-    for (target, Ban { until_ms, reason }) in cache.bans().filter(|(target, _)| is_included(target))
-    {
+    let now_ms = Now::read().unix_ms;
+    for (target, Ban { until_ms, reason }) in cache.bans() {
+        if !is_included(target) || cache.check_not_banned(target, now_ms).is_ok() {
+            continue;
+        }
         reply.bans.push(BanInfo {
             whom: target.to_owned(),
             by: author(format!("ban/{target}")),

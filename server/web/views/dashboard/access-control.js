@@ -11,7 +11,10 @@ import { openEditForm } from "./edit-form.js";
 import { ACTION_COLUMN, formatAge, formatExpiry, Section } from "./section.js";
 
 const TWO_ACTIONS_COLUMN = { heading: "", className: "row-actions double" };
-const NO_ACCOUNTS = "No accounts. Login is not required.";
+const NO_ACCOUNTS = "No accounts";
+const ROLES_HINT =
+  "Admins have all permissions. Members can read and write every channel, unless it is private " +
+  "or a rule denies it.";
 const ACCOUNTS_HIDDEN =
   "Only admins can view accounts. To get admin access, log in with the token from " +
   "operator.token in the server's data directory.";
@@ -207,10 +210,10 @@ function renderAccessCheck(dashboard) {
   );
 
   onSubmit(form, async () => {
-    const { isAllowed, reason } = await dashboard
+    result.textContent = await dashboard
       .checkAccess({ who: account.value, right: permission.value, subject: channel.value })
-      .catch((error) => ({ isAllowed: false, reason: errorMessage(error) }));
-    result.textContent = `${isAllowed ? "Yes" : "No"}: ${reason}`;
+      .then(({ isAllowed, reason }) => `${isAllowed ? "Yes" : "No"}: ${reason}`)
+      .catch((error) => `Cannot check: ${errorMessage(error)}`);
   });
   return form;
 }
@@ -254,7 +257,7 @@ export function rulesSection({ state, actions: { dashboard } }) {
     title: "Access rules",
     newButton: linkButton("New", () => openForm()),
     canCreate: () => state.isAdmin,
-    controls: [formContainer, renderAccessCheck(dashboard)],
+    controls: [el("p", { class: "hint" }, ROLES_HINT), formContainer, renderAccessCheck(dashboard)],
     columns: [
       { heading: "Account" },
       { heading: "Subject" },

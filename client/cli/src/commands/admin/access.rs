@@ -91,7 +91,9 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
         for rule in &rules {
             permissions.add_row(rule_row(&account.name, rule, note));
         }
-        if rules.is_empty() {
+        if account.role == "member" && rules.iter().all(|rule| rule.subject != ">") {
+            permissions.add_row(row("read-write", ">", "member, unless a rule denies it"));
+        } else if rules.is_empty() {
             permissions.add_row(row("same as everyone", "", note));
         }
     }
@@ -104,7 +106,9 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
     for rule in &everyone_rules {
         permissions.add_row(rule_row(&rule.who, rule, ""));
     }
-    if everyone_rules.is_empty() {
+    // The list for a member omits the rules for everyone that its role supersedes.
+    let is_partial = matches!(&reply.accounts[..], [account] if account.role == "member");
+    if everyone_rules.is_empty() && !is_partial {
         permissions.add_row(["everyone", "none", ">", "", "login required"].map(str::to_owned));
     }
 
