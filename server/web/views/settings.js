@@ -154,7 +154,7 @@ export class SettingsDialog {
   }
 
   #renderAccountRow() {
-    const { user, hasToken } = this.#state;
+    const { user, hasToken, connection } = this.#state;
     const isLoggedIn = Boolean(user.account) || hasToken;
     return el(
       "div",
@@ -166,6 +166,9 @@ export class SettingsDialog {
         if (isLoggedIn) this.#session.logOut();
         else this.#session.promptLogin();
       }),
+      user.account &&
+        !connection.isOnline &&
+        el("span", { class: "warning" }, "Logging out while offline does not revoke your token."),
     );
   }
 

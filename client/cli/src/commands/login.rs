@@ -186,8 +186,13 @@ async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failu
         Ok(())
     };
     match delete.await {
-        // The token was already deleted, or deleting it closed this connection.
-        Err(Failure { message, .. }) if message.contains("not-allowed") => Ok(()),
+        // The token was already deleted, or deleting it closed this connection. After a ban, in
+        // contrast, the token works again.
+        Err(Failure { message, .. })
+            if message.contains("not-allowed") && !message.contains(" is banned") =>
+        {
+            Ok(())
+        }
         other => other,
     }
 }

@@ -55,7 +55,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
         .run_command("silence", params, |reply: &SilencesReply, out| {
             for silence in &reply.silences {
                 let until = format_timestamp(&silence.until);
-                let line = format!("silenced {}; its routes resume {until}", silence.channel);
+                let line = format!("silenced {}; this silence ends {until}", silence.channel);
                 print_line(out, &line)?;
             }
             Ok(())
