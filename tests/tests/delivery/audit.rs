@@ -1,0 +1,167 @@
+//! Every change to paging or access names its account, and does not silently outlast its rights.
+
+use crate::fixture::{Fixture, NOTHING, summary, text};
+use hubbub_tests::{Hub, Storage, hub, on_every_store, wait};
+use serde_json::{Value, json};
+
+on_every_store!(
+    silences_and_acknowledgments_end_with_their_authors_access,
+    admins_are_told_what_a_departure_affects,
+);
+
+fn with_json_log() -> Fixture {
+    Fixture::with_accounts(hub::builder().args(["--log-format", "json"]))
+}
+
+/// Waits for an audit event whose object and change start with these texts, and returns its author.
+fn logged_author(hub: &Hub, object: &str, change: &str) -> String {
+    let starts = |value: &Value, start: &str| value.as_str().is_some_and(|v| v.starts_with(start));
+    wait::until(&format!("{object} {change} in the log"), || {
+        hub.log()
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+            .find(|event| starts(&event["object"], object) && starts(&event["change"], change))
+            .map(|event| text(&event["by"]))
+    })
+}
+
+#[test]
+fn changes_name_the_account_instead_of_the_connection() {
+    let mut f = with_json_log();
+    let mut eve = f.account("eve", "role=admin");
+    eve.call("name maintenance").ok();
+    eve.call("alert open ops key=a fire").ok();
+    eve.call("subscribe jobs group=workers ack=on").ok();
+
+    for (command, object, change) in [
+        ("silence > 1h", "silence/>", "set until"),
+        ("silence logs 1h", "silence/logs", "set until"),
+        ("silence logs off", "silence/logs", "lifted"),
+        ("route add ops person:root", "route/", "added from ops"),
+        ("route add ops person:root priority=5", "route/", "set"),
+        ("route retry ops person:root", "route/", "retried"),
+        ("route delete ops person:root", "route/", "deleted from ops"),
+        ("heartbeat add backup", "monitor/backup", "added"),
+        ("heartbeat add backup every=9d", "monitor/backup", "set"),
+        ("heartbeat delete backup", "monitor/backup", "deleted"),
+        ("alert ack ops a", "alert/ops/", "acked"),
+        ("create logs keep=2d", "channel/logs", "retention"),
+        ("delete logs", "channel/logs", "deleted"),
+        ("group delete workers jobs", "group/jobs/workers", "deleted"),
+        ("welcome scope=server hello", "welcome", "changed"),
+        ("allow everyone status read", "rule/everyone/status", "set"),
+        ("ban 192.0.2.9", "ban/192.0.2.9", "banned"),
+        ("token create root", "token/", "created for root"),
+    ] {
+        eve.call(command).ok();
+        assert_eq!(logged_author(&f.hub, object, change), "eve", "{command}");
+    }
+
+    assert_eq!(eve.call("topic ops urgent").json()["set_by"], "eve");
+    assert_eq!(f.run("silences")["silences"][0]["by"], "eve");
+    let access = f.run("access");
+    assert_eq!(access["rules"][0]["by"], "eve");
+    assert_eq!(access["bans"][0]["by"], "eve");
+    assert_eq!(f.run("access root")["tokens"][0]["by"], "eve");
+    let as_user = f.account("bob", "").call("access");
+    assert!(as_user.json()["rules"][0]["by"].is_null());
+
+    let headers = json!({"alert": "resolved", "sequence": "a"});
+    eve.call_json(json!({"op": "publish", "channel": "ops", "data": "x", "headers": headers}))
+        .ok();
+    assert_eq!(logged_author(&f.hub, "alert/ops/", "resolved"), "eve");
+    let alert = f.alert("ops", "a");
+    for field in ["opened_by", "acked_by", "resolved_by"] {
+        assert_eq!(alert[field], "eve", "{field}");
+    }
+}
+
+#[test]
+fn operator_is_not_anonymous() {
+    let mut f = with_json_log();
+    assert_eq!(f.operator.whoami("name"), "operator");
+    let mut eve = f.account("eve", "role=member");
+    assert_eq!(eve.call("name Operator").code(), "name-taken");
+
+    let opened = f.run("alert open ops key=a fire");
+    assert_eq!(opened["alert"]["opened_by"], "the operator");
+
+    // Whoever changes the end of an acknowledgment answers for it.
+    eve.call("alert ack ops a").ok();
+    let snoozed = f.run("alert ack ops key=a for=1h");
+    assert_eq!(snoozed["alert"]["acked_by"], "the operator");
+    assert_eq!(logged_author(&f.hub, "alert/", "acked for"), "$operator");
+}
+
+fn silences_and_acknowledgments_end_with_their_authors_access(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    f.run("silence unrelated 1h");
+    for (name, revocation) in [
+        ("ann", "account delete ann"),
+        ("bob", "ban bob"),
+        ("carol", "account change carol role=user"),
+        ("dan", "allow dan dan.> read"),
+    ] {
+        let mut client = f.account(name, "role=member");
+        client.call(&format!("silence {name}.a 30d")).ok();
+        f.run(&format!("alert open {name}.a silenced"));
+        f.run(&format!("alert open {name}.b acknowledged"));
+        client.call(&format!("alert ack {name}.b")).ok();
+        let hook = f.webhook(&format!("{name}.>"), name, "");
+        assert_eq!(f.sent(&hook), NOTHING);
+
+        f.run(revocation);
+        assert_eq!(f.run("silences")["silences"].as_array().unwrap().len(), 1);
+        let pages = [f.next(&hook), f.next(&hook)].map(|page| summary(&page));
+        for expected in ["silenced", "acknowledged"] {
+            assert!(
+                pages.iter().any(|page| page.ends_with(expected)),
+                "{pages:?}"
+            );
+        }
+    }
+
+    f.run("account add eve role=member");
+    let stolen = f.token("eve");
+    let mut thief = f.login(&stolen);
+    thief.call("silence ops 30d").ok();
+    f.run(&format!("token delete {stolen}"));
+    assert_eq!(f.run("silences")["silences"].as_array().unwrap().len(), 1);
+}
+
+fn admins_are_told_what_a_departure_affects(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let phone = f.webhook("person:root", "phone", "");
+    f.run("account add bob role=member");
+    let mut ann = f.account("ann", "role=admin can=read=ops");
+    for command in [
+        &format!("route add person:bob {}", f.receiver.url("pager")),
+        &format!("route add ops {}", f.receiver.url("chat")),
+        "heartbeat add backup",
+        "allow everyone status read",
+        "ban 192.0.2.9",
+    ] {
+        ann.call(command).ok();
+    }
+    let on_call = f.run("route add ops person:bob after=0s")["route"]["id"].as_u64();
+
+    f.run("account change ann role=user");
+    let report = summary(&f.next(&phone));
+    for part in [
+        "ban/192.0.2.9 rule/everyone/status",
+        "belongs to the former admin ann",
+        "from ops to person:bob sends nothing",
+        "monitor/backup rejects pings",
+    ] {
+        assert!(report.contains(part), "{report}");
+    }
+    assert_eq!(f.route(on_call.unwrap()).unwrap()["state"], "failing");
+
+    f.webhook("person:bob", "new-pager", "");
+    f.run("account delete bob");
+    let report = summary(&f.next(&phone));
+    assert!(
+        report.contains("from ops to person:bob has ended"),
+        "{report}"
+    );
+}
