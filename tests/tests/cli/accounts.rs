@@ -2,7 +2,7 @@
 
 use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub};
+use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub, wait};
 use std::path::Path;
 
 pub(crate) const PASSWORD: &str = "horse battery staple";
@@ -528,4 +528,72 @@ fn pub_attaches_file_if_channel_is_writable() {
         hub.http(&format!("GET /file/{name}"), &[], "").body
             == std::fs::read_to_string(&path).unwrap()
     );
+}
+
+#[test]
+fn access_shows_what_an_account_can_really_do() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.call("account add ann role=admin").ok();
+    operator.call("account add bob role=member").ok();
+    operator.call("allow everyone status read").ok();
+    let access = |args: &[&str]| run_as_operator(&hub, &[&["access"], args].concat(), "");
+
+    let list = access(&[]);
+    let bob = list.ok().lines().find(|line| line.starts_with("bob"));
+    assert!(bob.unwrap().contains("read-write"), "{list:?}");
+    assert!(!access(&["--as", "bob"]).ok().contains("login required"));
+
+    let denial = access(&["--check", "ann", "write", "$sys.clients"]);
+    assert!(denial.stdout.starts_with("no: "), "{denial:?}");
+    operator.call("ban bob").ok();
+    assert_eq!(
+        access(&["--check", "bob", "read", "ops"]).stdout,
+        "no: bob is banned\n"
+    );
+
+    operator.call("ban bob for=1ms").ok();
+    wait::until("the expired ban to leave the list", || {
+        operator.call("access").json()["bans"]
+            .is_null()
+            .then_some(())
+    });
+}
+
+#[test]
+fn token_that_expires_with_its_issuer_says_so() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.call("account add ann role=admin").ok();
+    let parent = operator.call("token create ann expires=1d").json().clone();
+    let create = [
+        "--token",
+        parent["token"].as_str().unwrap(),
+        "token",
+        "create",
+        "ann",
+    ];
+
+    let created = run_as_operator(&hub, &create, "");
+    assert!(created.stderr.contains("the token expires"), "{created:?}");
+    let longer = run_as_operator(
+        &hub,
+        &[&create[..], &["--expires=90d", "--json"]].concat(),
+        "",
+    );
+    assert_eq!(longer.json()[0]["expires_at"], parent["expires_at"]);
+}
+
+#[test]
+fn logout_during_a_ban_says_that_the_token_remains() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    operator.call("account add ann role=admin").ok();
+    let token = operator.call("token create ann").json()["token"].clone();
+    let ann = |args: &[&str], input: &str| run_as_user(hub.dir(), &hub, args, input);
+    ann(&["login", "--with-token"], token.as_str().unwrap()).ok();
+
+    operator.call("ban ann").ok();
+    let output = ann(&["logout"], "");
+    assert!(output.stderr.contains("could not revoke"), "{output:?}");
 }
