@@ -426,9 +426,7 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     }
 
     let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
-    // Events about a server are published and stored on that server only.
-    let include_peers =
-        !is_server_local(&channel) && !call.server.channel_sync.is_fully_stored(&channel);
+    let include_peers = peers_may_have_history(call.server, &channel);
     let request = PeerRequest::History {
         channel,
         limit,
@@ -441,4 +439,10 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
         include_peers,
         lookup,
     )
+}
+
+/// Returns `true` if another server may hold messages of `channel` that are not in the database.
+fn peers_may_have_history(server: &Server, channel: &str) -> bool {
+    // Events about a server are published and stored on that server only.
+    !is_server_local(channel) && !server.channel_sync.is_fully_stored(channel)
 }

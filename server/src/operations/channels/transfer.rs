@@ -4,7 +4,7 @@
 //! `hubbub import` stores the exported messages with `import`.
 
 use super::metadata::ChannelUpdate;
-use super::parse_since;
+use super::{parse_since, peers_may_have_history};
 use crate::cluster::rpc::{PeerRequest, lists};
 use crate::operations::context::{
     Call, Outcome, RequestContext, Result, no_such_channel, run_incrementally, scatter_gather,
@@ -13,7 +13,7 @@ use crate::operations::context::{
 use crate::services::{GatherTargets, Lookup, Page};
 use crate::store;
 use futures::future::try_join_all;
-use hubbub_hub::{Since, Timestamp, check_size, is_server_local};
+use hubbub_hub::{Since, Timestamp, check_size};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{
@@ -56,8 +56,7 @@ pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
     };
 
     let patterns = vec![Pattern::parse(&channel)?];
-    let include_peers =
-        !is_server_local(&channel) && !call.server.channel_sync.is_fully_stored(&channel);
+    let include_peers = peers_may_have_history(call.server, &channel);
     let mut local = None;
     run_incrementally(call, move |ctx| {
         let (server, client) = (ctx.server, ctx.caller.client.clone());
