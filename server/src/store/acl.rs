@@ -139,13 +139,16 @@ pub(crate) fn write(
         invitations: changes.invitations.keys().cloned().collect(),
         private_channels: changes.private_channels.keys().cloned().collect(),
     };
-    let keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
+    let logged_keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
+    // A row that does not load would stop every server, so it must not be committed.
+    read(sql, Some(keys))?;
+
     let version = Version {
         number: cache.version().number + 1,
         nonce: fastrand::i64(..),
     };
     let insert = "INSERT INTO acl_change (version, nonce, keys) VALUES ($1, $2, $3)";
-    sql.execute(insert, &[&version.number, &version.nonce, &keys])?;
+    sql.execute(insert, &[&version.number, &version.nonce, &logged_keys])?;
     sql.execute(
         "DELETE FROM acl_change WHERE version <= $1",
         &[&(version.number - LOG_LENGTH)],
