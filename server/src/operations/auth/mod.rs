@@ -166,7 +166,10 @@ pub(super) fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Ac
 /// Parses the name of an account. Fails with `bad-name` if it is invalid or reserved.
 pub(super) fn parse_account_name(name: &str) -> Result<ClientName> {
     let parsed = ClientName::parse(name)?;
-    if [EVERYONE, OPERATOR_NAME].contains(&&*fold_case(name)) || name.starts_with(ANONYMOUS_PREFIX)
+    // The target of a ban is an account or an address, so no name may be both.
+    if name.parse::<IpAddr>().is_ok()
+        || [EVERYONE, OPERATOR_NAME].contains(&&*fold_case(name))
+        || name.starts_with(ANONYMOUS_PREFIX)
     {
         return Err(ProtocolError::new(
             Code::BadName,
