@@ -281,7 +281,7 @@ impl AccessControl {
         kind: SubjectKind,
         name: &str,
     ) -> bool {
-        if self.is_open() || is_system_channel(name) {
+        if self.is_open() || is_system_channel(strip_hash(name)) {
             return self.authorize(login, None, permission, kind, name).is_ok();
         }
         Subject::new(kind, name).is_ok_and(|subject| {

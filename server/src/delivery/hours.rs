@@ -126,6 +126,7 @@ fn parse_minute(text: &str) -> Option<i16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
     fn quiet_until(hours: &str, now: &str) -> Option<String> {
         let (zone, _) = time_zone(Some("europe/berlin")).expect("a known zone");
@@ -180,6 +181,16 @@ mod tests {
         for name in ["Mars/Olympus", "", "../../etc/passwd", "Etc/Unknown"] {
             let error = time_zone(Some(name)).expect_err(name);
             assert!(error.message.contains("Europe/Berlin"), "{name}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn hours_round_trip(text in "[ +]?[0-2]?[0-4](:[0-6]?0)?-[0-2]?[0-4](:[0-6]?[09])? ?") {
+            if let Ok(hours) = Hours::parse(&text, TimeZone::UTC) {
+                let loaded = Hours::parse(&hours.to_string(), TimeZone::UTC)?;
+                prop_assert_eq!((loaded.start, loaded.end), (hours.start, hours.end));
+            }
         }
     }
 }

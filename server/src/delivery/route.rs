@@ -15,7 +15,7 @@ use std::fmt;
 const URGENT_PRIORITY: u8 = 5;
 
 /// Where a route's messages come from.
-#[derive(Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Source {
     /// The channels that match a pattern.
     Channels(Pattern),
@@ -58,10 +58,10 @@ impl Source {
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Source::Channels(pattern) => pattern.fmt(f),
-            Source::Person(name) => write!(f, "person:{name}"),
-        }
+        f.write_str(&match self {
+            Source::Channels(pattern) => SubjectKind::Channel.qualify(pattern.as_str()),
+            Source::Person(name) => SubjectKind::Person.qualify(name),
+        })
     }
 }
 
@@ -344,5 +344,20 @@ impl<'a> Path<'a> {
     fn routes(&self) -> impl Iterator<Item = &'a Route> {
         let last = Some(self.last).filter(|last| last.id != self.first.id);
         std::iter::once(self.first).chain(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn sources_round_trip(text in "#?(person:|service:){0,2}#?[aB.*>]{0,3}") {
+            if let Ok(source) = Source::parse(&text) {
+                prop_assert_eq!(Source::parse(&source.to_string()), Ok(source));
+            }
+        }
     }
 }

@@ -103,6 +103,26 @@ impl SubjectKind {
             SubjectKind::Person => "person:",
         }
     }
+
+    /// Splits the text of a subject into its kind and the rest.
+    fn split(text: &str) -> (SubjectKind, &str) {
+        [SubjectKind::Service, SubjectKind::Person]
+            .into_iter()
+            .find_map(|kind| Some((kind, text.strip_prefix(kind.prefix())?)))
+            .unwrap_or((SubjectKind::Channel, text))
+    }
+
+    /// Returns `name` with the prefix that makes it parse as a [`Subject`] of this kind.
+    ///
+    /// A channel has a prefix only if its name would be read as another kind: the channel
+    /// `person:ann` is written as `#person:ann`.
+    pub fn qualify(self, name: &str) -> String {
+        if self == SubjectKind::Channel && SubjectKind::split(name).0 != self {
+            format!("#{name}")
+        } else {
+            format!("{}{name}", self.prefix())
+        }
+    }
 }
 
 /// The set of channels, services or users that a rule applies to. The subject `>`, without a
@@ -111,7 +131,7 @@ impl SubjectKind {
 pub struct Subject {
     /// The kind of resource.
     pub kind: SubjectKind,
-    /// A pattern, or a user name in lower case.
+    /// A name or a pattern. For users, it is in lower case.
     pub pattern: Box<str>,
 }
 
@@ -121,6 +141,7 @@ impl Subject {
         let pattern = match kind {
             // Client names may contain characters that are invalid in patterns.
             SubjectKind::Person if validate_client_name(text).is_ok() => fold_case(text),
+            SubjectKind::Person => Pattern::parse(&fold_case(text))?.as_str().into(),
             _ => Pattern::parse(text)?.as_str().into(),
         };
         Ok(Subject { kind, pattern })
@@ -160,7 +181,7 @@ impl Subject {
 
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.kind.prefix(), self.pattern)
+        f.write_str(&self.kind.qualify(&self.pattern))
     }
 }
 
@@ -168,12 +189,8 @@ impl FromStr for Subject {
     type Err = ProtocolError;
 
     fn from_str(text: &str) -> Result<Subject, ProtocolError> {
-        for kind in [SubjectKind::Service, SubjectKind::Person] {
-            if let Some(pattern) = text.strip_prefix(kind.prefix()) {
-                return Subject::new(kind, pattern);
-            }
-        }
-        Subject::new(SubjectKind::Channel, text)
+        let (kind, pattern) = SubjectKind::split(text);
+        Subject::new(kind, pattern)
     }
 }
 
@@ -289,6 +306,7 @@ mod tests {
                 && !subject("a.>").overlaps(&subject("service:a.b"))
         );
         assert!(subject("person:ANN").covers(&subject("person:ann")));
+        assert!(subject("person:HR.*").covers(&subject("person:HR.ann")));
         assert!(!subject(">").covers(&subject("$sys.client.opened")));
     }
 

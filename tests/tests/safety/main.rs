@@ -8,5 +8,6 @@ mod commands;
 mod fixture;
 mod limits;
 mod storage;
+mod stored_values;
 mod text;
 mod web;

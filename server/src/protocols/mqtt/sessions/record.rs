@@ -254,3 +254,17 @@ fn decode_entry(job: &Job, metadata: JobMetadata<'_>) -> Option<QueueEntry> {
     }
     Some(entry)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn session_keys_round_trip(account: String, client_id: String) {
+            let key = SessionKey::new(&account, &client_id);
+            prop_assert_eq!(SessionKey::parse(&key.to_string()), Some(key));
+        }
+    }
+}
