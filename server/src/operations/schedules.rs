@@ -82,7 +82,7 @@ fn store_schedule(
         .text("key")?
         .map(|key| check_key(&key).map(str::to_owned))
         .transpose()?;
-    let mut message = parse_message(command)?;
+    let mut message = parse_message(caller, command)?;
     message.reply = message
         .reply
         .map(|reply| reply.trim_start_matches('#').to_owned().into());

@@ -8,6 +8,7 @@ mod names;
 
 pub(crate) use names::{NameSyntax, SUBJECTS, TOPICS, group_name};
 
+use hubbub_shared::message::headers::RESERVED;
 use hubbub_shared::message::{BASE64, Headers};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_HEADERS;
@@ -55,7 +56,11 @@ impl<'a> HeadersBuilder<'a> {
             .filter(|existing| **existing == name)
             .count();
         self.names.push(name);
-        if occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
+        if occurrences > 0
+            || name == BASE64.0
+            || RESERVED.contains(&name)
+            || original_header_name(name) != Some(name)
+        {
             self.headers
                 .append(&format!("{name}#{}", occurrences + 1), value);
         } else {
@@ -95,7 +100,7 @@ mod tests {
                 Just(b"aGk=".to_vec()),
             ],
             expected in prop::collection::vec(
-                ("a|a#2|a#1|encoding|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"),
+                ("a|a#2|a#1|encoding|edited|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"),
                 0..6,
             ),
         ) {

@@ -261,7 +261,6 @@ export function sanitize({ data, headers }) {
   const format = imageFormat(base64);
   const actions = parseJson(header("actions"));
   const alert = parseAlert(header);
-  // Any publisher can set the header, so a tombstone must also be empty.
   const deletedBy = data === "" ? singleLine(header("deleted-by"), MAX_LABEL_LENGTH) : "";
   return {
     data: base64 ? describeBinary(base64, format) : sanitizePayload(data),

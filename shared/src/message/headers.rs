@@ -1,7 +1,7 @@
 //! Message headers: string names and values, stored as a JSON object.
 
 use crate::encoding::scan::{Scanner, parse_string};
-use crate::message::alert;
+use crate::message::{alert, amendment};
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::limits::MAX_HEADERS;
 use serde::de::Error;
@@ -15,6 +15,21 @@ pub const BASE64: (&str, &str) = ("encoding", "base64");
 
 /// The headers of a message whose only header is [`BASE64`], as JSON.
 pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
+
+/// The header that marks a redelivery. Its value is the number of members of an MQTT shared
+/// subscription that received the message without acknowledging it.
+pub const MQTT_ATTEMPTS: &str = "mqtt-attempts";
+
+/// The headers that only the hub may set, because it or its clients rely on them.
+pub const RESERVED: [&str; 7] = [
+    alert::COUNT,
+    alert::DUPLICATE,
+    alert::HOPS,
+    alert::ID,
+    amendment::DELETED_BY,
+    amendment::EDITED,
+    MQTT_ATTEMPTS,
+];
 
 const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
 
@@ -34,14 +49,27 @@ const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {
 pub struct Headers<'a>(Option<Cow<'a, str>>);
 
 impl<'a> Headers<'a> {
-    /// Validates and wraps a JSON object of strings.
+    /// Validates and wraps the headers that a publisher has supplied, as a JSON object of strings.
     ///
     /// # Errors
     ///
-    /// Returns `bad-argument` if a value is not a string, a name is repeated or an [`alert`] header
-    /// is invalid, and `too-many` if
-    /// there are more than [`MAX_HEADERS`] headers.
+    /// Returns `bad-argument` if a value is not a string, a name is repeated or [`RESERVED`], or an
+    /// [`alert`] header is invalid, and `too-many` if there are more than [`MAX_HEADERS`] headers.
     pub fn parse(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
+        Headers::parse_without(json, &RESERVED)
+    }
+
+    /// Validates and wraps the headers of a message that a hub has stored.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Headers::parse`], except that [`RESERVED`] names are allowed.
+    pub fn parse_stored(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
+        Headers::parse_without(json, &[])
+    }
+
+    #[inline]
+    fn parse_without(json: &'a str, reserved: &[&str]) -> Result<Headers<'a>, ProtocolError> {
         let (mut is_unique, mut names) = (true, Vec::new());
         let is_valid = scan_strings(json, |name| {
             if names.len() <= MAX_HEADERS {
@@ -58,6 +86,11 @@ impl<'a> Headers<'a> {
                 Code::TooMany,
                 format!("a message may have at most {MAX_HEADERS} headers"),
             ));
+        }
+        if let Some(name) = names.iter().find(|name| reserved.contains(&name.as_ref())) {
+            return Err(ProtocolError::bad_argument(format!(
+                "only the hub can set the header {name}; remove or rename it"
+            )));
         }
 
         let headers = Headers(Some(json.into()));

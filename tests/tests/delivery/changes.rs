@@ -65,8 +65,7 @@ fn silence_and_routing_loop_do_not_end_paging(storage: &Storage) {
     assert_eq!(summary(&second), "alert.opened fire");
     assert_ne!(first.id(), second.id());
 
-    let looped = json!({"alert": "open", "sequence": "a", "hops": "3"});
-    f.publish("ops", "fire", looped);
+    f.open_looped_alert("ops", "a");
     advance_time(storage, 16);
     assert_eq!(summary(&f.next(&backup)), "alert.escalated fire");
 }

@@ -56,6 +56,13 @@ impl Fixture {
         self.operator.call_json(command).ok();
     }
 
+    /// Opens an alert with a request that has passed through the maximum number of routes.
+    #[track_caller]
+    pub(crate) fn open_looped_alert(&self, channel: &str, key: &str) {
+        let request = format!("POST /v1/alert?action=open&channel={channel}&key={key}&text=looped");
+        self.hub.http(&request, &["Hubbub-Hops: 3"], "").ok();
+    }
+
     /// Creates an account with `options`, and returns a client that is logged in to it.
     #[track_caller]
     pub(crate) fn account(&mut self, name: &str, options: &str) -> Client {

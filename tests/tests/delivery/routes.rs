@@ -141,7 +141,7 @@ fn routing_loop_ends(storage: &Storage) {
     subscriber.assert_no_events();
 
     let hook = f.webhook("ops", "hook", "");
-    f.publish("ops", "looped", json!({"alert": "open", "hops": "3"}));
+    f.open_looped_alert("ops", "a");
     assert_eq!(f.sent(&hook), NOTHING);
 }
 

@@ -99,7 +99,7 @@ fn hop_count_is_kept_on_every_publish_path() {
         ("POST /", r#"{"topic":"ops"}"#),
         (
             "POST /v1/publish",
-            r#"{"channel":"ops","data":1,"headers":{"hops":"0"}}"#,
+            r#"{"channel":"ops","data":1,"headers":{"a":"b"}}"#,
         ),
         ("POST /v1/slack/ops", r#"{"text":"x"}"#),
         ("POST /v1/ping/any/ops?create=1", ""),

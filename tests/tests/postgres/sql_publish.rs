@@ -24,7 +24,7 @@ fn publish_is_atomic_with_application_transaction() {
             reader.call(&format!("subscribe {channel}"));
         }
         let update_order = |state: &str, commit_or_rollback: &str| {
-            let headers = r#"{"title": "Shop"}"#;
+            let headers = r#"{"title": "Shop", "edited": "now", "hops": "3"}"#;
             let sql = format!(
                 "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
                  SELECT hubbub_publish('{channel}', 'order 7 is {state}', '{headers}');
@@ -37,8 +37,8 @@ fn publish_is_atomic_with_application_transaction() {
         for reader in &mut readers {
             let event = reader.event();
             assert_eq!(
-                (event.get("data"), &event.get("headers")["title"]),
-                (&"order 7 is paid".into(), &"Shop".into())
+                (event.get("data"), event.get("headers")),
+                (&"order 7 is paid".into(), &json!({"title": "Shop"}))
             );
         }
     }

@@ -6,6 +6,7 @@
 mod access;
 mod commands;
 mod fixture;
+mod forgery;
 mod limits;
 mod storage;
 mod stored_values;

@@ -216,7 +216,11 @@ fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
     {
         return invalid("origin", origin);
     }
-    message.headers.as_json().map(Headers::parse).transpose()?;
+    message
+        .headers
+        .as_json()
+        .map(Headers::parse_stored)
+        .transpose()?;
     match store::timestamp_and_hlc(message) {
         None => invalid("time", &message.at),
         // A future id would sort after the ids of newly published messages.

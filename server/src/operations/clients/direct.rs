@@ -67,7 +67,7 @@ impl Direct {
 pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
     let (server, command) = (call.server, call.command);
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
-    let headers = parse_headers(command)?;
+    let headers = parse_headers(call.caller, command)?;
     check_size(payload, headers.as_json(), &server.hub.limits)?;
 
     let mut direct = Direct {

@@ -33,6 +33,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
+use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
@@ -308,6 +309,8 @@ pub struct Caller {
     /// Set if the client has asked for its durable publishes to stay in order. Once a commit fails,
     /// this receipt records the failure, and the publishes queued behind that commit fail too.
     pub pipeline_receipt: Option<CommitReceipt>,
+    /// The number of routes that the current HTTP request has passed through, if a route sent it.
+    pub hops: Option<u8>,
 }
 
 impl Caller {
@@ -319,6 +322,7 @@ impl Caller {
             rate: client.rate_limiter(),
             client: Some(client),
             pipeline_receipt: None,
+            hops: None,
         }
     }
 
@@ -347,7 +351,16 @@ impl Caller {
             client: None,
             rate: None,
             pipeline_receipt: None,
+            hops: None,
         })
+    }
+
+    /// Adds [`Caller::hops`] to the headers of a message that the caller publishes, so that routing
+    /// loops end.
+    pub(crate) fn add_hops(&self, headers: &mut Headers<'_>) {
+        if let Some(hops) = self.hops {
+            headers.set(alert::HOPS, &hops.to_string());
+        }
     }
 
     /// Returns the identity that the caller acts under.

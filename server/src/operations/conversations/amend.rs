@@ -318,7 +318,7 @@ impl Amendment {
         }
         headers.set(EDITED, self.at.as_str());
         // The new header must not take the message beyond the limits that its readers enforce.
-        Headers::parse(headers.as_json().unwrap_or("{}"))?;
+        Headers::parse_stored(headers.as_json().unwrap_or("{}"))?;
         check_size(payload.get(), headers.as_json(), &self.limits)?;
         Ok(headers)
     }

@@ -8,16 +8,18 @@ use crate::alerts::transition::{self, key_of, normalize_key};
 use crate::auth::AccessControl;
 use crate::delivery::{RouteTable, Routes};
 use crate::logging::audit::Actor;
-use crate::operations::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
-use crate::operations::publish::PublishFuture;
+use crate::operations::context::{
+    Call, Caller, Outcome, RequestContext, Result, Server, spawn_then,
+};
 use crate::operations::publish::effects::AlertAuthor;
+use crate::operations::publish::{PublishFuture, parse_headers};
 use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::Reply;
@@ -249,7 +251,7 @@ fn list(
 fn open(call: Call<'_>, channel: String) -> Result<Outcome> {
     let command = call.command;
     let text = command.required("text")?;
-    let headers = open_headers(command)?;
+    let headers = open_headers(call.caller, command)?;
     let message = Message {
         payload: Payload::Text(&text).into(),
         headers,
@@ -263,15 +265,12 @@ fn open(call: Call<'_>, channel: String) -> Result<Outcome> {
     reply_after(call.into_context(), published, selector)
 }
 
-fn open_headers<'a>(command: &Command<'a>) -> Result<Headers<'a>> {
+fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
     if command.value("for").is_some() {
         return Err(ProtocolError::bad_argument("for applies only to alert ack"));
     }
-    let mut headers = match command.value("headers") {
-        None | Some(Value::Json("null")) => Headers::default(),
-        Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw)?,
-    };
 
+    let mut headers = parse_headers(caller, command)?;
     headers.set(header::STATE, AlertState::Open.as_str());
     for (argument, name) in [("key", header::KEY), ("title", "title")] {
         if let Some(value) = command.text(argument)? {

@@ -16,6 +16,7 @@ use hubbub_hub::{
 };
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
+use hubbub_shared::message::headers::{Headers, RESERVED};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::{Error, Record, Transaction, WriteIntent};
@@ -85,7 +86,15 @@ impl WriteOp for PublishIncoming {
                 return;
             };
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
-            let items = [to_item(&record)];
+            // The application has committed, so it is too late to reject the message.
+            let mut headers = Headers::trusted(record.headers);
+            for name in RESERVED {
+                headers.remove(name);
+            }
+            let items = [Item {
+                headers: headers.as_json(),
+                ..to_item(&record)
+            }];
             let batch =
                 DurableBatch::new(context, channel, &publisher, &from, &items, Vec::new(), at);
             batches.push(batch.with_alert_author(|| {

@@ -730,7 +730,7 @@ pub fn publish_one(
     delivery_scope: DeliveryScope,
     turn: &mut TurnContext,
 ) -> Result<Outcome, ProtocolError> {
-    let message = parse_message(command)?;
+    let message = parse_message(caller, command)?;
     let grant = server.authorize_publish(caller, &command.required("channel")?, turn.now)?;
     let items = [message.item()];
     let acks = || {
@@ -779,9 +779,12 @@ pub fn publish_one(
 }
 
 /// Builds a message from a command's `data`, `headers` and `reply` arguments, and validates it.
-pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, ProtocolError> {
+pub(super) fn parse_message<'a>(
+    caller: &Caller,
+    command: &Command<'a>,
+) -> Result<Message<'a>, ProtocolError> {
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
-    let headers = parse_headers(command)?;
+    let headers = parse_headers(caller, command)?;
     let reply = command.text("reply")?;
     reply.as_deref().map(validate_channel_name).transpose()?;
     Ok(Message {
@@ -791,10 +794,15 @@ pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, Pr
     })
 }
 
-/// Parses and validates a command's `headers` argument.
-pub(super) fn parse_headers<'a>(command: &Command<'a>) -> Result<Headers<'a>, ProtocolError> {
-    match command.value("headers") {
-        None | Some(Value::Json("null")) => Ok(Headers::default()),
-        Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw),
-    }
+/// Parses and validates a command's `headers` argument, and adds the caller's hop count.
+pub(super) fn parse_headers<'a>(
+    caller: &Caller,
+    command: &Command<'a>,
+) -> Result<Headers<'a>, ProtocolError> {
+    let mut headers = match command.value("headers") {
+        None | Some(Value::Json("null")) => Headers::default(),
+        Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw)?,
+    };
+    caller.add_hops(&mut headers);
+    Ok(headers)
 }

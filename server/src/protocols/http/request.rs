@@ -4,7 +4,7 @@ use super::error::HttpError;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
-use hubbub_shared::message::{Headers, alert};
+use hubbub_shared::message::alert;
 use hyper::http::request::Parts;
 use hyper::{Method, Version};
 use std::borrow::Cow;
@@ -199,18 +199,13 @@ impl<'a> Request<'a> {
         form_urlencoded::parse(self.query.as_bytes())
     }
 
-    /// Copies the hop count of a request that a route has sent to the headers of the message that
-    /// it publishes. Every handler that publishes must call this, or routing loops would not end.
-    ///
-    /// Fails with 400 if the count is not a number.
-    pub(crate) fn copy_hops(&self, headers: &mut Headers<'_>) -> Result<(), HttpError> {
-        if let Some(text) = self.header(alert::HOPS_HTTP_HEADER) {
-            let hops: u8 = text
-                .parse()
-                .map_err(|_| HttpError::new(40000, "Hubbub-Hops must be a number from 0 to 255"))?;
-            headers.set(alert::HOPS, &hops.to_string());
-        }
-        Ok(())
+    /// Returns the hop count of a request that a route has sent. Fails with 400 if it is not a
+    /// number.
+    pub(crate) fn hops(&self) -> Result<Option<u8>, HttpError> {
+        self.header(alert::HOPS_HTTP_HEADER)
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| HttpError::new(40000, "Hubbub-Hops must be a number from 0 to 255"))
     }
 
     /// Returns `true` if a boolean parameter is present and set to a true value.

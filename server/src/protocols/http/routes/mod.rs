@@ -36,7 +36,7 @@ use futures::{StreamExt, TryStreamExt};
 use hubbub_hub::{DeliveryScope, Now, TurnContext};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::{Headers, alert};
+use hubbub_shared::message::Headers;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{COMMANDS, Command, CommandSpec, MAX_ARGS, Value};
@@ -64,6 +64,7 @@ impl Session {
         let mut error_response: ErrorFormat = response::error;
         let result = async {
             let request = Request::new(&parts)?;
+            self.caller.hops = request.hops()?;
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint);
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
@@ -561,7 +562,6 @@ impl Session {
             filename,
             reply,
         } = publication;
-        request.copy_hops(&mut headers)?;
         let scope = if is_transient {
             DeliveryScope::Transient
         } else {
@@ -718,21 +718,7 @@ impl Session {
         body: &[u8],
     ) -> Result<Response, HttpError> {
         let arguments = Arguments::parse(spec, request, body)?;
-        let mut command = arguments.to_command(spec)?;
-        let mut headers = Headers::default();
-        if request.header(alert::HOPS_HTTP_HEADER).is_some()
-            && let Some(index) = spec.args.iter().position(|arg| arg.name == "headers")
-        {
-            if let Some(Value::Text(raw) | Value::Json(raw)) = command.values[index]
-                && raw != "null"
-            {
-                headers = Headers::parse(raw)?;
-            }
-            request.copy_hops(&mut headers)?;
-            command.values[index] = headers.as_json().map(Value::Json);
-        }
-
-        let command = &command;
+        let command = &arguments.to_command(spec)?;
         self.execute(None, |server, caller, turn| match spec.op {
             Op::Publish => {
                 operations::publish_one(server, caller, command, DeliveryScope::Cluster, turn)

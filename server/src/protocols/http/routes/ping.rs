@@ -93,7 +93,7 @@ impl Session {
         let mut headers = Headers::default();
         headers.append(alert::HEARTBEAT, signal.header());
         headers.append("priority", "1");
-        request.copy_hops(&mut headers)?;
+        self.caller.add_hops(&mut headers);
 
         let tenant = self.client.tenant().id;
         let mut status = StatusCode::OK;

@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_hub::outbox::format::ZeroCopyEncoder;
 use hubbub_hub::{Format, Item, Now};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
+use hubbub_shared::message::headers::MQTT_ATTEMPTS;
 use hubbub_shared::message::{Headers, Message, TRANSIENT_SEQ, unpack};
 use hubbub_shared::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
@@ -21,9 +22,6 @@ const QOS_HEADER: &str = "mqtt-qos";
 const RETAIN_HEADER: &str = "mqtt-retain";
 /// The expiry time, in milliseconds since the Unix epoch.
 const EXPIRES_HEADER: &str = "mqtt-expires";
-/// Marks a redelivery. The value is the number of members of the shared subscription that received
-/// the message without acknowledging it.
-const ATTEMPTS_HEADER: &str = "mqtt-attempts";
 /// The correlation data, in Base64.
 const CORRELATION_HEADER: &str = "mqtt-correlation";
 const UTF8_HEADER: &str = "mqtt-utf8";
@@ -126,7 +124,7 @@ pub(crate) fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms
 pub(crate) fn set_attempts(message: &mut Message<'_>, attempts: u8) {
     message
         .headers
-        .set(ATTEMPTS_HEADER, itoa::Buffer::new().format(attempts));
+        .set(MQTT_ATTEMPTS, itoa::Buffer::new().format(attempts));
 }
 
 /// The MQTT delivery attributes stored in a message's headers.
@@ -161,7 +159,7 @@ impl MessageAttributes {
                 QOS_HEADER => attrs.qos = value.parse().unwrap_or(2),
                 RETAIN_HEADER => attrs.retain = true,
                 EXPIRES_HEADER => attrs.expires_ms = value.parse().unwrap_or(i64::MAX),
-                ATTEMPTS_HEADER => attrs.attempts = value.parse().ok(),
+                MQTT_ATTEMPTS => attrs.attempts = value.parse().ok(),
                 _ => {}
             }),
         }
