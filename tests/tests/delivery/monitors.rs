@@ -7,6 +7,7 @@ use serde_json::json;
 
 on_every_store!(
     monitor_follows_its_job,
+    monitor_cannot_be_acknowledged_in_advance,
     deleting_a_channel_deletes_its_alerts_monitor_and_deliveries,
 );
 
@@ -102,4 +103,15 @@ fn deleting_a_channel_deletes_its_alerts_monitor_and_deliveries(storage: &Storag
     f.run(&format!("route retry {}", hook.id));
     f.run("alert open ops key=a anew");
     assert_eq!(f.sent(&hook), ["alert.opened anew"]);
+}
+
+fn monitor_cannot_be_acknowledged_in_advance(storage: &Storage) {
+    let mut f = Fixture::start(storage.hub());
+    f.run("heartbeat add backup every=1h");
+    f.run("alert open backup key=heartbeat decoy");
+    f.run("alert ack backup heartbeat");
+
+    let hook = f.webhook("backup", "hook", "after=0s");
+    f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
+    expect(&mut f, &hook, "alert.opened The job failed: disk full");
 }

@@ -143,6 +143,8 @@ fn routing_loop_ends(storage: &Storage) {
     let hook = f.webhook("ops", "hook", "");
     f.open_looped_alert("ops", "a");
     assert_eq!(f.sent(&hook), NOTHING);
+    f.run("alert open ops key=a fire");
+    assert_eq!(f.sent(&hook), ["alert.opened fire"]);
 }
 
 /// A claimed job returns to its queue if it has waited for a second.
