@@ -254,6 +254,15 @@ impl Route {
         }
         Ok(())
     }
+
+    /// Returns what an acknowledgment link signs besides the ids of its alert and its route, which
+    /// are reused after a restore: the recipient, and when the alert opened, in Unix milliseconds.
+    pub(crate) fn link_context(&self, opened_ms: i64) -> String {
+        format!(
+            "{opened_ms}\n{}\n{}",
+            self.source, self.definition.fingerprint
+        )
+    }
 }
 
 /// Creates a login that is only used to evaluate rules, and therefore needs no unique number.

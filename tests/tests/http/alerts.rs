@@ -1,6 +1,6 @@
 //! Alerts over HTTP: the `Alert` header and acknowledgment links.
 
-use hubbub_tests::{Hub, wait};
+use hubbub_tests::{Backend, Hub, wait};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -157,6 +157,36 @@ fn link_acknowledges_by_post_without_login() {
         );
     }
     assert_eq!(alerts(&hub)[0]["state"], "acked");
+}
+
+/// After a restore, the ids in a link can belong to another alert or another route.
+#[test]
+fn link_is_invalid_once_its_ids_are_reused() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
+    let options = ["--smtp", &smtp, "--smtp-from", "hub@example.org"];
+    let hub = storage.hub().args(options).start();
+    let mail = std::thread::spawn(move || receive_mail(&relay));
+    let mut operator = hub.operator();
+    operator.call("route add ops mailto:ann@example.org").ok();
+    operator.call("alert open ops fire").ok();
+
+    wait::until("the mail", || mail.is_finished().then_some(()));
+    let mail = mail.join().unwrap();
+    let link = &mail[mail.find("/v1/ack/").expect(&mail)..];
+    let request = format!("GET {}", link.split_whitespace().next().unwrap());
+    hub.kill();
+
+    for (change, status) in [
+        ("UPDATE alert SET opened_ms = opened_ms + 1", 404),
+        ("UPDATE alert SET opened_ms = opened_ms - 1", 200),
+        ("UPDATE route SET fingerprint = 'other'", 404),
+    ] {
+        storage.sql(change);
+        let hub = storage.hub().args(options).start();
+        assert_eq!(hub.http(&request, &[], "").status, status, "{change}");
+    }
 }
 
 /// Accepts one mail over SMTP, and returns it without quoted-printable's soft line breaks.

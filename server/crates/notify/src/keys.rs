@@ -96,25 +96,30 @@ impl LinkKey {
         }
     }
 
-    /// Returns a short, URL-safe token that binds an alert's id to a route's id.
-    pub fn sign(&self, alert: i64, route: i64) -> String {
+    /// Returns a short, URL-safe token that contains an alert's id and a route's id. The signature
+    /// also covers `context`, which the token does not contain.
+    pub fn sign(&self, alert: i64, route: i64, context: &str) -> String {
         let ids = [alert.to_be_bytes(), route.to_be_bytes()].concat();
-        let mac = hmac::sign(&self.0, &ids);
+        let mac = hmac::sign(&self.0, &[&ids, context.as_bytes()].concat());
         BASE64_URL_SAFE_NO_PAD.encode([&mac.as_ref()[..LINK_MAC_BYTES], &ids].concat())
     }
 
-    /// Returns the alert's id and the route's id, if this key signed `token`.
-    pub fn verify(&self, token: &str) -> Option<(i64, i64)> {
+    /// Returns the alert's id and the route's id in `token`, without checking its signature.
+    pub fn unverified_ids(token: &str) -> Option<(i64, i64)> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
         let (alert, route) = bytes.get(LINK_MAC_BYTES..)?.split_first_chunk()?;
-        let (alert, route) = (
+        Some((
             i64::from_be_bytes(*alert),
             i64::from_be_bytes(route.try_into().ok()?),
-        );
+        ))
+    }
 
-        let expected = self.sign(alert, route);
-        constant_time::verify_slices_are_equal(expected.as_bytes(), token.as_bytes()).ok()?;
-        Some((alert, route))
+    /// Returns `true` if this key signed `token` with the same `context`.
+    pub fn verify(&self, token: &str, context: &str) -> bool {
+        LinkKey::unverified_ids(token).is_some_and(|(alert, route)| {
+            let expected = self.sign(alert, route, context);
+            constant_time::verify_slices_are_equal(expected.as_bytes(), token.as_bytes()).is_ok()
+        })
     }
 }
 
@@ -172,10 +177,11 @@ mod tests {
     #[test]
     fn altered_and_foreign_links_are_rejected() -> Result<(), Invalid> {
         let key = LinkKey::parse(&LinkKey::generate())?;
-        let token = key.sign(i64::MAX, 7);
+        let token = key.sign(i64::MAX, 7, "a");
         assert!(token.len() < 50);
-        assert_eq!(key.verify(&token), Some((i64::MAX, 7)));
-        assert_eq!(LinkKey::parse(&LinkKey::generate())?.verify(&token), None);
+        assert_eq!(LinkKey::unverified_ids(&token), Some((i64::MAX, 7)));
+        assert!(key.verify(&token, "a") && !key.verify(&token, "b"));
+        assert!(!LinkKey::parse(&LinkKey::generate())?.verify(&token, "a"));
 
         for index in 0..token.len() {
             let mut altered = token.clone();
@@ -185,8 +191,8 @@ mod tests {
                 "A"
             };
             altered.replace_range(index..=index, replacement);
-            assert_eq!(key.verify(&altered), None);
-            assert_eq!(key.verify(&token[..index]), None);
+            assert!(!key.verify(&altered, "a"));
+            assert!(!key.verify(&token[..index], "a"));
         }
         Ok(())
     }

@@ -352,7 +352,11 @@ fn to_notification(
                 reason: notice.reason,
                 count: notice.count,
                 by: notice.by,
-                ack_token: link_key.map(|key| key.sign(notice.alert, route.id)),
+                ack_token: link_key.map(|key| {
+                    // The time of a page is the time at which its alert opened.
+                    let context = route.link_context(delivery.message.at_ms);
+                    key.sign(notice.alert, route.id, &context)
+                }),
             })
         }
     };

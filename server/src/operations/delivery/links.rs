@@ -7,6 +7,7 @@ use super::alerts::{Change, describe};
 use crate::logging::audit::Actor;
 use crate::operations::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::Now;
+use hubbub_notify::LinkKey;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
@@ -31,15 +32,19 @@ impl Server {
         tenant: u64,
     ) -> impl Future<Output = Result<Option<LinkedAlert>>> + Send + use<> {
         let (table, access) = (self.routes.table(), self.access.clone());
-        let ids = table.link_key.as_ref().and_then(|key| key.verify(token));
+        let ids = LinkKey::unverified_ids(token);
+        let token = token.to_owned();
         let read = ids.zip(self.engine().ok()).map(|((alert, route), engine)| {
             engine.store.query(tenant, move |sql| {
                 let Some((row, route)) = alerts::get(sql, alert)?.zip(table.get(route)) else {
                     return Ok(None);
                 };
-                if route
-                    .authorize(Some(&row.channel), &access, Now::read().unix_ms)
-                    .is_err()
+                let context = route.link_context(row.opened_ms);
+                let key = table.link_key.as_ref();
+                if !key.is_some_and(|key| key.verify(&token, &context))
+                    || route
+                        .authorize(Some(&row.channel), &access, Now::read().unix_ms)
+                        .is_err()
                 {
                     return Ok(None);
                 }
