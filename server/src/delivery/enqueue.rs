@@ -14,7 +14,7 @@ use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use hubbub_shared::message::{Headers, alert, mentions};
 use hubbub_shared::names::direct::other_participant;
-use hubbub_shared::names::{fold_case, is_system_channel};
+use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
 use hubbub_shared::protocol::event::StoredDirect;
 use hubbub_shared::protocol::limits::MAX_HOPS;
 use hubbub_store::repository::routes::RouteId;
@@ -209,12 +209,10 @@ pub(crate) fn enqueue_report(
     failing: Option<RouteId>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    const SENDER: &str = "$hub";
-
     let at_ms = repository::now_ms(sql)?;
     let key = failing.map_or_else(|| digest(&[text]), |id| format!("route-{id}"));
     let envelope = inbox::Envelope {
-        from: SENDER.to_owned(),
+        from: HUB_SENDER.to_owned(),
         at_ms,
         stored: None,
     };
@@ -229,7 +227,7 @@ pub(crate) fn enqueue_report(
 
         let message = DirectMessage {
             to: name,
-            from: SENDER.to_owned(),
+            from: HUB_SENDER.to_owned(),
             notification_id: format!("msg_{}", digest(&[&key, &at_ms.to_string()])),
             at_ms,
             payload: Payload::Text(text).to_buf(),

@@ -18,6 +18,9 @@ use unicode_normalization::UnicodeNormalization;
 /// The prefixes (first tokens) of system channels, which are reserved for the hub.
 pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 
+/// The sender of the hub's own messages. It is not a valid name for a client or an account.
+pub const HUB_SENDER: &str = "$hub";
+
 macro_rules! name_type {
     ($(#[$meta:meta])* $name:ident) => {
         $(#[$meta])*
@@ -73,6 +76,11 @@ impl ClientName {
         Ok(ClientName(text.into()))
     }
 
+    /// Returns [`HUB_SENDER`], which [`ClientName::parse`] rejects.
+    pub fn hub() -> Self {
+        ClientName(HUB_SENDER.into())
+    }
+
     /// Returns the case-folded name, for use as a lookup key. Does not allocate if the name is
     /// already in lower case.
     pub fn folded(&self) -> Arc<str> {
@@ -92,6 +100,15 @@ pub fn fold_case(name: &str) -> Box<str> {
 /// Validates a client or group name without allocating. Fails with `bad-name`.
 pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
     check_client_name(text).map(|()| text)
+}
+
+/// Validates the sender of a published message: a client's name or [`HUB_SENDER`]. Fails with
+/// `bad-name`.
+pub fn validate_sender(text: &str) -> Result<&str, ProtocolError> {
+    if text == HUB_SENDER {
+        return Ok(text);
+    }
+    validate_client_name(text)
 }
 
 fn check_client_name(text: &str) -> Result<(), ProtocolError> {

@@ -2,8 +2,10 @@
 
 use hubbub_shared::message::headers::RESERVED;
 use hubbub_tests::client::brokers::Nats;
-use hubbub_tests::{Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, Storage, on_every_store, wait};
 use serde_json::json;
+
+on_every_store!(hub_publishes_under_a_name_that_no_client_can_take);
 
 #[test]
 fn commands_reject_reserved_headers() {
@@ -39,4 +41,32 @@ fn reserved_headers_of_broker_clients_are_escaped() {
     let mut nats = Nats::connect(&hub, &hub.token());
     nats.exchange("HPUB ops 21 21|NATS/1.0|hops: 3||");
     assert_eq!(reader.message().get("headers"), &json!({"hops#1": "3"}));
+}
+
+fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
+    let run_dir = storage.path().join("run");
+    let alpha = storage.hub_named("alpha").run_dir(&run_dir).start();
+    let beta = storage.hub_named("beta").run_dir(&run_dir);
+    let beta = beta.data_dir(&storage.path().join("beta")).start();
+    let readers = [&alpha, &beta].map(|hub| {
+        wait::until("the link", || (hub.stat("peers") == 1).then_some(()));
+        let mut reader = hub.operator();
+        reader.call("subscribe backup").ok();
+        reader
+    });
+
+    let mut eve = alpha.named(Encoding::Json, "eve");
+    assert_eq!(eve.call("name $hub").code(), "bad-name");
+    eve.call("heartbeat add backup").ok();
+    let headers = json!({"heartbeat": "fail"});
+    eve.call_json(json!({"op": "publish", "channel": "backup", "data": "", "headers": headers}))
+        .ok();
+    for mut reader in readers {
+        assert_eq!(reader.message().get("from"), "eve");
+        assert_eq!(reader.message().get("from"), "$hub");
+    }
+
+    let messages = eve.call("history backup").json()["messages"].clone();
+    let import = json!({"op": "import", "messages": messages});
+    alpha.operator().call_json(import).ok();
 }

@@ -11,7 +11,7 @@ use hubbub_hub::{self as hub, Audience, Interest, Item};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{validate_channel_name, validate_client_name};
+use hubbub_shared::names::{validate_channel_name, validate_client_name, validate_sender};
 use hubbub_shared::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -384,7 +384,8 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let groups = (0..groups)
         .map(|_| reader.name())
         .collect::<Result<_, _>>()?;
-    let (channel, from) = (reader.channel()?, reader.name()?);
+    let channel = reader.channel()?;
+    let from = validate_sender(reader.short_str()?).map_err(|_| "invalid name")?;
     let at_ms = i64::from_be_bytes(reader.array()?);
     let first_seq = u64::from_be_bytes(reader.array()?);
     let hlc = u64::from_be_bytes(reader.array()?);

@@ -14,7 +14,7 @@ use crate::store::to_stored_retention;
 use futures::TryFutureExt;
 use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
 use hubbub_hub::{Hub, Now, Retention, Timestamp};
-use hubbub_shared::names::{is_system_channel, validate_channel_name};
+use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -205,7 +205,7 @@ impl Server {
             privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| {
                 ChannelPrivileges::of(self, caller, name)
             }),
-            author: caller.map_or_else(|| self.hub.name.clone(), |caller| caller.actor().name),
+            author: caller.map_or_else(|| HUB_SENDER.to_owned(), |caller| caller.actor().name),
             now_ms: now.unix_ms,
             tenant,
             reservation: self.reserve_channel(tenant, name, now),

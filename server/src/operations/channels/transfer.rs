@@ -17,7 +17,7 @@ use hubbub_hub::{Since, Timestamp, check_size};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{
-    Pattern, migrate_stored_name, quote, validate_channel_name, validate_client_name,
+    Pattern, migrate_stored_name, quote, validate_channel_name, validate_sender,
 };
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -203,7 +203,7 @@ fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
     if message.channel.starts_with('$') || message.channel.starts_with('#') {
         return invalid("channel", &message.channel);
     }
-    validate_client_name(&message.from)?;
+    validate_sender(&message.from)?;
     message
         .reply
         .as_deref()

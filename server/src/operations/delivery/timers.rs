@@ -124,10 +124,8 @@ impl Server {
             actor: None,
             precondition: Some(precondition),
         };
-        let (channel, from) = (
-            self.hub.channels.open(&channel, turn.now)?,
-            ClientName::parse(&self.hub.name)?,
-        );
+        let channel = self.hub.channels.open(&channel, turn.now)?;
+        let from = ClientName::hub();
         self.publish_authorized(&channel, &from, message.item(), author, None, turn)
     }
 }

@@ -154,7 +154,7 @@ impl Server {
             .hub
             .channels
             .open(&format!("$dead.{}", failure.group), turn.now)?;
-        let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
+        let from = ClientName::parse(&from).unwrap_or_else(|_| ClientName::hub());
         turn.consume_budget(job.payload.len());
         turn.record_command();
         let author = AlertAuthor::publisher(Tenant::default(), None);
