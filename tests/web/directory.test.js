@@ -16,7 +16,6 @@ const state = {
     [
       { name: "ann" },
       { name: "Bob" },
-      { name: "eve", display_name: "BOB" },
       { name: "ivan", display_name: "Иван Петров" },
       { name: "zm", display_name: "Zoë Müller" },
     ].map((person) => [person.name.toLowerCase(), { online: false, ...person }]),
@@ -39,10 +38,10 @@ const find = (input) =>
     return key ?? type;
   });
 
-test("display name cannot pass for another account", () => {
+test("connection name cannot pass for a display name", () => {
   assert.deepEqual(
-    ["ZM", "eve", "Bob", "stranger"].map((name) => displayName(state, name)),
-    ["Zoë Müller", "eve: BOB", "Bob", "stranger"],
+    ["ZM", "Z0e_Muller", "Bob", "stranger"].map((name) => displayName(state, name)),
+    ["Zoë Müller", "unverified: Z0e_Muller", "Bob", "stranger"],
   );
   assert.equal(fullName(state, "zm"), "Zoë Müller (zm)");
 });

@@ -5,8 +5,9 @@
 use super::records::{Account, Ban, Changes, EVERYONE, Invitation, PrivateChannel, Token, Version};
 use super::reserved_names::ReservedNames;
 use super::rules;
-use hubbub_shared::names::fold_case;
+use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::sort;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
@@ -60,6 +61,9 @@ impl AclCache {
             self.account_names.insert(name, deleted_ms);
         }
         for (name, account) in changes.accounts {
+            let old = self.accounts.get(&name);
+            self.reserved
+                .update_display_name(&name, old, account.as_ref());
             upsert_or_remove(&mut self.accounts, name, account);
         }
         for (id, token) in changes.tokens {
@@ -155,6 +159,32 @@ impl AclCache {
     /// Returns whether an account has this name, or once had it.
     pub fn has_or_had_account(&self, name: &str) -> bool {
         self.account_names.contains_key(&*fold_case(name))
+    }
+
+    /// Checks that whoever appears as `name` would not pass for any account but `own`.
+    ///
+    /// # Errors
+    /// `name-taken` if it looks like the name or the display name of another account.
+    pub fn check_not_confusable(&self, name: &str, own: Option<&str>) -> Result<(), ProtocolError> {
+        let is_own = |account: &str| own.is_some_and(|own| own.eq_ignore_ascii_case(account));
+        if self.reserved.resembling(name).all(is_own) {
+            return Ok(());
+        }
+        let message = format!(
+            "{} looks like the name of another account; add a surname or an initial, for example",
+            quote(name)
+        );
+        Err(ProtocolError::new(Code::NameTaken, message))
+    }
+
+    /// Adds to `changes` the removal of the display name that looks like `name`, if there is one.
+    pub fn release_display_name(&self, name: &str, changes: &mut Changes) {
+        if let Some(key) = self.reserved.display_name_owner(name)
+            && let Some(mut account) = self.account(key).cloned()
+        {
+            account.display_name = None;
+            changes.accounts.insert(key.to_owned(), Some(account));
+        }
     }
 
     /// Returns when an account of this name was last deleted, in milliseconds since the Unix epoch.

@@ -7,8 +7,8 @@ import { singleLine } from "../lib/text.js";
 /** @typedef {ReadonlyMap<string, Readonly<PersonInfo>>} People By folded name. */
 /** @typedef {{ readonly people: People }} HasPeople */
 
-/** @type {WeakMap<People, Map<string, string>>} Caches the result of {@link resolveNames}. */
-const resolvedNames = new WeakMap();
+/** @type {WeakMap<People, Set<string>>} Caches the {@link skeleton} of every display name. */
+const reservedNames = new WeakMap();
 
 /**
  * Returns the form in which names are compared, which is the key of `state.people`.
@@ -40,37 +40,33 @@ export const colleagues = ({ people, user }) =>
   );
 
 /**
- * Returns the display names by folded account name. One that equals another account's name or
- * display name is preceded by its own account name, so that it cannot pass for the other.
- * @param {People} people
+ * Returns a name without case, accents and punctuation, and with look-alike ASCII made equal.
+ * @param {string} name
  */
-function resolveNames(people) {
-  const entries = [...people].flatMap(([key, { name, display_name }]) => {
-    const shown = singleLine(display_name ?? "").trim();
-    return shown ? [{ key, name, shown, folded: foldName(shown.normalize("NFKC")) }] : [];
-  });
-  /** @type {Map<string, number>} */
-  const counts = new Map();
-  for (const { folded } of entries) counts.set(folded, (counts.get(folded) ?? 0) + 1);
-
-  return new Map(
-    entries.map(({ key, name, shown, folded }) => {
-      const isAmbiguous = folded !== key && (people.has(folded) || counts.get(folded) !== 1);
-      return [key, isAmbiguous ? `${name}: ${shown}` : shown];
-    }),
-  );
-}
+const skeleton = (name) =>
+  foldName(name.normalize("NFKD"))
+    .replace(/[1i|]/g, "l")
+    .replaceAll("0", "o")
+    .replaceAll("m", "rn")
+    .replace(/[^\p{L}\p{N}]/gu, "");
 
 /**
- * Returns the display name of an account, or else `name` itself. Different display names can look
- * alike, so views must also offer `name`, at least in a tooltip.
+ * Returns the display name of an account, or else `name` itself. The hub keeps the names of accounts
+ * distinct, but a connection may have used a name before it became somebody's display name. Such a
+ * sender is marked.
  * @param {HasPeople} state
  * @param {string} name
  */
 export function displayName({ people }, name) {
-  const names = resolvedNames.get(people) ?? resolveNames(people);
-  resolvedNames.set(people, names);
-  return names.get(foldName(name)) ?? name;
+  const person = findPerson({ people }, name);
+  if (person) return singleLine(person.display_name ?? "").trim() || name;
+  if (name.startsWith("$")) return name;
+
+  const reserved =
+    reservedNames.get(people) ??
+    new Set([...people.values()].map((other) => skeleton(other.display_name ?? other.name)));
+  reservedNames.set(people, reserved);
+  return reserved.has(skeleton(name)) ? `unverified: ${name}` : name;
 }
 
 /**

@@ -1,5 +1,6 @@
 //! Clients cannot forge the hub's headers, the hub's name or the names of other people.
 
+use crate::fixture::{PASSWORD, add_admin, create_token, login};
 use hubbub_shared::message::headers::RESERVED;
 use hubbub_tests::client::brokers::Nats;
 use hubbub_tests::{Encoding, Hub, Storage, on_every_store, wait};
@@ -69,4 +70,50 @@ fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
     let messages = eve.call("history backup").json()["messages"].clone();
     let import = json!({"op": "import", "messages": messages});
     alpha.operator().call_json(import).ok();
+}
+
+#[test]
+fn names_of_other_people_and_of_servers_are_reserved() {
+    let hub = hubbub_tests::hub::builder().name("alpha").start();
+    let mut operator = add_admin(&hub);
+    let [mut mark, mut eve] = ["mark", "eve"].map(|name| {
+        operator
+            .call(&format!("account add {name} role=member"))
+            .ok();
+        login(&hub, &create_token(&mut operator, name))
+    });
+    operator.call("account add gone").ok();
+    operator.call("account delete gone").ok();
+    mark.call("profile Big Boss").ok();
+
+    for (name, code) in [
+        ("Big\u{200d} B\u{43e}ss", "name-taken"),
+        ("Gone", "name-taken"),
+        ("Operator", "name-taken"),
+        ("Big Boss \u{200d} \u{200d} x", "bad-name"),
+        ("Big Boss\u{2800}x", "bad-name"),
+        ("\u{200d}$hub", "bad-name"),
+        ("\u{ff04}hub", "bad-name"),
+    ] {
+        let reply = eve.call_json(json!({"op": "profile", "display_name": name}));
+        assert_eq!(reply.code(), code, "{name}");
+    }
+    for name in ["Big_B0ss", "rnark", "Alpha", "0perator"] {
+        assert_eq!(eve.call(&format!("name {name}")).code(), "name-taken");
+    }
+    let token = operator.call("invite create").json()["token"].clone();
+    for (name, display_name) in [("bigboss", ""), ("rnark", ""), ("zoe", "Big Boss")] {
+        let reply = hub.client(Encoding::Json).call_json(json!({
+            "op": "signup", "token": token, "password": PASSWORD,
+            "name": name, "display_name": display_name,
+        }));
+        assert_eq!(reply.code(), "name-taken", "{name}");
+    }
+
+    // A display name is free again once its owner changes it, and yields to a new account.
+    mark.call("name BigBoss").ok();
+    mark.call("profile Mark").ok();
+    eve.call("profile Big Boss").ok();
+    operator.call("account add bigboss").ok();
+    assert!(eve.call("profile").json()["people"][0]["display_name"].is_null());
 }

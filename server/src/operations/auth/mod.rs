@@ -219,6 +219,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
             // Remove any rules or ban that a corrupt database has left under this name.
             cache.delete_account(&name, now_ms, &mut changes);
             changes.names.insert(key.clone(), cache.deleted_ms(&name));
+            cache.release_display_name(&name, &mut changes);
             new_account(&cache, &name, now_ms)?
         } else {
             find_account(&cache, &name)?.clone()

@@ -61,6 +61,9 @@ impl Server {
             return Ok(());
         }
         let is_reserved = self.access.check_name(&name, client.login().as_deref())?;
+        if !is_reserved && self.access.has_accounts() {
+            self.check_not_impersonating(&client, name.as_str())?;
+        }
         hub.clients.rename(&client, name.clone(), is_reserved)?;
         let old = std::mem::replace(&mut caller.name, name);
 
@@ -102,6 +105,21 @@ impl Server {
         }
         hub.publish_rename_event(&client, old.as_str(), turn);
         Ok(())
+    }
+
+    /// Fails with `name-taken` if `name` is that of a server, or looks like the display name of
+    /// another account. This applies only when a name is chosen, so that nobody can take a
+    /// connection's name away by changing their profile.
+    fn check_not_impersonating(&self, client: &Client, name: &str) -> Result<()> {
+        if name.eq_ignore_ascii_case(&self.hub.name) || self.cluster.target_by_name(name).is_some()
+        {
+            let message = format!("{name} is the name of a server; choose another name");
+            return Err(ProtocolError::new(Code::NameTaken, message));
+        }
+        let own = client.account();
+        self.access
+            .cache()
+            .check_not_confusable(name, own.as_deref())
     }
 }
 

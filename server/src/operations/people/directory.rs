@@ -80,7 +80,7 @@ pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
                 ..find_account(&cache, &name)?.clone()
             };
             if let Some(display_name) = &display_name {
-                display_name::check_not_confusable(&cache, &name, display_name)?;
+                cache.check_not_confusable(display_name, Some(&name))?;
             }
             Ok(Changes {
                 accounts: [(fold_case(&name).into(), Some(account))].into(),

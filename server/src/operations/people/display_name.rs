@@ -1,6 +1,5 @@
 //! Validation of display names.
 
-use crate::auth::AclCache;
 use crate::operations::context::Result;
 use hubbub_shared::encoding::escape::needs_escape;
 use hubbub_shared::names::quote;
@@ -31,6 +30,7 @@ pub(super) fn parse(text: &str) -> Result<Option<String>> {
         return Err(too_long());
     }
     if name.chars().any(|c| needs_escape(c) || is_invisible(c))
+        || words.iter().any(|word| word.starts_with(is_modifier))
         || !name.chars().any(char::is_alphanumeric)
     {
         let message = format!(
@@ -40,49 +40,29 @@ pub(super) fn parse(text: &str) -> Result<Option<String>> {
         );
         return Err(ProtocolError::new(Code::BadName, message));
     }
-    if name.starts_with('$') {
+    if name
+        .nfkc()
+        .take_while(|c| !c.is_alphanumeric())
+        .any(|c| c == '$')
+    {
         let message = "a display name cannot start with $, which marks the hub's own messages";
         return Err(ProtocolError::new(Code::BadName, message));
     }
     Ok(Some(name))
 }
 
-/// Checks that `account` would not pass for another account by using a display name. Fails with
-/// `name-taken` otherwise.
-pub(super) fn check_not_confusable(cache: &AclCache, account: &str, name: &str) -> Result<()> {
-    let wanted = skeleton(name);
-    if wanted == skeleton(account)
-        || !cache
-            .accounts()
-            .any(|other| skeleton(&other.name) == wanted)
-    {
-        return Ok(());
-    }
-    let message = format!(
-        "{} looks like the name of another account; add a surname, for example",
-        quote(name)
-    );
-    Err(ProtocolError::new(Code::NameTaken, message))
-}
-
-/// Returns `true` for the default ignorable code points of Unicode that no script needs in a name.
+/// Returns `true` for the blank and default ignorable code points that no script needs in a name.
 /// Joiners and variation selectors are allowed, because Persian, Indic scripts and emoji use them.
 fn is_invisible(c: char) -> bool {
     matches!(c,
         '\u{ad}' | '\u{115f}' | '\u{1160}' | '\u{200b}' | '\u{2060}'..='\u{206f}' | '\u{3164}'
-        | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
+        | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}'
+        | '\u{2800}')
 }
 
-/// Returns a form in which names that look alike are equal: the skeleton of Unicode Technical
-/// Standard #39, section 4, without case, accents, punctuation and spaces.
-fn skeleton(name: &str) -> String {
-    let compatible: String = name.nfkc().collect();
-    let lower: String = unicode_security::skeleton(&compatible)
-        .flat_map(char::to_lowercase)
-        .collect();
-    // `I` looks like `l`, and is equal to `i` if case is ignored.
-    unicode_security::skeleton(&lower)
-        .filter(|c| c.is_alphanumeric())
-        .map(|c| if c == 'i' { 'l' } else { c })
-        .collect()
+/// Returns `true` for joiners and variation selectors, which are invisible on their own.
+fn is_modifier(c: char) -> bool {
+    matches!(c,
+        '\u{34f}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{200c}' | '\u{200d}'
+        | '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}')
 }

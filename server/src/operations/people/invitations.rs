@@ -183,8 +183,9 @@ impl Signup {
             let message = format!("{name} or a similar name is taken; choose another name");
             return Err(ProtocolError::new(Code::NameTaken, message));
         }
+        cache.check_not_confusable(name, None)?;
         if let Some(display_name) = &self.display_name {
-            display_name::check_not_confusable(&cache, name, display_name)?;
+            cache.check_not_confusable(display_name, None)?;
         }
 
         let account = Account {
