@@ -205,6 +205,9 @@ pub const MAX_TIMED_ROUTES_PER_ACCOUNT: usize = 20;
 pub const MAX_ROUTES_PER_PERSON: usize = 20;
 /// The maximum number of `route test` commands per hour for a non-admin account, on each server.
 pub const MAX_ROUTE_TESTS_PER_HOUR: u64 = 30;
+/// The maximum number of threads that the `route test` commands of non-admins occupy on each server
+/// (`too-many`). One account may use half, which is enough to test all routes of a person.
+pub const MAX_ROUTE_TEST_THREADS: usize = 2 * MAX_ROUTES_PER_PERSON;
 /// The maximum size of the deliveries that wait for one route, in bytes, unless
 /// [`Limits::max_job_bytes`] is lower. Beyond it, the oldest are dead-lettered.
 pub const MAX_ROUTE_BACKLOG_BYTES: usize = 64 << 20;

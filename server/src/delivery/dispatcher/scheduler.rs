@@ -1,7 +1,7 @@
 //! Decides which routes to claim jobs for, and which claimed jobs to send. Performs no I/O.
 //!
 //! Each send occupies a thread. The threads are partitioned into [`Pool`]s (bulkheads), so
-//! destinations that hang can exhaust only their own pool.
+//! destinations that hang can exhaust only their own pool, and one account only a part of it.
 
 use hubbub_store::repository::routes::RouteId;
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -24,11 +24,11 @@ const MAX_PREFETCH: usize = 64;
 const MAX_CLAIMS: usize = 64;
 /// The number of threads by which alerts may exceed each pool.
 const URGENT_RESERVE: usize = 16;
-/// The number of threads of the slow pool that the routes of one non-admin account may occupy.
-const MAX_SLOW_SENDS_PER_OWNER: usize = 2;
+/// The number of threads by which alerts may exceed an account's quota in each pool.
+const URGENT_RESERVE_PER_OWNER: usize = 2;
 
 /// A share of the sending threads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Pool {
     /// One send to each destination that responds quickly.
     Responsive,
@@ -48,6 +48,52 @@ impl Pool {
             Pool::Parallel | Pool::Slow => 32,
         };
         size + if is_urgent { URGENT_RESERVE } else { 0 }
+    }
+
+    /// Returns the number of threads that the routes of one non-admin account may occupy.
+    fn quota(self, is_urgent: bool) -> usize {
+        let quota = match self {
+            Pool::Responsive | Pool::Untested => 12,
+            Pool::Parallel => 8,
+            Pool::Slow => 2,
+        };
+        quota + usize::from(is_urgent) * URGENT_RESERVE_PER_OWNER
+    }
+}
+
+/// Counts the sends in progress. A send counts until it ends, even if its route is deleted.
+#[derive(Clone, Default)]
+struct Threads {
+    by_pool: [usize; 4],
+    /// Keyed by [`Profile::limited_owner`].
+    by_owner: HashMap<(u64, Pool), usize>,
+}
+
+impl Threads {
+    /// Takes a thread, or returns `false` if the pool or the owner's quota is exhausted.
+    fn try_acquire(&mut self, pool: Pool, owner: Option<u64>, is_urgent: bool) -> bool {
+        if self.by_pool[pool as usize] >= pool.size(is_urgent) {
+            return false;
+        }
+        if let Some(owner) = owner {
+            let sends = self.by_owner.entry((owner, pool)).or_default();
+            if *sends >= pool.quota(is_urgent) {
+                return false;
+            }
+            *sends += 1;
+        }
+        self.by_pool[pool as usize] += 1;
+        true
+    }
+
+    fn release(&mut self, pool: Pool, owner: Option<u64>) {
+        self.by_pool[pool as usize] -= 1;
+        if let Some(owner) = owner {
+            self.by_owner
+                .entry((owner, pool))
+                .and_modify(|sends| *sends -= 1);
+            self.by_owner.retain(|_, sends| *sends > 0);
+        }
     }
 }
 
@@ -141,10 +187,7 @@ pub(super) struct Scheduler<T> {
     due: VecDeque<RouteId>,
     /// The routes that may have waiting jobs.
     backlogged: BTreeSet<RouteId>,
-    /// The number of sends in progress, by [`Pool`].
-    in_use: [usize; 4],
-    /// The number of sends in progress in the slow pool, by [`Profile::limited_owner`].
-    slow_sends: HashMap<u64, usize>,
+    threads: Threads,
 }
 
 impl<T> Default for Scheduler<T> {
@@ -153,8 +196,7 @@ impl<T> Default for Scheduler<T> {
             destinations: HashMap::new(),
             due: VecDeque::new(),
             backlogged: BTreeSet::new(),
-            in_use: [0; 4],
-            slow_sends: HashMap::new(),
+            threads: Threads::default(),
         }
     }
 }
@@ -178,6 +220,10 @@ impl<T> Scheduler<T> {
             due: None,
             last_active: now,
         });
+        // The owner's role may have changed. A send must be released as it was acquired.
+        if destination.in_flight == 0 {
+            destination.profile.limited_owner = profile.limited_owner;
+        }
         if destination.due.is_none() {
             self.due.push_back(route);
         }
@@ -188,8 +234,8 @@ impl<T> Scheduler<T> {
     /// Returns the routes to claim jobs for, each with the number of jobs. They are no longer
     /// marked as due.
     pub(super) fn take_claims(&mut self, now: Instant) -> Vec<(RouteId, usize)> {
-        let (mut claims, mut reserved) = (Vec::new(), self.in_use);
-        let mut slow_sends = self.slow_sends.clone();
+        let mut claims = Vec::new();
+        let mut reserved = self.threads.clone();
         for urgency in [true, false] {
             self.due.retain(|route| {
                 let Some(destination) = self.destinations.get_mut(route) else {
@@ -201,20 +247,13 @@ impl<T> Scheduler<T> {
 
                 let (pool, demand) = (destination.pool(now), destination.demand(urgency, now));
                 let needs_thread = destination.in_flight == 0;
+                let owner = destination.profile.limited_owner;
                 if demand == 0
                     || destination.is_paused(now)
-                    || needs_thread && reserved[pool as usize] >= pool.size(urgency)
+                    || needs_thread && !reserved.try_acquire(pool, owner, urgency)
                 {
                     return true;
                 }
-                if let (Pool::Slow, Some(owner)) = (pool, destination.profile.limited_owner) {
-                    let sends = slow_sends.entry(owner).or_default();
-                    if *sends >= MAX_SLOW_SENDS_PER_OWNER {
-                        return true;
-                    }
-                    *sends += 1;
-                }
-                reserved[pool as usize] += usize::from(needs_thread);
                 destination.due = None;
                 claims.push((*route, demand));
                 false
@@ -254,17 +293,13 @@ impl<T> Scheduler<T> {
             let Some(destination) = self.destinations.get_mut(&route) else {
                 return false;
             };
+            let owner = destination.profile.limited_owner;
             while let Some(pool) = destination.next_pool(now)
-                && let in_use = &mut self.in_use[pool as usize]
                 && let Some(next) = destination
                     .waiting
-                    .pop_front_if(|next| *in_use < pool.size(next.is_urgent))
+                    .pop_front_if(|next| self.threads.try_acquire(pool, owner, next.is_urgent))
             {
-                *in_use += 1;
                 destination.in_flight += 1;
-                if let (Pool::Slow, Some(owner)) = (pool, destination.profile.limited_owner) {
-                    *self.slow_sends.entry(owner).or_default() += 1;
-                }
                 starts.push(Start {
                     pool,
                     job: next.job,
@@ -285,15 +320,12 @@ impl<T> Scheduler<T> {
         should_pause: bool,
         now: Instant,
     ) {
-        self.in_use[pool as usize] -= 1;
         let Some(destination) = self.destinations.get_mut(&route) else {
             return;
         };
         destination.in_flight -= 1;
-        if let (Pool::Slow, Some(owner)) = (pool, destination.profile.limited_owner) {
-            self.slow_sends.entry(owner).and_modify(|sends| *sends -= 1);
-            self.slow_sends.retain(|_, sends| *sends > 0);
-        }
+        self.threads
+            .release(pool, destination.profile.limited_owner);
         destination.latency = Some(latency);
         destination.last_active = now;
         if latency >= SLOW_SEND {
@@ -396,22 +428,25 @@ mod tests {
     }
 
     #[test]
-    fn one_account_cannot_occupy_the_slow_pool() {
+    fn one_account_cannot_occupy_a_pool() {
         let (mut scheduler, now) = (Scheduler::default(), Instant::now());
         let profile = Profile {
             limited_owner: Some(7),
             ..WEBHOOK
         };
-        for route in 0..50 {
+        for route in 0..500 {
             scheduler.mark_due(route, profile, false, now);
         }
-        assert_eq!(run(&mut scheduler, [], false, now).len(), 50);
-        for route in 0..50 {
+        let quota = Pool::Untested.quota(false);
+        assert_eq!(run(&mut scheduler, [], false, now).len(), quota);
+        assert_eq!(run(&mut scheduler, [500], false, now).len(), 1);
+        for route in 0..quota as RouteId {
             scheduler.finish(route, Pool::Untested, SLOW_SEND, false, now);
+            scheduler.mark_due(route, profile, false, now);
         }
 
-        let slow = run(&mut scheduler, 0..50, false, now);
-        assert_eq!(slow.len(), MAX_SLOW_SENDS_PER_OWNER);
+        let starts = run(&mut scheduler, [], false, now);
+        assert_eq!(starts.len(), quota + Pool::Slow.quota(false));
         scheduler.finish(0, Pool::Slow, SLOW_SEND, false, now);
         assert_eq!(run(&mut scheduler, [], false, now).len(), 1);
     }

@@ -5,6 +5,7 @@ use crate::operations::context::{Call, Outcome, Result, spawn_then};
 use crate::rt;
 use futures::future::join_all;
 use hubbub_hub::Item;
+use hubbub_hub::quota::Resource;
 use hubbub_notify::{Kind, Notification, Verdict};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{RouteTestReply, RouteTestResult};
@@ -13,13 +14,7 @@ use hubbub_shared::protocol::limits::MAX_ROUTE_TESTS_PER_HOUR;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::{lock_hub, routes};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-
-/// The number of threads that tests may occupy. Non-admins may use half of them.
-const MAX_THREADS: usize = 80;
-
-static THREADS_IN_USE: AtomicUsize = AtomicUsize::new(0);
 
 /// Tests a route, or each route of the person that it leads to. Conditions and silences are
 /// ignored.
@@ -58,7 +53,10 @@ pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
         let message = format!("an account may run {MAX_ROUTE_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
-    let threads = Threads::reserve(targets.len(), is_admin)?;
+    let threads = server
+        .quotas
+        .for_tenant(server.tenant_of(caller), turn.now.instant)
+        .acquire(Resource::RouteTests, targets.len())?;
 
     let text = format!(
         "{} sent this message to test route {}.",
@@ -123,31 +121,4 @@ async fn send(
         }
     })
     .await
-}
-
-/// A reservation of threads for tests, which is released on drop.
-struct Threads(usize);
-
-impl Threads {
-    fn reserve(count: usize, is_admin: bool) -> Result<Threads> {
-        let in_use = THREADS_IN_USE.fetch_add(count, Ordering::Relaxed) + count;
-        let reservation = Threads(count);
-        if in_use
-            > if is_admin {
-                MAX_THREADS
-            } else {
-                MAX_THREADS / 2
-            }
-        {
-            let message = "too many route tests are in progress; try again in a few seconds";
-            return Err(ProtocolError::new(Code::TooMany, message));
-        }
-        Ok(reservation)
-    }
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        THREADS_IN_USE.fetch_sub(self.0, Ordering::Relaxed);
-    }
 }
