@@ -251,6 +251,9 @@ pub fn set_timer(sql: &mut dyn Sql, alert: AlertId, due_ms: i64) -> Result<(), E
 }
 
 /// Makes the timers of the unresolved alerts whose channel matches one of `patterns` due now.
+///
+/// Timers that are already due or claimed keep their place in the queue. Otherwise, repeated calls
+/// could postpone them forever.
 pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Error> {
     let alerts = if patterns.iter().any(Pattern::has_wildcards) {
         summaries(sql, false)?
@@ -265,8 +268,9 @@ pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Er
     };
 
     let keys: Vec<String> = alerts.iter().map(ToString::to_string).collect();
-    let update = "UPDATE job SET due_ms = now_ms(), is_leased = false, fence = fence + 1
-        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)";
+    let update = "UPDATE job SET due_ms = now_ms()
+        WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
+            AND due_ms > now_ms() AND NOT is_leased";
     sql.execute(update, &[&TIMER_QUEUE, &keys]).map(drop)
 }
 
