@@ -41,11 +41,11 @@ pub(crate) struct Attachments {
     in_flight_bytes: Mutex<HashMap<u64, usize>>,
 }
 
-/// An upload in progress. Its data is deleted if it is dropped before completion, and expires if
-/// the server crashes.
+/// An upload in progress. Its data is deleted if it is dropped before [`Upload::accept`], and
+/// expires if the server crashes.
 ///
-/// Other attachments are evicted only when the upload completes, so an aborted upload never
-/// displaces another file.
+/// Only that method evicts other attachments, so an upload that is aborted, or whose message is
+/// rejected, never displaces another file.
 pub(crate) struct Upload {
     attachments: Arc<Attachments>,
     name: String,
@@ -53,7 +53,9 @@ pub(crate) struct Upload {
     id: i64,
     /// Bytes reserved in [`Attachments::in_flight_bytes`].
     written: usize,
-    is_complete: bool,
+    /// The size of the file in bytes, once it is finished.
+    size: usize,
+    is_accepted: bool,
 }
 
 impl Attachments {
@@ -97,7 +99,8 @@ impl Attachments {
             tenant,
             id: 0,
             written: 0,
-            is_complete: false,
+            size: 0,
+            is_accepted: false,
         };
         let create = self.store.transact_without_fsync(move |sql| {
             let attachment_row = NewAttachment {
@@ -127,7 +130,7 @@ impl Attachments {
 
     /// Deletes an attachment in the background. If that fails, the attachment remains until it
     /// expires.
-    pub(crate) fn discard(self: &Arc<Self>, name: String) {
+    fn discard(self: &Arc<Self>, name: String) {
         let deleted = self
             .store
             .transact_without_fsync(move |sql| attachment::delete_by_name(sql, &name));
@@ -267,20 +270,19 @@ impl Upload {
         write.await?
     }
 
-    /// Appends the final chunk of at most [`CHUNK_BYTES`] bytes and makes the attachment visible,
-    /// evicting the tenant's oldest attachments if necessary. Returns the expiry time in Unix
-    /// milliseconds.
+    /// Appends the final chunk of at most [`CHUNK_BYTES`] bytes and makes the attachment visible.
+    /// Returns the expiry time in Unix milliseconds.
     ///
     /// # Errors
     ///
     /// Fails with `too-large` if the attachment exceeds the tenant's quota.
-    pub(crate) async fn finish(mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
+    pub(crate) async fn finish(&mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
         let Upload {
             id,
             tenant,
             written: offset,
             ..
-        } = self;
+        } = *self;
         let Attachments {
             budget,
             ref store,
@@ -306,23 +308,39 @@ impl Upload {
         // The chunks were committed without an fsync. This commit syncs them too, because they
         // precede it in the write-ahead log.
         let complete = store.transact(move |sql| {
-            let usage = Usage::lock(sql, tenant, budget)?;
-            let Some(victims) = select_victims(sql, usage, size)? else {
+            if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(size) {
                 return Ok(Err(over_quota_error()));
-            };
-            let Some(created_ms) = attachment::complete(sql, id, size, usage.charge(size))? else {
-                return Ok(Err(upload_deleted_error()));
-            };
-            attachment::delete(sql, &victims)?;
-            Ok(Ok((created_ms, !victims.is_empty())))
+            }
+            Ok(attachment::complete(sql, id, size)?.ok_or_else(upload_deleted_error))
         });
-        let (created_ms, has_evicted) = complete.await??;
-        self.is_complete = true;
-        if has_evicted {
+        self.size = size;
+        Ok(complete.await?? + RETENTION_MS)
+    }
+
+    /// Keeps a finished attachment and charges it to the tenant, evicting the tenant's oldest
+    /// attachments if necessary.
+    ///
+    /// This cannot fail, because a message may already refer to the file. If the database is
+    /// unavailable, the file stays uncharged until it expires. If another tenant has taken the space
+    /// since [`Upload::finish`], the file exceeds the quota.
+    pub(crate) async fn accept(mut self) {
+        self.is_accepted = true;
+        let Upload {
+            id, tenant, size, ..
+        } = self;
+        let budget = self.attachments.budget;
+        let has_evicted = self.attachments.store.transact_without_fsync(move |sql| {
+            let usage = Usage::lock(sql, tenant, budget)?;
+            let victims = select_victims(sql, usage, size)?.unwrap_or_default();
+            if attachment::set_charge(sql, id, usage.charge(size))? {
+                attachment::delete(sql, &victims)?;
+            }
+            Ok(!victims.is_empty())
+        });
+        if has_evicted.await.unwrap_or(false) {
             // If this fails, the next upload or cleanup pass does the purge.
             let _ = self.attachments.purge().await;
         }
-        Ok(created_ms + RETENTION_MS)
     }
 
     /// Reserves `bytes` from the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
@@ -371,7 +389,7 @@ impl Drop for Upload {
                 entry.remove();
             }
         }
-        if !self.is_complete {
+        if !self.is_accepted {
             self.attachments.discard(std::mem::take(&mut self.name));
         }
     }

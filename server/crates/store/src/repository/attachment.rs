@@ -1,8 +1,8 @@
 //! Attachments, stored in chunks to keep transactions short.
 //!
 //! An upload starts with [`create`] and writes one chunk per transaction. After [`complete`], the
-//! attachment is visible and counts toward quotas. Deleting an attachment hides it and releases its
-//! quota immediately; [`purge`] removes the chunks later.
+//! attachment is visible, and after [`set_charge`] it counts toward quotas. Deleting an attachment
+//! hides it and releases its quota immediately; [`purge`] removes the chunks later.
 //!
 //! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
@@ -133,28 +133,31 @@ pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Makes an attachment visible and charges its owner, without checking quotas. The attachment must
-/// have been created with [`NewAttachment::charged`] set to 0.
+/// Makes an attachment visible.
 ///
 /// Returns the new creation time, or `None` if the attachment was deleted or is missing a chunk.
 /// Chunks are committed without an fsync, so a database crash can lose the latest ones.
-pub fn complete(
-    sql: &mut dyn Sql,
-    id: i64,
-    size: usize,
-    charged: usize,
-) -> Result<Option<i64>, Error> {
+pub fn complete(sql: &mut dyn Sql, id: i64, size: usize) -> Result<Option<i64>, Error> {
     let update = "UPDATE attachment
-        SET state = 1, size = $2, charged = $3, created_ms = now_ms()
+        SET state = 1, size = $2, created_ms = now_ms()
         WHERE id = $1 AND state = 0
-            AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
-        RETURNING owner, created_ms";
-    let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK_BYTES)])?
-    else {
-        return Ok(None);
+            AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $3
+        RETURNING created_ms";
+    sql.query_opt(update, &[&id, &size, &size.div_ceil(CHUNK_BYTES)])?
+        .map(|row| row.get(0))
+        .transpose()
+}
+
+/// Charges `bytes` to the owner of a complete attachment, without checking quotas. Returns `false`
+/// if the attachment was deleted or is already charged.
+pub fn set_charge(sql: &mut dyn Sql, id: i64, bytes: usize) -> Result<bool, Error> {
+    let update = "UPDATE attachment SET charged = $2
+        WHERE id = $1 AND state = 1 AND charged = 0 RETURNING owner";
+    let Some(row) = sql.query_opt(update, &[&id, &bytes])? else {
+        return Ok(false);
     };
-    charge(sql, row.get(0)?, charged)?;
-    row.get(1).map(Some)
+    charge(sql, row.get(0)?, bytes)?;
+    Ok(true)
 }
 
 /// Returns a complete attachment that is younger than `max_age_ms`.

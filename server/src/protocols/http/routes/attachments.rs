@@ -5,7 +5,7 @@
 
 use crate::auth::random_secret;
 use crate::engine::attachments::{
-    Attachments, CHUNK_BYTES, StoredAttachment, UPLOAD_IDLE_TIMEOUT_MS,
+    Attachments, CHUNK_BYTES, StoredAttachment, UPLOAD_IDLE_TIMEOUT_MS, Upload,
 };
 use crate::net::connection_handler::wait_until;
 use crate::protocols::http::body::{self, Body};
@@ -69,7 +69,7 @@ impl Session {
     }
 
     /// Streams a request body into the database, one chunk at a time. Permissions and quotas are
-    /// checked up front and again for each chunk.
+    /// checked up front and again for each chunk. Call [`Upload::accept`] to keep the file.
     ///
     /// Fails with 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds
     /// another limit, and 507 on a database error.
@@ -78,7 +78,7 @@ impl Session {
         file: NewFile<'_>,
         request: &Request<'_>,
         body: &mut Body,
-    ) -> Result<Attachment, HttpError> {
+    ) -> Result<(Attachment, Upload), HttpError> {
         let NewFile {
             name,
             kind,
@@ -153,7 +153,7 @@ impl Session {
             self.wait_for(upload.write(chunk)).await?;
         };
 
-        Ok(Attachment {
+        let attachment = Attachment {
             name: if name.is_empty() {
                 format!("attachment.{extension}")
             } else {
@@ -163,15 +163,8 @@ impl Session {
             media_type: Some(media_type.to_owned()),
             size: Some(size as u64),
             expires: u64::try_from(expires_ms / 1000).ok(),
-        })
-    }
-
-    /// Deletes a file whose message was rejected.
-    pub(crate) fn discard_file(&self, file: &Attachment) {
-        if let Some((files, (_, name))) = self.shared.files.as_ref().zip(file.url.rsplit_once('/'))
-        {
-            files.discard(name.to_owned());
-        }
+        };
+        Ok((attachment, upload))
     }
 
     /// Waits until the rate limit allows `bytes` more bytes of a chunked upload. Failing instead of

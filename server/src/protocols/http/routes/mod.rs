@@ -254,9 +254,9 @@ impl Session {
             subject: &pattern,
             message_bytes: 0,
         };
-        Ok(response::json(&attachments::UploadResponse {
-            attachment: self.store_file(file, request, body).await?,
-        }))
+        let (attachment, upload) = self.store_file(file, request, body).await?;
+        self.wait_for(upload.accept()).await;
+        Ok(response::json(&attachments::UploadResponse { attachment }))
     }
 
     /// Routes a request whose body cannot be a file upload.
@@ -590,10 +590,11 @@ impl Session {
                 subject: grant.name(),
                 message_bytes,
             };
-            let stored = file.insert(Box::pin(self.store_file(new_file, request, body)).await?);
+            let (stored, upload) = Box::pin(self.store_file(new_file, request, body)).await?;
+            file = Some(upload);
             headers.set(
                 "attachment",
-                &serde_json::to_string(stored).unwrap_or_default(),
+                &serde_json::to_string(&stored).unwrap_or_default(),
             );
         }
 
@@ -639,13 +640,15 @@ impl Session {
         });
         let result = published.await;
 
-        // A 4xx status means that the message was rejected, so its file can be deleted. After any
+        // A 4xx status means that the message was rejected, so its file can be dropped. After any
         // other failure, the message may have been delivered.
         let status = result.as_ref().map_or_else(HttpError::status, |response| {
             response.status().as_u16().into()
         });
-        if let Some(file) = file.filter(|_| (400..500).contains(&status)) {
-            self.discard_file(&file);
+        if let Some(upload) = file
+            && !(400..500).contains(&status)
+        {
+            Box::pin(self.wait_for(upload.accept())).await;
         }
         result
     }
