@@ -30,7 +30,7 @@ pub(crate) fn login_succeeded(method: &'static str) {
 }
 
 /// Counts a failed login and logs it, subject to a rate limit. `method` is `password`, `token`,
-/// `certificate` or `invitation`.
+/// `certificate`, `invitation` or `url`.
 pub(crate) fn login_failed(
     client: &Client,
     method: &'static str,

@@ -26,6 +26,8 @@ pub(crate) type Verification = BlockingTask<Result<(), ProtocolError>>;
 /// Verifies passwords off the executor thread.
 pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
+    /// Counts wrong secrets in URLs separately, so that outdated URLs cannot block logins.
+    url_throttle: Mutex<Throttle>,
     pool: WorkerPool,
     /// A single, deliberately slow thread for attempts on accounts that are under a distributed
     /// attack.
@@ -39,6 +41,7 @@ impl Default for PasswordVerifier {
         let pool = WorkerPool::new(Priority::Normal);
         PasswordVerifier {
             throttle: Arc::default(),
+            url_throttle: Mutex::default(),
             pool,
             tarpit: WorkerPool::new(Priority::Low),
         }
@@ -70,6 +73,23 @@ impl PasswordVerifier {
         admitted
             .and(checked)
             .inspect_err(|error| audit::login_failed(client, "invitation", None, error))
+    }
+
+    /// Counts and logs a request whose `path` contains a wrong secret. Fails with `rate-limited` if
+    /// the client's address is in a backoff.
+    pub(crate) fn throttle_wrong_url(
+        &self,
+        client: &Client,
+        path: &str,
+    ) -> Result<(), ProtocolError> {
+        let attempt = Attempt::new(client.ip(), path, path, None);
+        let result = self
+            .url_throttle
+            .lock()
+            .finish(&attempt, false, Instant::now());
+        let wrong = ProtocolError::new(Code::NotAllowed, "wrong secret in the URL");
+        audit::login_failed(client, "url", None, result.as_ref().err().unwrap_or(&wrong));
+        result
     }
 
     /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the same

@@ -82,6 +82,11 @@ impl<'r> Endpoint<'r> {
         })
     }
 
+    /// Returns `true` if the path contains a key or a token.
+    pub(super) fn has_secret(self) -> bool {
+        !matches!(self, Endpoint::Webhook { token: None, .. })
+    }
+
     /// Returns `true` if the URL is a capability: it contains a secret that the handler verifies,
     /// and the permissions of the connection play no part.
     pub(super) fn is_capability_url(self) -> bool {

@@ -62,11 +62,13 @@ impl Session {
         let mut body = Body::new(incoming, &self.client, &self.activity);
         let mut should_close = true;
         let mut error_response: ErrorFormat = response::error;
+        let mut has_secret = false;
         let result = async {
             let request = Request::new(&parts)?;
             self.caller.hops = request.hops()?;
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint);
+                has_secret = endpoint.has_secret();
                 let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
                 self.admit(&request, credentials).await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
@@ -86,7 +88,18 @@ impl Session {
         self.activity.lock().awaits_head = true;
 
         let mut response = result.unwrap_or_else(|error| {
-            self.shared.server.hub.counters.errors.add(1);
+            let server = &self.shared.server;
+            server.hub.counters.errors.add(1);
+            // Only failures are throttled, so that nobody can block the pings of a shared address.
+            if has_secret
+                && matches!(error.status(), 401 | 404)
+                && !self.is_authenticated()
+                && let Err(throttled) = server
+                    .passwords
+                    .throttle_wrong_url(&self.client, parts.uri.path())
+            {
+                return error_response(&throttled.into());
+            }
             error_response(&error)
         });
 
