@@ -5,6 +5,7 @@
 //! Until access control is configured, a hub that listens on loopback allows everything.
 
 mod cache;
+mod inboxes;
 pub(crate) mod operator;
 mod personal;
 mod principals;
@@ -297,7 +298,7 @@ impl AccessControl {
             return false;
         };
         let cache = self.cache();
-        if cache.is_outsider(login, &subject) {
+        if cache.is_outsider(login, &subject) || cache.spans_foreign_inboxes(login, &subject) {
             return false;
         }
         cache.token_restrictions(login).is_none_or(|token_rules| {
@@ -319,6 +320,9 @@ impl AccessControl {
         permission: Permission,
         subject: &Subject,
     ) -> Result<&'a Rule, Option<&'a Rule>> {
+        if permission == Permission::Read && cache.spans_foreign_inboxes(login, subject) {
+            return Err(None);
+        }
         if let Some(token_rules) = cache.token_restrictions(login) {
             rules::evaluate(token_rules.iter(), permission, subject)?;
         }
@@ -389,6 +393,10 @@ impl AccessControl {
                 quote(&subject.pattern)
             );
             return ProtocolError::denied(DenialReason::AccessDenied, message);
+        }
+        if permission == Permission::Read && cache.spans_foreign_inboxes(login, subject) {
+            let message = "permission denied: only admins can read all inboxes; use _INBOX.ID.>";
+            return ProtocolError::denied(DenialReason::AdminRequired, message);
         }
 
         let action = match (subject.kind, permission) {
@@ -636,6 +644,9 @@ impl AccessControl {
 
         if cache.is_outsider(login.as_ref(), subject) {
             return (false, format!("{subject} is private to its members"));
+        }
+        if permission == Permission::Read && cache.spans_foreign_inboxes(login.as_ref(), subject) {
+            return (false, "only admins can read all inboxes".to_owned());
         }
         let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();

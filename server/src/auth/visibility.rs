@@ -42,8 +42,9 @@ impl Visibility {
 
     /// Returns `true` if the caller may see a channel, a service or a user.
     pub fn includes(&self, kind: SubjectKind, name: &str) -> bool {
-        self.access
-            .as_ref()
-            .is_none_or(|access| access.can_see(self.login.as_deref(), kind, name))
+        let login = self.login.as_deref();
+        self.access.as_ref().is_none_or(|access| {
+            access.can_see(login, kind, name) && !access.cache().hides_inbox(login, kind, name)
+        })
     }
 }

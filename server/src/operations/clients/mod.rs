@@ -8,6 +8,7 @@ use super::context::{
     Call, Caller, Outcome, Result, Server, gather_list, scatter_gather, validate_short_text,
 };
 
+use crate::auth::Visibility;
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use crate::cluster::rpc::{self, Kick, PeerRequest};
 use crate::cluster::view::into_remote_servers;
@@ -297,7 +298,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
         .split_once('@')
         .map(|(_, server)| server.to_owned());
     let local = rpc::whois(&local, &call.server.hub, call.turn).map(Ok);
-    let (access, login) = (call.server.access.clone(), call.caller.login.clone());
+    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
 
     scatter_gather(
         call.into_context(),
@@ -318,7 +319,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
             let mut latest = rows.swap_remove(0);
             latest
                 .channels
-                .retain(|name| access.can_see(login.as_deref(), SubjectKind::Channel, name));
+                .retain(|name| visibility.includes(SubjectKind::Channel, name));
             latest.connections = Some(connections).filter(|connections| *connections > 1);
             Ok(Reply::Whoami(Box::new(latest)))
         },

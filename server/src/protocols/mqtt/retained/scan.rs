@@ -69,13 +69,19 @@ impl RetainedScan {
             .take()
             .filter(|(awaited, _)| *awaited == channel);
         let number = self.filter.number;
+        let login = session.client.login();
         turn.consume_budget(MESSAGE_COST / 4 * self.search.lookups());
         if self
             .parsed
             .parent
             .iter()
             .chain([&self.parsed.pattern])
-            .any(|pattern| session.server.access.private.matches(pattern, &channel))
+            .any(|pattern| {
+                session
+                    .server
+                    .access
+                    .matches(login.as_deref(), pattern, &channel)
+            })
             && !self.filter.excludes(&channel)
             && session.can_read(&channel)
         {

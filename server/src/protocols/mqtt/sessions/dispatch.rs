@@ -285,12 +285,15 @@ impl Mqtt {
             .is_empty()
     }
 
-    /// Returns `true` if the target's session has read permission for `channel` and, if that is
-    /// private, subscribes to its exact name.
+    /// Returns `true` if the target's session has read permission for `channel` and may receive
+    /// it through the target's pattern.
     fn can_receive(&self, target: &Target, channel: &str) -> bool {
         let access = &self.server.access;
-        (target.route().pattern.as_str() == channel || !access.is_private(channel))
-            && access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
+        access.matches(
+            Some(&target.session.login),
+            &target.route().pattern,
+            channel,
+        ) && access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
     }
 
     /// Returns `true` if the target has No Local set and published the batch itself.
