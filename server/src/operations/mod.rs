@@ -30,7 +30,7 @@ pub use context::suspended::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
     Call, Caller, Continuation, InvitationDefaults, Outcome, RequestContext, Result, Server,
-    reply_done, spawn_then, validate_short_text,
+    reply_done, run_bulk_read, spawn_then, validate_short_text,
 };
 pub use delivery::links::{LinkedAlert, acknowledge_link};
 pub use delivery::pings::publish_ping;
@@ -53,7 +53,7 @@ pub use crate::services::NewRequest;
 
 use hubbub_shared::Op;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::command::{ArgKind, RequiredAccess, Value};
+use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// Authorizes and runs a command.
@@ -147,7 +147,53 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Services => services::services,
         Op::Reverse => services::reverse,
     };
-    operation(call)
+    match spec.op {
+        Op::History
+        | Op::Search
+        | Op::Conversations
+        | Op::Retained
+        | Op::Schedules
+        | Op::Alerts => queue_bulk_read(call, operation),
+        _ => operation(call),
+    }
+}
+
+/// Copies a command out of the input buffer, and passes it to [`run_bulk_read`].
+fn queue_bulk_read(call: Call<'_>, operation: fn(Call<'_>) -> Result<Outcome>) -> Result<Outcome> {
+    let spec = call.command.spec;
+    let arguments = call.command.values.map(|value| match value? {
+        Value::Text(text) => Some((text.to_owned(), false)),
+        Value::Json(raw) => Some((raw.to_owned(), true)),
+    });
+    let bytes = arguments.iter().flatten().map(|(raw, _)| raw.len()).sum();
+    let client = call.caller.client.as_ref();
+    let lease = client
+        .map(|client| client.lease_memory(bytes))
+        .transpose()?;
+
+    run_bulk_read(call.into_context(), move |ctx| {
+        let _lease = lease;
+        let values = arguments.each_ref().map(|argument| {
+            let (raw, is_json) = argument.as_ref()?;
+            Some(if *is_json {
+                Value::Json(raw)
+            } else {
+                Value::Text(raw)
+            })
+        });
+        let call = Call {
+            server: ctx.server,
+            caller: &mut ctx.caller.clone(),
+            command: &Command {
+                spec,
+                id: ctx.id,
+                values,
+            },
+            turn: ctx.turn,
+        };
+        check_permissions(&call)?;
+        operation(call)
+    })
 }
 
 /// Checks that the caller has the permissions that the command's

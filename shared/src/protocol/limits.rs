@@ -72,6 +72,13 @@ pub const MAX_COMMAND_CHANNELS: usize = 1_000;
 /// Maximum number of wildcard patterns in a subscription with `since` (`too-many`). Each is matched
 /// against every channel.
 pub const MAX_REPLAYED_PATTERNS: usize = 64;
+/// Maximum number of replays and commands that return stored messages, such as `history`, that one
+/// account or anonymous IP address runs at once on a server. Further ones wait. Admins are exempt
+/// unless memory is low.
+pub const MAX_BULK_READS: usize = 8;
+/// The bytes of [`Limits::max_memory`] that each of the [`MAX_BULK_READS`] requires; a smaller server
+/// runs fewer. One read holds up to about an eighth of this.
+pub const MEMORY_PER_BULK_READ: usize = 64 << 20;
 /// Minimum retention that a non-admin may set (`not-allowed`). Prevents users from erasing each
 /// other's messages before they are read.
 pub const MIN_RETENTION: Duration = Duration::from_secs(86_400);

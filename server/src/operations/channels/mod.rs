@@ -7,7 +7,7 @@ pub(crate) mod transfer;
 use super::Server;
 use super::context::{
     Call, Caller, Outcome, RequestContext, Result, gather_list, parse_time, reply_after_sync,
-    run_incrementally,
+    run_bulk_read, run_incrementally,
 };
 use super::groups::{self, parse_consumer_config};
 use super::replay::{ReplayMode, ReplayStart, replay};
@@ -308,7 +308,9 @@ impl super::Server {
             turn,
         };
         if let Some(since) = since {
-            return replay(ctx, subscriptions, since, ReplayMode::Follow);
+            return run_bulk_read(ctx, move |ctx| {
+                replay(ctx, subscriptions, since, ReplayMode::Follow)
+            });
         }
         let client = caller.client()?;
         self.subscribe(client, &subscriptions, ctx.turn)?;

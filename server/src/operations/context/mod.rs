@@ -3,6 +3,7 @@
 //! Such a command can spread its work over several turns (the scheduling slices of a connection),
 //! wait for a task, or send a request to peers and gather their responses.
 
+mod read_queue;
 pub(crate) mod suspended;
 pub(crate) mod task;
 
@@ -27,7 +28,7 @@ use crate::store::Store;
 use event_listener::Event;
 use futures::future::BoxFuture;
 use hubbub_hub::outbox::format;
-use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
+use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
 use hubbub_hub::{
     Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext, random_name,
 };
@@ -44,6 +45,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
+use read_queue::ReadQueue;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -89,6 +91,7 @@ pub struct Server {
     pub access: Arc<AccessControl>,
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
+    read_queue: Arc<ReadQueue>,
     /// Limits the number of tokens that each account creates per day.
     pub(super) token_quota: WindowQuota,
     /// Limits the changes that each account makes to its profile and to private channels per day.
@@ -172,6 +175,7 @@ impl Server {
             ),
             channel_sync,
             quotas,
+            read_queue: ReadQueue::new(hub.limits.max_memory).into(),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
             invitation_defaults: InvitationDefaults::default(),
@@ -297,6 +301,7 @@ impl Server {
 }
 
 /// The identity on whose behalf a command runs.
+#[derive(Clone)]
 pub struct Caller {
     /// The display name.
     pub name: ClientName,
@@ -518,6 +523,41 @@ pub(super) fn run_incrementally<'a>(
     mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     work(ctx.into()).unwrap_or_else(|| Ok(Outcome::Suspended(Box::new(work))))
+}
+
+/// Runs a command that returns stored messages, once the caller's tenant has few enough of them in
+/// progress. The caller's next command waits until it has finished. Tenants without quotas wait
+/// only while memory is low.
+///
+/// The caller's permissions may have changed by the time `start` runs. Calls must not be nested.
+pub fn run_bulk_read(
+    ctx: RequestContext<'_>,
+    start: impl FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let client = ctx.caller.client.clone();
+    let Some(client) = client.filter(|client| client.tenant().is_limited() || memory::is_low())
+    else {
+        return start(ctx);
+    };
+
+    let ticket = ctx.server.read_queue.enter(&client);
+    let mut start = Some(start);
+    let mut step: Option<Continuation> = Some(Box::new(move |ctx| Some(start.take()?(ctx))));
+    run_incrementally(ctx, move |ctx| {
+        if ticket.is_waiting() {
+            return None;
+        }
+        let Some(resume) = &mut step else {
+            // A deferred reply has been queued once only this suspended command is pending.
+            return (client.pending_commands() <= 1).then_some(Ok(Outcome::Deferred));
+        };
+        step = match resume(ctx)? {
+            Ok(Outcome::Suspended(next)) => Some(next),
+            Ok(Outcome::Deferred) => None,
+            result => return Some(result),
+        };
+        None
+    })
 }
 
 /// Spawns `future`, and completes the command by calling `finish` with its output.

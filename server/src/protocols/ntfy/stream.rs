@@ -12,10 +12,11 @@ use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use crate::net::websocket::{self, Decoded};
 use crate::operations::{
     Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, RequestContext, Server, replay,
-    replay_latest,
+    replay_latest, run_bulk_read,
 };
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
+use hubbub_hub::quota::Lease;
 use hubbub_hub::{Client, CloseReason, Format, Hub, Now, Subscription, TurnContext};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
@@ -191,6 +192,8 @@ pub(crate) struct Stream {
     is_done: bool,
     /// The encoded scheduled messages that are still to be sent after the replay.
     scheduled: Vec<u8>,
+    /// The charge for `scheduled` against the tenant's memory quota.
+    scheduled_lease: Lease,
 }
 
 /// A validated and authorized subscription request.
@@ -312,6 +315,7 @@ impl StreamRequest {
             Since::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
         };
         client.begin_stream(&kind.format);
+        let scheduled_lease = client.lease_memory(scheduled.capacity())?;
         if let Some(start) = start.filter(|_| !is_poll) {
             // A browser that disconnects before the first message resumes from this cursor.
             turn.write(client, 0, |out| {
@@ -338,8 +342,12 @@ impl StreamRequest {
         let outcome = match since {
             Since::Now if is_poll => Outcome::Deferred,
             Since::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
-            Since::Replay(start) => replay(context, subscriptions, start, mode)?,
-            Since::Latest => replay_latest(context, subscriptions, mode)?,
+            Since::Replay(start) => {
+                run_bulk_read(context, move |ctx| replay(ctx, subscriptions, start, mode))?
+            }
+            Since::Latest => {
+                run_bulk_read(context, move |ctx| replay_latest(ctx, subscriptions, mode))?
+            }
         };
         command_slot.handle_outcome(client, id, outcome, server, turn);
 
@@ -357,6 +365,7 @@ impl StreamRequest {
             last_activity: turn.now.instant,
             awaits_pong: false,
             scheduled,
+            scheduled_lease,
         };
         stream.send_scheduled(turn);
         Ok(stream)
@@ -368,6 +377,7 @@ impl Stream {
     fn send_scheduled(&mut self, turn: &mut TurnContext) {
         if self.command_slot.is_empty() && !self.scheduled.is_empty() {
             let scheduled = std::mem::take(&mut self.scheduled);
+            self.scheduled_lease = Lease::default();
             turn.write(&self.client, 0, |out| out.extend(scheduled));
         }
     }

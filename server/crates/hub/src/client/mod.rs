@@ -486,7 +486,12 @@ impl Client {
         // Set the flag before checking. Otherwise, the outbox could drain in between and the wakeup
         // would be lost.
         self.awaits_drain.store(true, Ordering::SeqCst);
-        self.outbox.queued() == 0 && !self.pipe.get().is_some_and(|pipe| pipe.has_unsent())
+        self.unsent_bytes() == 0
+    }
+
+    /// Returns an upper bound on the output that has not been written to the socket, in bytes.
+    pub fn unsent_bytes(&self) -> usize {
+        self.outbox.queued() + self.pipe.get().map_or(0, |pipe| pipe.unsent_bytes())
     }
 
     pub fn name(&self) -> ClientName {

@@ -46,8 +46,8 @@ pub enum FlowControl {
 #[derive(Default)]
 struct State {
     bytes: Vec<u8>,
-    /// Whether bytes were accepted since the reader last flushed the socket.
-    has_unsent: bool,
+    /// The number of bytes accepted since the reader last flushed all output to the socket.
+    unsent_bytes: usize,
     flow: FlowControl,
     /// [`Shutdown::Write`] once the last byte is written, or [`Shutdown::Both`] if the connection
     /// was aborted.
@@ -110,11 +110,11 @@ impl Pipe {
     /// and all of it has now been sent.
     pub fn record_flush(&self) -> bool {
         let mut state = self.state.lock();
-        state.bytes.is_empty() && std::mem::take(&mut state.has_unsent)
+        state.bytes.is_empty() && std::mem::take(&mut state.unsent_bytes) > 0
     }
 
-    pub(crate) fn has_unsent(&self) -> bool {
-        self.state.lock().has_unsent
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.state.lock().unsent_bytes
     }
 
     /// Records that the reader wrote `bytes` bytes to the socket, which shows that the client has
@@ -148,7 +148,7 @@ impl Stream for Pipe {
             return Err(ErrorKind::WouldBlock.into());
         }
 
-        state.has_unsent = true;
+        state.unsent_bytes = state.unsent_bytes.saturating_add(accepted);
         state.bytes.reserve(accepted);
         let mut remaining = accepted;
         for slice in slices {
@@ -207,9 +207,9 @@ mod tests {
     fn bytes_are_unsent_until_read_and_flushed() {
         let pipe = Pipe::default();
         pipe.try_write(&[IoSlice::new(b"x")]).unwrap();
-        assert!(!pipe.record_flush() && pipe.has_unsent());
-        assert!(take(&pipe).is_ready() && pipe.has_unsent());
-        assert!(pipe.record_flush() && !pipe.has_unsent());
+        assert!(!pipe.record_flush() && pipe.unsent_bytes() == 1);
+        assert!(take(&pipe).is_ready() && pipe.unsent_bytes() == 1);
+        assert!(pipe.record_flush() && pipe.unsent_bytes() == 0);
     }
 
     #[test]
