@@ -4,3 +4,4 @@ pub(crate) mod bounds;
 pub(crate) mod extreme_values;
 pub(crate) mod lists;
 pub(crate) mod quotas;
+pub(crate) mod shared_resources;
