@@ -171,3 +171,13 @@ fn heartbeat_monitor_is_added_and_deleted() {
     run(&hub, "heartbeat delete backups").ok();
     assert_eq!(run(&hub, "heartbeats").ok(), "");
 }
+
+#[test]
+fn operator_is_named_even_if_no_login_is_required() {
+    let hub = Hub::start();
+    let run = |line: &str| start_as_owner(&hub, line).finish();
+    run("alert ops full").ok();
+    assert!(run("alerts ack ops").ok().contains("by the operator"));
+    run("silence ops 1h").ok();
+    assert!(run("silences").ok().contains("the operator"));
+}

@@ -1,13 +1,13 @@
 //! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
 
-use super::{print_line, print_reply, priority_name};
+use super::{connect_as_author, print_line, print_reply, priority_name};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use chrono::{DateTime, Local};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo};
 use hubbub_client::{AlertFilter, Client};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::style::Style;
 use hubbub_console::table::{Align, Table, key_values};
@@ -84,7 +84,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         ));
     }
 
-    let client = globals.connect(OnDisconnect::Exit).await?;
+    let client = connect_as_author(globals).await?;
     match &args.action {
         None => list(globals, &client, &args).await?,
         Some(Action::Show(alert)) => show(globals, &client, alert).await?,

@@ -7,7 +7,8 @@ pub(crate) mod routes;
 pub(crate) mod silences;
 
 use crate::commands::messaging::schedules::format_timestamp;
-use hubbub_console::connect::Globals;
+use hubbub_client::Client;
+use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
 use hubbub_shared::encoding::escape::escape_text;
@@ -16,6 +17,15 @@ use hubbub_shared::message::notification::PRIORITIES;
 use serde::Serialize;
 use serde_json::Value;
 use std::time::Duration;
+
+/// Connects for a command whose author the hub records. Even if the hub requires no login, the user
+/// who runs it acts as the operator instead of under a generated name.
+async fn connect_as_author(globals: &Globals) -> Result<Client, Failure> {
+    if globals.name.is_some() {
+        return globals.connect(OnDisconnect::Exit).await;
+    }
+    globals.connect_as_account_or_operator().await
+}
 
 /// Prints `reply` as JSON if `--json` is set, and otherwise calls `print`.
 fn print_reply(

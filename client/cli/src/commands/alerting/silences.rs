@@ -1,6 +1,6 @@
 //! `hubbub silence` and `hubbub silences`: pause the routes of some channels.
 
-use super::{duration_argument, print_line, without_nulls};
+use super::{connect_as_author, duration_argument, print_line, without_nulls};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::text_args::free_text;
@@ -42,17 +42,18 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
     let reason = Some(args.reason.join(" ")).filter(|reason| !reason.is_empty());
     let params = json!({ "channel": args.pattern, "for": args.time, "reason": reason });
     let params = without_nulls(params);
+    let client = connect_as_author(globals).await?;
     if args.time == "off" {
         let confirmation = format!("ended the silence of {}", args.pattern);
         return globals
-            .run_command("silence", params, |_: &Value, out| {
+            .run_command_on(client, "silence", params, |_: &Value, out| {
                 print_line(out, &confirmation)
             })
             .await;
     }
 
     globals
-        .run_command("silence", params, |reply: &SilencesReply, out| {
+        .run_command_on(client, "silence", params, |reply: &SilencesReply, out| {
             for silence in &reply.silences {
                 let until = format_timestamp(&silence.until);
                 let line = format!("silenced {}; this silence ends {until}", silence.channel);
