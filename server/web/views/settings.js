@@ -168,7 +168,7 @@ export class SettingsDialog {
       }),
       user.account &&
         !connection.isOnline &&
-        el("span", { class: "warning" }, "Logging out while offline does not revoke your token."),
+        el("p", { class: "warning" }, "Logging out while offline does not revoke your token."),
     );
   }
 
