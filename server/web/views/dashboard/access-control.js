@@ -257,7 +257,11 @@ export function rulesSection({ state, actions: { dashboard } }) {
     title: "Access rules",
     newButton: linkButton("New", () => openForm()),
     canCreate: () => state.isAdmin,
-    controls: [el("p", { class: "dimmed" }, ROLES_HINT), formContainer, renderAccessCheck(dashboard)],
+    controls: [
+      el("p", { class: "dimmed" }, ROLES_HINT),
+      formContainer,
+      renderAccessCheck(dashboard),
+    ],
     columns: [
       { heading: "Account" },
       { heading: "Subject" },
