@@ -190,13 +190,16 @@ impl Pager<'_> {
                 continue;
             };
 
-            match path.quiet_until(alert.priority, now_ms) {
-                Some(until_ms) => next.push(until_ms),
-                None if paged.insert((step, &path.last.definition.fingerprint)) => {
-                    let id = alert.message_id.parse().unwrap_or_default();
-                    self.enqueue(alert, &new_page(alert, &path, step), id, None)?;
-                }
-                None => {}
+            if let Some(until_ms) = path.quiet_until(alert.priority, now_ms) {
+                next.push(until_ms);
+                continue;
+            }
+            if paged.insert((step, &path.last.definition.fingerprint)) {
+                let id = alert.message_id.parse().unwrap_or_default();
+                self.enqueue(alert, &new_page(alert, &path, step), id, None)?;
+            }
+            if let Some(person) = path.first.assignee(&alert.channel, self.access) {
+                alerts::assign(self.sql, alert.id, person)?;
             }
         }
         Ok(next.into_iter().min())

@@ -158,6 +158,19 @@ impl Route {
         account.is_some_and(|(account, person)| account.name.eq_ignore_ascii_case(person))
     }
 
+    /// Returns the person to whom the route delegates its owner's right to acknowledge the alerts
+    /// of `channel`. Returns `None` if the owner lacks that right, or is that person.
+    pub(crate) fn assignee(&self, channel: &str, access: &AccessControl) -> Option<&str> {
+        let person = self.person()?;
+        let may_write = access.allows(
+            Some(&self.owner),
+            Permission::Write,
+            SubjectKind::Channel,
+            channel,
+        );
+        (may_write && !self.is_for(&self.owner.principal)).then_some(person)
+    }
+
     /// Returns the addresses that the route may connect to, which depends on its owner's current
     /// role.
     pub(crate) fn network(&self, access: &AccessControl) -> Network {

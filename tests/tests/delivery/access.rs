@@ -79,7 +79,8 @@ fn users_manage_only_their_own_routes(storage: &Storage) {
         );
     }
 
-    // A recipient may acknowledge an alert, but other readers may not.
+    // An assignee may acknowledge an alert, but other readers may not.
+    f.run("route add ops person:ann");
     let phone = f.webhook("person:ann", "phone", "");
     let mut sensor = f.account("sensor", "can=write=ops");
     f.run("alert open ops key=a title=Confidential classified");

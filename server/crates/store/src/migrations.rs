@@ -44,6 +44,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/032_route_changes.sql"),
     include_str!("../migrations/033_sequence_watermark.sql"),
     include_str!("../migrations/034_authors.sql"),
+    include_str!("../migrations/035_alert_assignees.sql"),
     // Append here.
 ];
 

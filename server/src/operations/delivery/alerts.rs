@@ -17,7 +17,7 @@ use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::names::{ClientName, Pattern, quote};
+use hubbub_shared::names::{ClientName, Pattern, fold_case, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
@@ -293,7 +293,7 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
     } = &call;
     let authorize =
         |permission| caller.authorize(permission, SubjectKind::Channel, &channel, &server.access);
-    // A reader may acknowledge an alert that was sent to them, which is checked below.
+    // A reader may acknowledge an alert that is assigned to them, which is checked below.
     let may_write = authorize(Permission::Write);
     if may_write.is_err() && (state == AlertState::Resolved || authorize(Permission::Read).is_err())
     {
@@ -323,16 +323,8 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
                 Ok(alert) => alert,
                 Err(error) => return Ok(Err(error)),
             };
-            if let Err(error) = may_write {
-                let recipients = alerts::recipients(sql, alert.id)?;
-                if !recipients
-                    .iter()
-                    .any(|paged| viewer.is_person(paged.person.as_deref()))
-                {
-                    return Ok(Err(error));
-                }
-            }
-            Ok(Ok(alert))
+            let allowed = authorize_ack(sql, viewer.access(), viewer.login.as_deref(), &alert)?;
+            Ok(allowed.map(|()| alert))
         });
     spawn_then(call.into_context(), find, move |ctx, alert| {
         let alert = alert??;
@@ -345,6 +337,29 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
         let published = ctx.server.change_alert(&alert, change, ctx.turn)?;
         reply_after(ctx, published, Selector::Id(alert.id))
     })
+}
+
+/// Checks that `login` may write to an alert's channel, or that the alert is assigned to its account.
+pub(super) fn authorize_ack(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    login: Option<&Login>,
+    alert: &Alert,
+) -> std::result::Result<Result<()>, Error> {
+    let allowed = access.authorize(
+        login,
+        None,
+        Permission::Write,
+        SubjectKind::Channel,
+        &alert.channel,
+    );
+    if allowed.is_err()
+        && let Some(account) = login.and_then(Login::account)
+        && alerts::is_assigned(sql, alert.id, &fold_case(account))?
+    {
+        return Ok(Ok(()));
+    }
+    Ok(allowed)
 }
 
 /// Returns the alert of `channel` that `selector` names, or else its only unresolved one.

@@ -3,10 +3,10 @@
 //! A link's token names one occurrence of an alert and the route that the page took. It is valid
 //! for as long as both exist and the route may send the alert's channel.
 
-use super::alerts::{Change, describe};
+use super::alerts::{Change, authorize_ack, describe};
 use crate::logging::audit::Actor;
 use crate::operations::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
-use hubbub_hub::Now;
+use hubbub_hub::{Login, Now};
 use hubbub_notify::LinkKey;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::ClientName;
@@ -21,6 +21,9 @@ pub struct LinkedAlert {
     /// The account or the e-mail address that the link was sent to.
     pub recipient: String,
     row: Alert,
+    /// On whose behalf the link acknowledges, or why it may not. For a link to an e-mail address,
+    /// this is the route's owner.
+    actor: Result<Login>,
 }
 
 impl Server {
@@ -49,20 +52,29 @@ impl Server {
                     return Ok(None);
                 }
 
-                let recipient = match route.person() {
-                    Some(name) => access
-                        .cache()
-                        .account(name)
-                        .map(|account| account.name.clone()),
-                    None => route
-                        .endpoint
-                        .target()
-                        .and_then(|target| target.mail_address()),
+                let (recipient, principal) = match route.person() {
+                    Some(name) => {
+                        let Some(account) = access.cache().account(name).cloned() else {
+                            return Ok(None);
+                        };
+                        let principal = account.password_principal().without_credential();
+                        (Some(account.name), principal)
+                    }
+                    None => {
+                        let address = route
+                            .endpoint
+                            .target()
+                            .and_then(|target| target.mail_address());
+                        (address, route.owner.principal.clone())
+                    }
                 };
+                let login = access.login(principal);
+                let actor = authorize_ack(sql, &access, Some(&login), &row)?.map(|()| login);
                 Ok(recipient.map(|recipient| LinkedAlert {
                     alert: describe(&row, &table, usize::MAX),
                     recipient,
                     row,
+                    actor,
                 }))
             })
         });
@@ -81,6 +93,7 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         return reply_done("");
     }
 
+    link.actor?;
     let change = Change {
         state: AlertState::Acked,
         ack_for_s: None,
