@@ -182,6 +182,13 @@ pub(crate) fn payload(alert: &Alert) -> Payload<'_> {
     }
 }
 
+/// Returns the approximate size in bytes of a message in which the hub repeats an alert.
+pub(crate) fn message_bytes(alert: &Alert) -> usize {
+    /// An allowance for the sender's name and the headers that the hub adds.
+    const OVERHEAD_BYTES: usize = 128;
+    alert.payload.len() + alert.headers.as_ref().map_or(0, String::len) + OVERHEAD_BYTES
+}
+
 /// Returns `true` if an alert is acknowledged, but the acknowledgment has expired.
 pub(crate) fn is_ack_expired(alert: &Alert, now_ms: i64) -> bool {
     alert.state() == AlertState::Acked && alert.acked_until_ms.is_some_and(|at_ms| at_ms <= now_ms)

@@ -51,6 +51,9 @@ pub const MAX_SEARCHED_BYTES: usize = 8 << 10;
 /// Maximum bytes of direct messages that a non-admin account stores per day and server. Further
 /// messages are delivered without being stored.
 pub const MAX_DIRECT_BYTES_PER_DAY: u64 = 4 << 20;
+/// Maximum bytes that an account's `alert ack for=…` commands add to channels that it may only read,
+/// per day and server (`too-many`). In 30 days, that is less than half of the default history.
+pub const MAX_READER_SNOOZE_BYTES_PER_DAY: u64 = 64 << 10;
 /// Maximum number of headers in a message (`too-many`).
 pub const MAX_HEADERS: usize = 64;
 /// Maximum number of rows in a list reply. A list is marked `truncated` if it reaches this many

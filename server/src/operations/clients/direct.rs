@@ -95,10 +95,7 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         return deliver(call.into_context(), direct);
     };
 
-    let size = ROW_BYTES + payload.len() + headers.byte_len();
-    if !server.access.is_admin(call.caller.login.as_deref())
-        && !(server.direct_quota).consume(&from.name, size as u64, call.turn.now.instant)
-    {
+    if !charge_storage(&call, payload.len() + headers.byte_len()) {
         return deliver(call.into_context(), direct);
     }
 
@@ -129,6 +126,23 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         let reply = direct.undelivered_reply();
         deliver(ctx, direct).or(Ok(Outcome::Reply(reply)))
     })
+}
+
+/// Charges the caller's daily quota for storing a direct message of `bytes` bytes. Returns `false`
+/// if the message does not fit.
+pub(crate) fn charge_storage(call: &Call<'_>, bytes: usize) -> bool {
+    let Call {
+        server,
+        caller,
+        turn,
+        ..
+    } = call;
+    let account = caller.principal().namespace();
+    let size = (ROW_BYTES + bytes) as u64;
+    server.access.is_admin(caller.login.as_deref())
+        || server
+            .direct_quota
+            .consume(&account, size, turn.now.instant)
 }
 
 /// Returns the payload of a `direct` event, which has no headers to describe an attachment.

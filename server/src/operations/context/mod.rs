@@ -40,8 +40,8 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    Limits, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_ROUTE_TESTS_PER_HOUR,
-    MAX_TOKENS_PER_DAY,
+    Limits, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
+    MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
@@ -112,6 +112,8 @@ pub struct Server {
     pub(super) route_test_quota: WindowQuota,
     /// Limits the bytes of direct messages that each non-admin account stores per day.
     pub(super) direct_quota: WindowQuota,
+    /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
+    pub(super) snooze_quota: WindowQuota,
     /// Delivers offline direct messages.
     pub inboxes: Arc<Inboxes>,
     /// The password verifier and login throttle.
@@ -167,6 +169,7 @@ impl Server {
             effects: Arc::new(EffectContext {
                 routes: routes.clone(),
                 channel_sync: channel_sync.clone(),
+                quotas: quotas.clone(),
             }),
             routes,
             route_test_quota: WindowQuota::new(
@@ -180,6 +183,10 @@ impl Server {
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
             invitation_defaults: InvitationDefaults::default(),
             direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, Duration::from_secs(86_400)),
+            snooze_quota: WindowQuota::new(
+                MAX_READER_SNOOZE_BYTES_PER_DAY,
+                Duration::from_secs(86_400),
+            ),
             acl: AclSync::new(cluster.clone()).into(),
             conversations: Conversations::new(hub.clone(), cluster.clone()).into(),
             inboxes: Arc::default(),

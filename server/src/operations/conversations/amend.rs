@@ -7,18 +7,20 @@ use super::copies::Original;
 use super::parse_id;
 use crate::auth::AccessControl;
 use crate::engine::{Engine, Hint, attachments};
+use crate::operations::clients::direct::charge_storage;
 use crate::operations::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
+use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Login, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::direct::other_participant;
+use hubbub_shared::names::direct::{is_direct_channel, other_participant};
 use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
-use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::protocol::limits::{Limits, MAX_SHORT_TEXT_BYTES};
 use hubbub_store::repository::{amendments, channels};
 use hubbub_store::{Error, Record, Transaction};
 use std::collections::BTreeSet;
@@ -71,6 +73,12 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
     }
     if is_inbox(&channel) {
         return Err(no_such_message(id));
+    }
+    if let Some(payload) = &payload
+        && is_direct_channel(&channel)
+        && !charge_storage(&call, payload.get().len())
+    {
+        return Err(exceeded("stored direct messages"));
     }
 
     let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
@@ -154,6 +162,15 @@ impl Amendment {
             },
             None => tombstone(&old, &headers),
         };
+        // A busy channel is always full, and must still allow correcting a short message.
+        let growth = new.payload.len().saturating_sub(old.payload.len());
+        if growth > 0
+            && new.payload.len() > MAX_SHORT_TEXT_BYTES
+            && !channels::has_room(sql, &self.channel, growth, self.limits.history_bytes)?
+        {
+            let message = "the channel's history has no room for a longer text; send a new message";
+            return Ok(Err(ProtocolError::new(Code::TooLarge, message)));
+        }
         amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;
         let original = Original {
             channel: &self.channel,

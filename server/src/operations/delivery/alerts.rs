@@ -13,6 +13,7 @@ use crate::operations::context::{
 };
 use crate::operations::publish::effects::AlertAuthor;
 use crate::operations::publish::{PublishFuture, parse_headers};
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
@@ -21,7 +22,7 @@ use hubbub_shared::names::{ClientName, Pattern, fold_case, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::alerts::{self, Alert, AlertId};
 use hubbub_store::{Error, Sql};
@@ -328,7 +329,11 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
         });
     spawn_then(call.into_context(), find, move |ctx, alert| {
         let alert = alert??;
+        if may_write.is_err() && ack_for_s.is_some() {
+            charge_snooze(&ctx, &alert)?;
+        }
         let change = Change {
+            tenant: ctx.server.tenant_of(ctx.caller),
             state,
             ack_for_s,
             from: ctx.caller.name.clone(),
@@ -337,6 +342,19 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
         let published = ctx.server.change_alert(&alert, change, ctx.turn)?;
         reply_after(ctx, published, Selector::Id(alert.id))
     })
+}
+
+/// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
+/// permanent one, it can be repeated, which would otherwise evict the channel's history.
+fn charge_snooze(ctx: &RequestContext<'_>, alert: &Alert) -> Result<()> {
+    let account = ctx.caller.principal().namespace();
+    let bytes = 2 * transition::message_bytes(alert) as u64;
+    let quota = &ctx.server.snooze_quota;
+    if quota.consume(&account, bytes, ctx.turn.now.instant) {
+        return Ok(());
+    }
+    let message = "you have snoozed too often today; acknowledge the alert without a duration";
+    Err(ProtocolError::new(Code::TooMany, message))
 }
 
 /// Checks that `login` may write to an alert's channel, or that the alert is assigned to its account.
@@ -423,6 +441,8 @@ fn reply_after(
 
 /// An acknowledgment or a resolution that has been authorized.
 pub(super) struct Change {
+    /// The tenant whose rate limit is charged for the bytes of the message.
+    pub tenant: Tenant,
     pub state: AlertState,
     /// How long an acknowledgment lasts, in seconds.
     pub ack_for_s: Option<u64>,
@@ -442,6 +462,7 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
         let Change {
+            tenant,
             state,
             ack_for_s,
             from,
@@ -472,6 +493,9 @@ impl Server {
             reply: None,
         };
 
+        self.quotas
+            .charge(tenant, 0, message.byte_len(), turn.now.instant);
+
         let id = alert.id;
         let has_effect = move |current: AlertState| match current {
             AlertState::Open => true,
@@ -479,7 +503,7 @@ impl Server {
             AlertState::Resolved => false,
         };
         let author = AlertAuthor {
-            tenant: None,
+            tenant: Some(tenant),
             actor: Some(by),
             precondition: Some(Arc::new(move |sql| {
                 Ok(alerts::get(sql, id)?.is_some_and(|alert| has_effect(alert.state())))

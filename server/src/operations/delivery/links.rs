@@ -93,8 +93,12 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         return reply_done("");
     }
 
-    link.actor?;
+    let tenant = ctx
+        .server
+        .tenant(Some(&link.actor?), ctx.caller.client()?.ip());
+    ctx.server.quotas.charge(tenant, 1, 0, ctx.turn.now.instant);
     let change = Change {
+        tenant,
         state: AlertState::Acked,
         ack_for_s: None,
         // An address is not a valid name, so the hub publishes on its behalf.

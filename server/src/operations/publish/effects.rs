@@ -8,17 +8,18 @@ use crate::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use crate::engine::Envelope;
 use crate::engine::channel_sync::ChannelSync;
 use crate::logging::audit::Actor;
-use hubbub_hub::quota::Tenant;
+use hubbub_hub::quota::{Quotas, Tenant};
 use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
-use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::is_system_channel;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::channels::StoredChannel;
-use hubbub_store::repository::{self, conversations, lock_hub};
+use hubbub_store::repository::{self, alerts, conversations, lock_hub};
 use hubbub_store::{Error, Transaction};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// A check that runs in the transaction of an alert's message, under the hub lock. If it returns
 /// `false`, nothing is published.
@@ -28,7 +29,7 @@ pub(crate) type Precondition =
 /// On whose behalf a batch changes alerts.
 #[derive(Clone)]
 pub(crate) struct AlertAuthor {
-    /// The tenant that new alerts are charged to, or `None` if the hub has composed the message.
+    /// The tenant that the changes are charged to, or `None` if a timer has caused them.
     pub tenant: Option<Tenant>,
     /// The author that alerts and the audit log record, or `None` for the hub itself.
     pub actor: Option<Actor>,
@@ -50,6 +51,7 @@ impl AlertAuthor {
 pub struct EffectContext {
     pub(crate) routes: Arc<Routes>,
     pub(crate) channel_sync: Arc<ChannelSync>,
+    pub(crate) quotas: Arc<Quotas>,
 }
 
 /// Returns the state that a message requests for an alert. Messages on system channels, such as
@@ -83,6 +85,10 @@ pub(super) struct Effects {
     audit_entries: Vec<(String, String)>,
     /// The channel's settings, if the transaction has made it durable.
     new_settings: Option<Box<StoredChannel>>,
+    /// The number of temporary acknowledgments. For each, the hub later publishes the alert again.
+    snoozes: usize,
+    /// The bytes of those later messages, and of the headers that the hub has added to the batch.
+    added_bytes: usize,
 }
 
 impl Effects {
@@ -112,6 +118,8 @@ impl Effects {
             wakeups: Wakeups::default(),
             audit_entries: Vec::new(),
             new_settings: None,
+            snoozes: 0,
+            added_bytes: 0,
         }
     }
 
@@ -136,6 +144,8 @@ impl Effects {
         channel: &str,
     ) -> Result<Admission, Error> {
         (self.wakeups, self.new_settings) = Default::default();
+        self.snoozes = 0;
+        self.added_bytes = 0;
         let Some((messages, author)) = self.alerts.as_deref() else {
             return Ok(Admission::Publish);
         };
@@ -205,7 +215,19 @@ impl Effects {
                 item: &record.item,
             });
             let changed = message.map(|message| transition::apply(&mut pager, &message));
-            headers.push(changed.transpose()?);
+            let changed = changed.transpose()?;
+            if let Some(new) = &changed {
+                let old_len = record.item.headers.map_or(0, str::len);
+                self.added_bytes += new.byte_len().saturating_sub(old_len);
+                if new.get(ACK_FOR).is_some()
+                    && let key = transition::key_of(&record.item)
+                    && let Some(alert) = alerts::latest(pager.sql, channel, &key)?
+                {
+                    self.snoozes += 1;
+                    self.added_bytes += transition::message_bytes(&alert);
+                }
+            }
+            headers.push(changed);
         }
 
         self.audit_entries = headers
@@ -267,7 +289,8 @@ impl Effects {
         self.wakeups.route_count()
     }
 
-    /// Writes the audit log, updates the caches and wakes the tasks. Call it after the commit.
+    /// Writes the audit log, charges the author, updates the caches and wakes the tasks. Call it
+    /// after the commit.
     pub(super) fn finish(&self) {
         if let Some((_, author)) = self.alerts.as_deref()
             && let Some(actor) = &author.actor
@@ -275,6 +298,10 @@ impl Effects {
             for (object, change) in &self.audit_entries {
                 actor.log(object, change);
             }
+        }
+        if let Some(tenant) = self.alerts.as_deref().and_then(|(_, author)| author.tenant) {
+            let quotas = &self.context.quotas;
+            quotas.charge(tenant, self.snoozes, self.added_bytes, Instant::now());
         }
         if let Some(settings) = &self.new_settings {
             self.context.channel_sync.announce((**settings).clone());

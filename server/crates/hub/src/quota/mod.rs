@@ -100,6 +100,14 @@ impl Quotas {
         }
     }
 
+    /// Charges a tenant's rate limit for what the hub writes on its behalf. This never fails;
+    /// instead, the tenant's next messages are rejected for longer.
+    pub fn charge(self: &Arc<Self>, tenant: Tenant, messages: usize, bytes: usize, now: Instant) {
+        if let Some(rate) = &self.for_tenant(tenant, now).rate {
+            rate.charge(messages as u64, bytes as u64, now);
+        }
+    }
+
     /// Charges a shared item that was already granted, possibly by another server. Unlike
     /// [`Quota::acquire_shared`], this succeeds even if it exceeds the quota.
     pub fn record_shared(

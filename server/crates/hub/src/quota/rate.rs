@@ -88,9 +88,20 @@ impl RateLimiter {
             }
         }
 
+        self.advance(messages, bytes, now);
+        Ok(())
+    }
+
+    /// Charges for messages even if the burst is exhausted.
+    pub(super) fn charge(&self, messages: u64, bytes: u64, now: Instant) {
+        self.advance(messages, bytes, self.elapsed(now));
+    }
+
+    /// Advances the theoretical arrival times. `now` is in nanoseconds since `created_at`.
+    fn advance(&self, messages: u64, bytes: u64, now: u64) {
         for (due, max, amount) in [
-            (&self.messages_due, max_messages, messages),
-            (&self.bytes_due, max_bytes, bytes),
+            (&self.messages_due, self.limits.messages, messages),
+            (&self.bytes_due, self.limits.bytes, bytes),
         ] {
             if let Some(cost) = amount.saturating_mul(1_000_000_000).checked_div(max) {
                 let _ = due.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |due| {
@@ -98,7 +109,6 @@ impl RateLimiter {
                 });
             }
         }
-        Ok(())
     }
 
     fn elapsed(&self, now: Instant) -> u64 {

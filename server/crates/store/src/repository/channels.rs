@@ -193,6 +193,20 @@ pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     sql.query_one(select, &[&name])?.get(0)
 }
 
+/// Returns `true` if a flushed channel can grow by `bytes` within its size limit, which is
+/// `default_limit` bytes unless the channel is durable.
+pub fn has_room(
+    sql: &mut dyn Sql,
+    name: &str,
+    bytes: usize,
+    default_limit: usize,
+) -> Result<bool, Error> {
+    let select = "SELECT NOT EXISTS (SELECT 1 FROM channel
+        WHERE name = $1 AND bytes + $2 > CASE WHEN kept THEN keep_bytes ELSE $3 END)";
+    sql.query_one(select, &[&name, &bytes, &default_limit])?
+        .get(0)
+}
+
 /// Replaces the settings of a channel.
 pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result<(), Error> {
     sql.flush_channel(name)?;
