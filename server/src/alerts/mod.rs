@@ -63,6 +63,11 @@ pub(crate) fn make_durable(
         bytes: Some(hub.limits.history_bytes.max(defaults.history_bytes) as u64),
     });
     metadata.retention = Some(to_stored_retention(retention));
+    if rule.is_none() {
+        // Neither a timer nor an admin's alert exempts the channel of a limited tenant.
+        let creator = metadata.tenant.as_deref().and_then(Tenant::parse);
+        metadata.disk_share = tenant.disk_share().or_else(|| creator?.disk_share());
+    }
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(|stored| Ok(Some(stored)))
 }

@@ -213,8 +213,8 @@ options! {
     "history-age" "TIME" ["30days"]
         "Maximum age of messages in the history of non-durable channels";
     "history-disk-bytes" "BYTES" ["1GiB"]
-        "Total disk space for non-durable channels. Above the limit, the oldest messages of the \
-         largest channels are deleted";
+        "Total disk space for channels, except those that an admin or --keep has made durable. \
+         Above the limit, the oldest messages of the largest channels are deleted";
     "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
         "Total memory for the history cache. Above the limit, busy channels lose messages that \
          have not been saved yet";

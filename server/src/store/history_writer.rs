@@ -100,7 +100,7 @@ pub(super) struct HistoryWriter {
     next_sweep: Instant,
     /// The same, unless [`HistoryWriter::is_sweep_urgent`].
     next_routine_sweep: Instant,
-    /// The bytes flushed since the last sweep, or `None` if no sweep is needed. `Some(0)` means
+    /// The bytes written since the last sweep, or `None` if no sweep is needed. `Some(0)` means
     /// that nothing was flushed, but another kind of write may have grown a channel or lowered its
     /// limit.
     unswept_bytes: Option<usize>,
@@ -228,6 +228,11 @@ impl HistoryWriter {
             } else {
                 pause.max(INDEX_INTERVAL)
             };
+    }
+
+    /// Records that the history may have grown by `bytes`, which brings the next sweep forward.
+    pub(super) fn record_growth(&mut self, bytes: usize) {
+        *self.unswept_bytes.get_or_insert(0) += bytes;
     }
 
     /// Returns `true` if the history may have outgrown its disk budget by more than an eighth.
@@ -405,7 +410,7 @@ impl HistoryWriter {
         let disk_bytes = |records: &RecordBuffer| {
             records.memory() + records.len() * retention::MESSAGE_OVERHEAD_BYTES
         };
-        *self.unswept_bytes.get_or_insert(0) += saved.map(disk_bytes).sum::<usize>();
+        self.record_growth(saved.map(disk_bytes).sum());
         self.next_sync
             .get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
         Ok(())

@@ -564,6 +564,10 @@ impl WriterThread {
             );
         }
 
+        if commit_result.is_ok() && !intents.is_empty() {
+            let bytes = ops.iter().map(|op| op.bytes()).sum();
+            self.history_writer.record_growth(bytes);
+        }
         if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
             // SQLite silently ignores a lost or corrupt write-ahead log. Checkpoint now, so that
             // such a loss cannot undo a revocation.

@@ -45,6 +45,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/033_sequence_watermark.sql"),
     include_str!("../migrations/034_authors.sql"),
     include_str!("../migrations/035_alert_assignees.sql"),
+    include_str!("../migrations/036_disk_shares.sql"),
     // Append here.
 ];
 

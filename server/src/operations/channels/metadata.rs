@@ -341,11 +341,14 @@ impl UpdatePlan {
                 }
                 self.check_minimum(requested.unwrap_or_default())?;
             }
-            if privileges.is_admin() {
-                // Remove the owner, who could otherwise undo the admin's change.
-                metadata.owner = None;
-            }
             metadata.retention = requested.map(to_stored_retention).or(rule);
+            metadata.disk_share = requested.and(self.tenant.disk_share());
+        }
+        if privileges.is_admin() && update.retention.is_some() {
+            // Take the channel over, because its owner could otherwise undo the admin's choice.
+            metadata.owner = None;
+            metadata.tenant = None;
+            metadata.disk_share = None;
         }
         Ok(metadata)
     }

@@ -74,10 +74,12 @@ impl Server {
         })
     }
 
-    /// Returns the quotas on a group's dead letters. Up to two apply:
+    /// Returns the quotas on a group's dead letters. Up to three apply:
     ///
     /// - If the owner cannot write to the group's channels, the group shares one small quota with
     ///   that owner's other read-only groups.
+    /// - All groups of one owner share a quota of `--history-disk-bytes`, because each new group name
+    ///   creates another durable channel.
     /// - Groups with the same name share a dead-letter channel. Each owner is limited to a share of
     ///   that channel's retention, so that it cannot evict the dead letters of the other owners.
     pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
@@ -90,6 +92,8 @@ impl Server {
         if !self.can_write(&owner, pattern) {
             quotas.push((owner.namespace(), MAX_READER_DEAD_LETTER_BYTES));
         }
+        let disk_bytes = self.hub.limits.history_disk_bytes as u64;
+        quotas.push((format!("{}/", owner.namespace()), disk_bytes));
         let same_name = self
             .hub
             .groups

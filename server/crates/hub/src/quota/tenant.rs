@@ -33,6 +33,16 @@ impl Tenant {
         self.tier != Tier::Unlimited
     }
 
+    /// Returns the name of the share of the disk budget that holds the channels which the tenant
+    /// makes durable, or `None` if they are exempt. Anonymous clients have one share together.
+    pub fn disk_share(self) -> Option<String> {
+        match self.tier {
+            Tier::Unlimited => None,
+            Tier::Account => Some(self.to_string()),
+            Tier::Anonymous => Some("anonymous".to_owned()),
+        }
+    }
+
     /// Returns the part of `capacity` that all tenants of this tier may use together.
     pub fn usable_capacity(self, capacity: usize) -> usize {
         match self.tier {

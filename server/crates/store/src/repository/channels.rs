@@ -33,6 +33,9 @@ pub struct Metadata {
     pub owner: Option<String>,
     /// The tenant whose quota the channel counts toward.
     pub tenant: Option<String>,
+    /// The share of the [disk budget](crate::Budget) that a durable channel counts toward. `None`
+    /// if the channel is not durable, or has its retention from an admin or a rule.
+    pub disk_share: Option<String>,
 }
 
 /// The description of a channel.
@@ -81,7 +84,7 @@ macro_rules! select {
     ($condition:literal) => {
         concat!(
             "SELECT name, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes,
-                owner, tenant, messages > 0, deleted_version, id
+                owner, tenant, messages > 0, deleted_version, id, disk_share
             FROM channel
             WHERE name IS NOT NULL AND ",
             $condition
@@ -218,6 +221,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
         retention,
         owner,
         tenant,
+        disk_share,
     } = metadata;
     let topic = topic.as_ref();
     let [ms, bytes] = retention_params(retention.unwrap_or_default());
@@ -227,11 +231,11 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
         topic.map(|topic| topic.at_ms),
     );
     let upsert = "INSERT INTO channel (name, version, stays, topic, topic_by, topic_at_ms,
-            kept, keep_ms, keep_bytes, owner, tenant, created_ms)
-        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, now_ms())
+            kept, keep_ms, keep_bytes, owner, tenant, disk_share, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, now_ms())
         ON CONFLICT (name) DO UPDATE
         SET version = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
-            kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11";
+            kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11, disk_share = $12";
     let is_durable = retention.is_some();
     sql.execute(
         upsert,
@@ -247,6 +251,7 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
             &bytes,
             owner,
             tenant,
+            disk_share,
         ],
     )?;
     Ok(())
@@ -266,7 +271,8 @@ pub fn set_retention(
 
     let upsert = "INSERT INTO channel (name, version, kept, keep_ms, keep_bytes, created_ms)
         VALUES ($1, $2, true, $3, $4, now_ms())
-        ON CONFLICT (name) DO UPDATE SET version = $2, kept = true, keep_ms = $3, keep_bytes = $4
+        ON CONFLICT (name) DO UPDATE
+        SET version = $2, kept = true, keep_ms = $3, keep_bytes = $4, disk_share = NULL
         WHERE channel.version <= $5";
     let rows = channels.iter().map(|(name, retention)| {
         let [ms, bytes] = retention_params(*retention);
@@ -374,14 +380,15 @@ pub(crate) fn copy(
     name: &str,
 ) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored, evicted_place, last_place
+            keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored, evicted_place, last_place,
+            disk_share
         FROM channel
         WHERE name = $1";
     let update = "UPDATE channel
         SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
             kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
             deleted_ms = $12, cleared_ms = $13, monitored = $14, evicted_place = $15,
-            last_place = CASE WHEN last_place < $16 THEN $16 ELSE last_place END
+            last_place = CASE WHEN last_place < $16 THEN $16 ELSE last_place END, disk_share = $17
         WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;
@@ -425,6 +432,7 @@ fn decode(row: &Row) -> Result<StoredChannel, Error> {
             retention,
             owner: row.get(8)?,
             tenant: row.get(9)?,
+            disk_share: row.get(13)?,
         },
         has_messages: row.get(10)?,
         deleted_version: row.get(11)?,

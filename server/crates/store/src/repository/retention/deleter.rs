@@ -34,6 +34,8 @@ impl SizeMetric {
 pub(super) struct LockedChannel {
     is_deleted: bool,
     pub is_durable: bool,
+    /// Whether the channel counts toward the disk budget.
+    pub is_budgeted: bool,
     max_age_ms: Option<i64>,
     pub max_bytes: Option<i64>,
     messages: i64,
@@ -90,6 +92,7 @@ impl<'a> Deleter<'a> {
             let channel = LockedChannel {
                 is_deleted: row.get(1)?,
                 is_durable: row.get(2)?,
+                is_budgeted: row.get(8)?,
                 max_age_ms: row.get(3)?,
                 max_bytes: row.get(4)?,
                 messages: row.get(5)?,

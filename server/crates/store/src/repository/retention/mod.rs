@@ -15,7 +15,7 @@ use self::deleter::{BYTES, DISK, Deleter, MESSAGES};
 use super::channels::release_abandoned;
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
-use crate::{ChannelState, Error, Sql, Transaction, WriteIntent};
+use crate::{ChannelState, Error, Row, Sql, Transaction, WriteIntent};
 use std::collections::{HashSet, VecDeque};
 
 /// The measured disk usage of a message beyond its size, for the other columns and the index
@@ -45,8 +45,9 @@ const MAX_SWEEP_CHANNELS: usize = 10_000;
 macro_rules! select_channel {
     ($condition:literal) => {
         concat!(
-            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM \
-             channel WHERE ",
+            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms,
+                NOT kept OR disk_share IS NOT NULL
+            FROM channel WHERE ",
             $condition
         )
     };
@@ -70,7 +71,11 @@ impl Expiry {
     };
 }
 
-/// The limits on all non-durable channels together.
+/// The limits on all channels together, except those that an admin or a rule has made durable.
+///
+/// The disk space is divided into *shares* by max-min fairness: one for all non-durable channels,
+/// and one for each [`disk_share`](super::channels::Metadata::disk_share). The largest share loses
+/// messages first, so a tenant cannot evict the durable messages of one that stores less.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
     /// The maximum disk usage of messages, in bytes.
@@ -90,7 +95,7 @@ impl Budget {
 /// Returns the bytes that count toward [`Budget::bytes`], excluding SQLite's staging table.
 pub(crate) fn disk_usage(sql: &mut dyn Sql) -> Result<u64, Error> {
     let select = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
-        WHERE NOT kept AND name IS NOT NULL";
+        WHERE (NOT kept OR disk_share IS NOT NULL) AND name IS NOT NULL";
     sql.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)
 }
 
@@ -153,6 +158,13 @@ pub(crate) fn trim_now<'a>(
     deleter.finish()
 }
 
+/// The limit that an oversized channel is shrunk for.
+#[derive(Debug, Clone, Copy)]
+enum Limit {
+    Retention,
+    Budget,
+}
+
 /// The state of a server's incremental cleanup.
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
@@ -162,12 +174,12 @@ pub(crate) struct Cleaner {
     /// The channels that may have outgrown their byte limit since they were last checked. Holds at
     /// most [`MAX_SWEEP_CHANNELS`].
     written: HashSet<String>,
-    /// The ids of the channels that were found too large. Non-durable channels are ordered largest
+    /// The ids of the channels that were found too large. Those over the budget are ordered largest
     /// first.
-    oversized: VecDeque<i64>,
-    /// The size to which oversized non-durable channels are shrunk.
+    oversized: VecDeque<(i64, Limit)>,
+    /// The size to which the channels over the budget are shrunk.
     target_size: i64,
-    /// The bytes that must still be freed to meet the budget.
+    /// The bytes that must still be freed from those channels.
     excess_bytes: i64,
 }
 
@@ -231,7 +243,12 @@ impl Cleaner {
             UNION ALL SELECT id FROM (
                 SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2
                 ORDER BY oldest_ms LIMIT $3) AS others";
-        let mut ids: Vec<i64> = self.oversized.iter().copied().take(MAX_CHANNELS).collect();
+        let mut ids: Vec<i64> = self
+            .oversized
+            .iter()
+            .map(|(id, _)| *id)
+            .take(MAX_CHANNELS)
+            .collect();
         let oversized_count = ids.len();
         for row in sql.query(
             select_due,
@@ -280,7 +297,7 @@ impl Cleaner {
         self.excess_bytes = 0;
         self.oversized = rows
             .iter()
-            .map(|row| row.get(0))
+            .map(|row| row.get(0).map(|id| (id, Limit::Retention)))
             .collect::<Result<_, _>>()?;
         Ok(())
     }
@@ -289,33 +306,41 @@ impl Cleaner {
     fn select_oversized(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
         self.select_oversized_durable(sql, false)?;
 
-        self.excess_bytes = disk_usage(sql)?.saturating_sub(budget.bytes) as i64;
-        if self.excess_bytes == 0 {
+        let excess = disk_usage(sql)?.saturating_sub(budget.bytes) as i64;
+        if excess == 0 {
             return Ok(());
         }
 
-        // Compute `target_size`. Select channels in descending order of size, until shrinking all
-        // selected channels to one common size frees `excess_bytes`.
-        let select_largest = "SELECT id, bytes + $1 * messages AS size
+        let select_shares =
+            "SELECT coalesce(disk_share, ''), CAST(sum(bytes + $1 * messages) AS BIGINT) AS size
             FROM channel
-            WHERE NOT kept AND name IS NOT NULL AND messages > 0
+            WHERE (NOT kept OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
+            GROUP BY disk_share ORDER BY size DESC";
+        let shares = sql.query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?;
+        let Some(largest) = shares.first() else {
+            return Ok(());
+        };
+        let share: String = largest.get(0)?;
+        let (share_count, share_size) = level_largest(&shares, excess)?;
+        self.excess_bytes = largest.get::<i64>(1)? - share_size;
+
+        let select_channels = "SELECT id, bytes + $1 * messages AS size
+            FROM channel
+            WHERE CASE WHEN kept THEN disk_share ELSE '' END = $3
+                AND name IS NOT NULL AND messages > 0
             ORDER BY size DESC, last_place LIMIT $2";
-        let mut sum = 0;
-        self.target_size = 0;
-        for (count, row) in (1..).zip(sql.query(
-            select_largest,
-            &[&MESSAGE_OVERHEAD_BYTES, &MAX_SWEEP_CHANNELS],
-        )?) {
-            let size: i64 = row.get(1)?;
-            if size <= self.target_size {
-                break;
-            }
-            self.oversized.push_back(row.get(0)?);
-            sum += size;
-            self.target_size = (sum - self.excess_bytes).max(0) / count;
+        let channels = sql.query(
+            select_channels,
+            &[&MESSAGE_OVERHEAD_BYTES, &MAX_SWEEP_CHANNELS, &share],
+        )?;
+        let (count, size) = level_largest(&channels, self.excess_bytes)?;
+        self.target_size = size;
+        for row in &channels[..count] {
+            self.oversized.push_back((row.get(0)?, Limit::Budget));
         }
-        // Schedule another sweep if the selected channels cannot free enough.
-        if sum < self.excess_bytes && sum > 0 {
+
+        // Schedule another sweep if the selected channels may not free enough.
+        if share_count > 1 || count == MAX_SWEEP_CHANNELS {
             self.sweep = Some(budget);
         }
         Ok(())
@@ -325,12 +350,12 @@ impl Cleaner {
     /// ran out first.
     fn shrink_oversized(&mut self, deleter: &mut Deleter<'_>, count: usize) -> Result<bool, Error> {
         for _ in 0..count {
-            let id = self.oversized[0];
-            let is_done = match deleter.channel(id) {
-                Some(channel) if channel.is_durable => {
+            let (id, limit) = self.oversized[0];
+            let is_done = match (deleter.channel(id), limit) {
+                (Some(channel), Limit::Retention) if channel.is_durable => {
                     deleter.shrink(id, BYTES, channel.max_bytes.unwrap_or(i64::MAX))?
                 }
-                Some(channel) if self.excess_bytes > 0 => {
+                (Some(channel), Limit::Budget) if channel.is_budgeted && self.excess_bytes > 0 => {
                     let size = channel.size(DISK);
                     let max = self.target_size.max(size - self.excess_bytes);
                     let is_done = deleter.shrink(id, DISK, max)?;
@@ -346,6 +371,22 @@ impl Cleaner {
         }
         Ok(true)
     }
+}
+
+/// Returns how many of `rows` must shrink to free `excess` bytes, and their common size afterward.
+/// The second column holds each row's size in bytes, in descending order.
+fn level_largest(rows: &[Row], excess: i64) -> Result<(usize, i64), Error> {
+    let mut sum = 0;
+    let mut level = 0;
+    for (count, row) in rows.iter().enumerate() {
+        let size: i64 = row.get(1)?;
+        if size <= level {
+            return Ok((count, level));
+        }
+        sum += size;
+        level = (sum - excess).max(0) / (count as i64 + 1);
+    }
+    Ok((rows.len(), level))
 }
 
 /// Deletes old tombstones, and up to `excess` of the least recently used empty channels.
