@@ -161,6 +161,11 @@ pub(crate) fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
 
+/// Returns the case-folded account name in a [`channel_owner`], or `None` for any other owner.
+pub(crate) fn channel_owner_name(owner: &str) -> Option<&str> {
+    owner.strip_prefix("account/")?.split('#').next()
+}
+
 /// Returns the access control state that `sql` sees, or `None` if that is the cached state.
 pub(crate) fn load_if_changed(
     sql: &mut dyn Sql,

@@ -3,7 +3,8 @@
 //! ACLs grant reading and publishing. Two actions also require ownership, because they affect other
 //! users: deleting a channel's history, and consuming the messages of a shared group.
 
-use crate::auth::digest;
+use crate::auth::records::Account;
+use crate::auth::{AccessControl, digest};
 use crate::cluster::rpc::{PeerRequest, lists};
 use crate::operations::context::{
     Caller, Outcome, RequestContext, Result, Server, scatter_gather_then,
@@ -148,7 +149,45 @@ fn has_no_messages(history: Option<HistoryReply>) -> bool {
     history.is_none_or(|history| history.messages.is_empty() && !history.truncated)
 }
 
+/// Returns the error for an attempt to create `what`, which exists and belongs to `owner`.
+pub(crate) fn already_owned(what: &str, owner: &str, remedy: &str) -> ProtocolError {
+    let message = format!("{what} already exists and belongs to {owner}; {remedy}");
+    ProtocolError::new(Code::NotAllowed, message)
+}
+
+/// Returns `true` if `login` is an admin and `owner` is not, on a hub with access control.
+///
+/// Creating something that `owner` already has must then fail or take it over. Otherwise, `owner`
+/// would control what the admin relies on.
+pub(crate) fn outranks(access: &AccessControl, login: Option<&Login>, owner: &Principal) -> bool {
+    !access.is_open()
+        && access.is_admin(login)
+        && !access.is_admin(Some(&access.login(owner.without_credential())))
+}
+
 impl Server {
+    /// Fails with `not-allowed` if an admin is about to set up the private channel of a non-admin,
+    /// who has chosen its readers and hidden it from wildcard routes.
+    pub(crate) fn check_private_owner(&self, caller: &Caller, channel: &str) -> Result<()> {
+        let owner = {
+            let cache = self.access.cache();
+            let private = cache.private_channel(channel);
+            private
+                .and_then(|private| cache.account(private.owner.as_ref()?))
+                .map(Account::password_principal)
+        };
+        match owner {
+            Some(owner) if outranks(&self.access, caller.login.as_deref(), &owner) => {
+                Err(already_owned(
+                    &format!("the private channel {channel}"),
+                    &owner.to_string(),
+                    &format!("to take it over, use private remove {channel} {owner}"),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that a caller may join a group with `ack=on`. Read access to the group's pattern is
     /// checked separately.
     pub(crate) fn authorize_join(&self, login: Option<&Login>, key: &GroupKey) -> Result<()> {

@@ -5,11 +5,12 @@
 
 use crate::config::retention;
 use crate::engine::channel_sync::ChannelChange;
-use crate::operations::auth::ownership::{ChannelPrivileges, check_unused_then};
+use crate::operations::auth::ownership::{ChannelPrivileges, already_owned, check_unused_then};
 use crate::operations::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,
     validate_short_text,
 };
+use crate::store::acl::channel_owner_name;
 use crate::store::to_stored_retention;
 use futures::TryFutureExt;
 use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
@@ -62,6 +63,7 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
     };
     // Fail early if there is no shared database.
     call.server.engine()?;
+    call.server.check_private_owner(call.caller, &name)?;
 
     check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
         let update = ChannelUpdate {
@@ -305,6 +307,19 @@ impl UpdatePlan {
         } = self;
         if update.must_exist && !self.is_in_memory && !stored.is_used() {
             return Err(no_such_channel(&stored.name));
+        }
+        let creator = stored.metadata.tenant.as_deref().and_then(Tenant::parse);
+        if let Some(owner) = &stored.metadata.owner
+            && creator.is_some_and(Tenant::is_limited)
+            && privileges.is_admin()
+            && !update.must_exist
+            && update.retention.is_none()
+        {
+            return Err(already_owned(
+                &stored.name,
+                channel_owner_name(owner).unwrap_or("an anonymous client"),
+                "to take it over, set its retention, such as keep=30d or keep=none",
+            ));
         }
 
         let mut metadata = Metadata {

@@ -3,13 +3,14 @@
 use super::{arguments, lists};
 use crate::alerts::schedule::CronSchedule;
 use crate::alerts::{make_durable, monitor};
-use crate::auth::{Visibility, new_ping_key};
+use crate::auth::{AccessControl, Visibility, new_ping_key};
 use crate::delivery::hours::time_zone;
 use crate::engine::Hint;
+use crate::operations::auth::ownership::{already_owned, outranks};
 use crate::operations::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
 use crate::rt;
 use hubbub_hub::quota::{Tenant, exceeded};
-use hubbub_hub::{Hub, Now};
+use hubbub_hub::{Hub, Login, Now, Principal};
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
@@ -23,6 +24,7 @@ use hubbub_store::repository::{self, alerts, lock_hub};
 use hubbub_store::{Error, Transaction};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The defaults of healthchecks.io, in seconds.
@@ -94,8 +96,8 @@ struct Editor {
     /// The value that is stored as the owner of the caller's monitors.
     owner: String,
     tenant: Tenant,
-    /// Whether the caller may change the monitors of others.
-    is_trusted: bool,
+    access: Arc<AccessControl>,
+    login: Option<Arc<Login>>,
 }
 
 impl Editor {
@@ -103,12 +105,14 @@ impl Editor {
         Editor {
             owner: caller.principal().without_credential().to_json(),
             tenant: server.tenant_of(caller),
-            is_trusted: server.access.is_open() || server.access.is_admin(caller.login.as_deref()),
+            access: server.access.clone(),
+            login: caller.login.clone(),
         }
     }
 
     fn check_owner(&self, monitor: &Monitor) -> Result<()> {
-        if self.is_trusted || monitor.owner == self.owner {
+        let is_trusted = self.access.is_open() || self.access.is_admin(self.login.as_deref());
+        if is_trusted || monitor.owner == self.owner {
             return Ok(());
         }
         let message = format!(
@@ -119,8 +123,27 @@ impl Editor {
     }
 }
 
+/// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
+/// non-admin, who knows its ping URL and can change it.
+pub(super) fn check_reuse(
+    access: &AccessControl,
+    login: Option<&Login>,
+    existing: &Monitor,
+) -> Result<()> {
+    let owner = serde_json::from_str(&existing.owner).unwrap_or(Principal::Anonymous);
+    if !outranks(access, login, &owner) {
+        return Ok(());
+    }
+    Err(already_owned(
+        &format!("the monitor of {}", existing.channel),
+        &owner.to_string(),
+        "to replace it, use heartbeat delete first",
+    ))
+}
+
 fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
     let Call { server, caller, .. } = &call;
+    server.check_private_owner(caller, &channel)?;
     let editor = Editor::new(server, caller);
     let requested = Monitor {
         channel,
@@ -250,7 +273,8 @@ fn write(
     let is_new = existing.is_none();
 
     let monitor = if let Some(existing) = existing {
-        if let Err(error) = editor.check_owner(&existing) {
+        let reusable = check_reuse(&editor.access, editor.login.as_deref(), &existing);
+        if let Err(error) = editor.check_owner(&existing).and(reusable) {
             return Ok(Err(error));
         }
         // Adding the same monitor again, as configuration management does, must not reset its clock.

@@ -2,10 +2,11 @@
 //!
 //! A ping is an ordinary message. The monitor changes when that message is committed.
 
+use super::heartbeats::check_reuse;
 use crate::operations::context::{
     Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
 };
-use hubbub_hub::Principal;
+use hubbub_hub::{Login, Principal};
 use hubbub_shared::message::Message;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -19,13 +20,22 @@ impl Server {
     /// Returns `true` if `channel` has a monitor. The query counts against the quota of `tenant`.
     ///
     /// # Errors
-    /// `storage` if the database cannot be read.
-    pub async fn has_monitor(&self, channel: &str, tenant: u64) -> Result<bool> {
-        Ok(self.load_monitor(channel, tenant).await?.is_some())
+    /// `storage` if the database cannot be read. `not-allowed` if `creator`, who would otherwise
+    /// create the monitor, is an admin and its owner is not.
+    pub async fn has_monitor(
+        &self,
+        channel: &str,
+        creator: Option<&Login>,
+        tenant: u64,
+    ) -> Result<bool> {
+        match self.load_monitor(channel, tenant).await? {
+            Some(monitor) => check_reuse(&self.access, creator, &monitor).map(|()| true),
+            None => Ok(false),
+        }
     }
 
     /// Returns the owner of a channel's monitor, or `None` if there is no monitor or `key` is not
-    /// its ping key. Fails like [`Server::has_monitor`].
+    /// its ping key. Fails with `storage` if the database cannot be read.
     pub async fn monitor_owner(
         &self,
         channel: &str,

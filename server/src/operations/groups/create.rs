@@ -3,6 +3,7 @@
 use crate::cluster::peers::hints::Hint;
 use crate::cluster::rpc::PeerRequest;
 use crate::engine::{Engine, FlushScope, POLL_INTERVAL};
+use crate::operations::auth::ownership::{already_owned, outranks};
 use crate::operations::context::{
     Outcome, RequestContext, Result, scatter_gather_then, spawn_then,
 };
@@ -73,7 +74,8 @@ pub fn group_definition(
 
 impl PendingJoin {
     /// Authorizes the caller, creates any missing groups, and makes the caller the owner of those
-    /// that have none. Then waits until all servers have loaded the groups, and joins them.
+    /// that have none, or whose owner it [`outranks`]. Then waits until all servers have loaded the
+    /// groups, and joins them.
     ///
     /// # Errors
     /// `not-allowed` if the caller may not join a group, `too-many` if a quota is exceeded, and
@@ -96,7 +98,18 @@ impl PendingJoin {
             if group.is_some() || *caller.principal() == Principal::Anonymous {
                 server.authorize_join(login, key)?;
             }
-            if group.is_none() || has_accounts && server.group_owner(key).is_none() {
+            let needs_owner = match server.group_owner(key) {
+                None => has_accounts,
+                Some(owner) if !outranks(access, login, &owner) => false,
+                Some(owner) if server.can_write(&owner, &key.0) => true,
+                // A reader's workers must not take the jobs of the admin's.
+                Some(owner) => {
+                    let what = format!("the group {}", key.1);
+                    let remedy = "choose another name, or use group delete first";
+                    return Err(already_owned(&what, &owner.to_string(), remedy));
+                }
+            };
+            if group.is_none() || needs_owner {
                 to_write.push((key.clone(), group.map(|group| group.definition())));
             }
         }

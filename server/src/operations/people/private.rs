@@ -5,7 +5,7 @@ use crate::auth::AclCache;
 use crate::auth::records::{Account, Changes, Invitation, PrivateChannel, Role};
 use crate::delivery::Source;
 use crate::operations::auth::commit::{AclContext, commit_future, commit_then};
-use crate::operations::auth::ownership::{ChannelPrivileges, check_unused_then};
+use crate::operations::auth::ownership::{ChannelPrivileges, already_owned, check_unused_then};
 use crate::operations::channels::metadata::ChannelUpdate;
 use crate::operations::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
 use hubbub_hub::{Retention, SubscriberSet};
@@ -21,7 +21,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::people::MembersReply;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::{channels, conversations, history};
+use hubbub_store::repository::{channels, conversations, history, monitors};
 use hubbub_store::{Error, HlcRange, Reader};
 use std::collections::BTreeSet;
 
@@ -39,6 +39,10 @@ struct Request {
 struct StoredUse {
     /// Whether the caller is the channel's owner or an admin.
     is_owner: bool,
+    /// The owner of the channel's heartbeat monitor, as JSON.
+    monitor_owner: Option<String>,
+    /// Whether a non-admin has chosen the channel's retention.
+    has_user_retention: bool,
     /// Whether the channel has settings, messages or jobs.
     has_data: bool,
     /// The accounts that follow the channel, but will not be members.
@@ -145,19 +149,30 @@ fn commit_creation(
         && !stored.has_data
         && stored.other_followers.is_empty()
         && !request.has_other_subscribers(server);
-    let may_claim = server.access.is_admin(ctx.caller.login.as_deref())
-        || (stored.is_owner || is_free) && !request.is_configured(server);
+    // Privacy would hide the monitor's alerts from wildcard routes.
+    let caller = ctx.caller.principal().without_credential().to_json();
+    let has_other_monitor = stored
+        .monitor_owner
+        .as_ref()
+        .is_some_and(|owner| *owner != caller);
+    let is_admin = server.access.is_admin(ctx.caller.login.as_deref());
+    let may_claim = is_admin
+        || (stored.is_owner || is_free) && !has_other_monitor && !request.is_configured(server);
     let (planned, others) = (request.clone(), stored.other_followers.clone());
     let plan = move |context: AclContext<'_>| planned.create(context, may_claim, &others);
     let make_private = commit_future(&ctx, Box::new(plan))?;
 
-    let retention = Retention {
-        seconds: None,
-        bytes: Some(MAX_PRIVATE_HISTORY_BYTES),
+    // By setting a retention, even the current one, an admin takes the channel over.
+    let retention = match server.hub.channels.retention(channel) {
+        Some(_) if !is_admin => None,
+        Some(current) if !stored.has_user_retention => Some(current),
+        _ => Some(Retention {
+            seconds: None,
+            bytes: Some(MAX_PRIVATE_HISTORY_BYTES),
+        }),
     };
-    let is_durable = server.hub.channels.retention(channel).is_some();
     let update = ChannelUpdate {
-        retention: (!is_durable).then_some(Some(retention)),
+        retention: retention.map(Some),
         is_unused,
         ..ChannelUpdate::default()
     };
@@ -184,7 +199,8 @@ fn commit_creation(
 }
 
 impl Request {
-    /// Plans `private create`. For a channel that is already private, it adds the members.
+    /// Plans `private create`. If the channel is already private, this succeeds only if it ends up
+    /// with exactly the requested owner and members.
     fn create(
         &self,
         context: AclContext<'_>,
@@ -192,11 +208,17 @@ impl Request {
         other_followers: &[String],
     ) -> Result<Changes> {
         let (cache, channel) = (context.access.cache(), &self.channel);
-        if let Some(private) = cache.private_channel(channel) {
-            self.require_owner(context, private, "create it again; use private add")?;
-            return self.add(context);
-        }
         self.authorize(context)?;
+        if let Some(private) = cache.private_channel(channel) {
+            if private.owner == self.caller && private.members.is_subset(&self.names) {
+                return self.add(context);
+            }
+            return Err(already_owned(
+                &format!("the private channel {channel}"),
+                private.owner.as_deref().unwrap_or("the admins"),
+                "choose another name, or check its members and use private add",
+            ));
+        }
         if !may_claim {
             let message = format!(
                 "{channel} is in use, so you cannot make it private; choose another name, or ask an \
@@ -244,7 +266,12 @@ impl Request {
 
         let mut changes = Changes::default();
         for name in &self.names {
-            if !private.members.remove(name) {
+            // An admin who removes the owner takes the channel over, even if the owner has left.
+            let is_takeover = !is_leaving && private.owner.as_ref() == Some(name);
+            if is_takeover {
+                private.owner.clone_from(&self.caller);
+            }
+            if !private.members.remove(name) && !is_takeover {
                 let message = format!("{} is not a member of {}", quote(name), self.channel);
                 return Err(ProtocolError::bad_argument(message));
             }
@@ -361,6 +388,8 @@ impl Request {
         other_followers.retain(|name| !self.names.contains(name));
         Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
+            monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
+            has_user_retention: stored.metadata.disk_share.is_some(),
             // `is_used` overlooks messages that are still in SQLite's staging table.
             has_data: stored.is_used()
                 || !history::newest(sql, channel, HlcRange::ALL, 1, usize::MAX)?.is_empty()

@@ -29,7 +29,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "whois" => ("target", "reader admin"),
         "clients" | "servers" | "channels" | "groups" | "schedules" | "services" | "stats"
         | "welcome" => ("", "reader writer admin"),
-        "create" => ("team.made a topic", "writer admin"),
+        "create" => ("team.x a topic", "writer admin"),
         "delete" => ("team.absent", "writer admin"),
         "topic" | "who" | "history" => ("team.x", "reader admin"),
         "subscribe" => ("team.x", "reader admin"),
@@ -59,7 +59,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "routes" | "pushkey" | "alerts" | "silences" | "heartbeats" => ("", "reader writer admin"),
         "alert" => ("open team.paged fire", "writer admin"),
         "silence" => ("team.paged 1h", "admin"),
-        "heartbeat" => ("add team.backup", "writer admin"),
+        "heartbeat" => ("delete team.backup", "writer admin"),
         "request" => ("echo hi", "writer admin"),
         "reverse" => ("abc", "reader writer admin"),
         "serve" => ("mine", "reader admin"),

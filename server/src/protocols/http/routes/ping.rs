@@ -106,8 +106,15 @@ impl Session {
             }
             PingCredential::Token(_) => {
                 self.authorize_ping(channel)?;
-                if !self.wait_for(server.has_monitor(channel, tenant)).await? {
-                    if !request.is_enabled(&["create"]) {
+                let should_create = request.is_enabled(&["create"]);
+                let creator = if should_create {
+                    self.client.login()
+                } else {
+                    None
+                };
+                let exists = server.has_monitor(channel, creator.as_deref(), tenant);
+                if !self.wait_for(exists).await? {
+                    if !should_create {
                         return Err(not_found());
                     }
                     self.create_monitor(channel).await?;
