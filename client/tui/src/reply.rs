@@ -182,7 +182,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
         Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
-        // The JSON form of the next three replies omits the channel, recipient or service, so copy
+        // The JSON form of the next four replies omits the channel, recipient or service, so copy
         // that name from the command.
         Op::Topic => {
             let mut reply: hubbub_client::reply::TopicReply = serde_json::from_str(raw)?;
@@ -199,7 +199,10 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
             reply.service = command.text("service").to_owned();
             Reply::Request(reply)
         }
-        Op::Create => return done(format!("created {}", command.text("channel"))),
+        Op::Create => Reply::Create(hubbub_client::reply::CreateReply {
+            channel: command.text("channel").to_owned(),
+            ..serde_json::from_str(raw)?
+        }),
         Op::Delete => return done(format!("deleted {}", command.text("channel"))),
         Op::Cancel => {
             return done(format!(

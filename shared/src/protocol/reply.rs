@@ -47,6 +47,7 @@ pub enum Reply {
     Qr(QrReply),
     Members(MembersReply),
     Rule(RuleReply),
+    Create(CreateReply),
     Import(ImportReply),
     Schedule(ScheduleReply),
     Schedules(SchedulesReply),
@@ -74,11 +75,23 @@ pub enum Reply {
     Done(Done),
 }
 
+/// The reply to `create`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CreateReply {
+    /// The channel's name, for text clients.
+    #[serde(skip)]
+    pub channel: String,
+    /// Whether the channel existed before the command.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub existed: bool,
+}
+
 /// An empty object, returned by commands that have no result.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Done {
-    /// The confirmation sent to text clients, such as `created ops`.
+    /// The confirmation sent to text clients, such as `deleted ops`.
     #[serde(skip)]
     pub summary: String,
 }

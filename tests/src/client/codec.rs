@@ -274,6 +274,10 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
         "private" | "members" => Reply::Members(deserialize(ok)),
         "invite" if ok["token"].is_string() => Reply::Invite(deserialize(ok)),
         "invites" => Reply::Invites(deserialize(ok)),
+        "create" => Reply::Create(reply::CreateReply {
+            channel: argument("channel"),
+            ..deserialize(ok)
+        }),
         "qr" => Reply::Qr(deserialize(ok)),
         "allow" | "deny" => Reply::Rule(deserialize(ok)),
         "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),

@@ -4,7 +4,7 @@
 
 use crate::text_args::free_text;
 use clap::{Args, ValueEnum};
-use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
+use hubbub_client::reply::{ClientInfo, CreateReply, NameReply, StatsReply, TextReply, TopicReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
@@ -144,13 +144,9 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         params["keep"] = json!(keep);
     }
 
-    // The reply to `create` is the same for a new channel and an existing one.
     let client = globals.connect(OnDisconnect::Exit).await?;
-    let lookup = client.command::<Value>("topic", json!({ "channel": args.channel }));
-    let exists = lookup.await.is_ok();
-
     let channel = escape_text(&args.channel);
-    let confirmation = match keep {
+    let confirmation = |exists: bool| match keep {
         None if exists && args.topic.is_empty() => format!("{channel} already exists\n"),
         None if exists => format!("{channel} already exists; its topic was set\n"),
         None => format!("created {channel}\n"),
@@ -161,8 +157,8 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         ),
     };
     globals
-        .run_command_on(client, "create", params, |_: &Value, out| {
-            out.text(&confirmation)
+        .run_command_on(client, "create", params, |reply: &CreateReply, out| {
+            out.text(&confirmation(reply.existed))
         })
         .await
 }

@@ -21,7 +21,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
-use hubbub_shared::protocol::reply::{Reply, TopicReply};
+use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::repository::monitors;
 use hubbub_store::repository::usage;
@@ -72,16 +72,15 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             is_unused,
             must_exist: false,
         };
+        let is_in_memory = ctx.server.hub.channels.find(&name).is_some();
         let committed = ctx
             .server
             .update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
         spawn_then(ctx, committed, move |_, previous| {
-            let is_new = !previous?.metadata.is_permanent;
-            reply_done(if is_new {
-                format!("created {name}")
-            } else {
-                format!("{name} already exists")
-            })
+            Ok(Outcome::Reply(Reply::Create(CreateReply {
+                channel: name,
+                existed: previous?.is_used() || is_in_memory,
+            })))
         })
     })
 }

@@ -732,6 +732,8 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             "stats".into()
         }
+        Reply::Create(reply) if reply.existed => format!("{} already exists", reply.channel),
+        Reply::Create(reply) => format!("created {}", reply.channel),
         Reply::Done(done) => done.summary.clone(),
     };
 

@@ -181,6 +181,7 @@ impl Builder {
             Op::Invites => self.schema::<people::InvitesReply>(),
             Op::Qr => self.schema::<people::QrReply>(),
             Op::Allow | Op::Deny => self.schema::<people::RuleReply>(),
+            Op::Create => self.schema::<reply::CreateReply>(),
             Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
             Op::Groups => self.schema::<reply::GroupsReply>(),
             Op::Heartbeat => self.any_of::<delivery::HeartbeatReply, reply::Done>(),
