@@ -189,6 +189,30 @@ fn link_is_invalid_once_its_ids_are_reused() {
     }
 }
 
+#[test]
+fn link_from_own_route_does_not_let_reader_acknowledge() {
+    let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+    let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
+    let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
+    let mail = std::thread::spawn(move || receive_mail(&relay));
+    let login = format!("Authorization: Bearer {}", add_ann(&hub));
+    let mut operator = hub.operator();
+    operator.call("allow ann ops read").ok();
+    operator
+        .call("route add person:ann mailto:ann@example.org")
+        .ok();
+    let add_route = "POST /v1/route?action=add&source=ops&target=person:ann";
+    hub.http(add_route, &[&login], "").ok();
+    operator.call("alert open ops fire").ok();
+
+    wait::until("the mail", || mail.is_finished().then_some(()));
+    let mail = mail.join().unwrap();
+    let link = &mail[mail.find("/v1/ack/").expect(&mail)..];
+    let link = link.split_whitespace().next().unwrap();
+    assert_eq!(hub.http(&format!("POST {link}"), &[], "").status, 403);
+    assert_eq!(alerts(&hub)[0]["state"], "open");
+}
+
 /// Accepts one mail over SMTP, and returns it without quoted-printable's soft line breaks.
 fn receive_mail(relay: &TcpListener) -> String {
     let (mut stream, _) = relay.accept().unwrap();

@@ -1,0 +1,97 @@
+//! What an admin creates is never under the control of somebody who claimed the name first.
+
+use crate::fixture::Fixture;
+use hubbub_tests::{Client, hub};
+use serde_json::json;
+
+/// Starts a hub, and returns it with a client of the member `eve`.
+fn start() -> (Fixture, Client) {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let eve = f.account("eve", "role=member");
+    (f, eve)
+}
+
+#[track_caller]
+fn assert_owned_by_eve(f: &mut Fixture, command: &str) {
+    let (_, message) = f.operator.call(command).error();
+    assert!(message.contains("belongs to eve;"), "{command}: {message}");
+}
+
+#[test]
+fn admin_takes_channel_over_by_setting_retention() {
+    let (mut f, mut eve) = start();
+    eve.call("create audit keep=1d").ok();
+    assert_owned_by_eve(&mut f, "create audit");
+    f.run("create audit keep=1d");
+    eve.call("create leads keep=1d").ok();
+    f.run("private create leads eve");
+    assert!(f.run("channels leads").to_string().contains("forever"));
+
+    for command in ["delete audit", "private create audit", "delete leads"] {
+        assert_eq!(eve.call(command).code(), "not-allowed", "{command}");
+    }
+}
+
+#[test]
+fn private_channel_is_not_adopted() {
+    let (mut f, mut eve) = start();
+    eve.call("private create hr root").ok();
+    for command in [
+        "private create hr root",
+        "create hr keep=1d",
+        "heartbeat add hr",
+    ] {
+        assert_owned_by_eve(&mut f, command);
+    }
+
+    f.run("private remove hr eve");
+    f.run("private add hr eve");
+    f.run("create hr keep=1d");
+    assert_eq!(eve.call("private off hr").code(), "not-allowed");
+    assert_eq!(
+        f.operator.call("private create hr root").code(),
+        "not-allowed"
+    );
+}
+
+#[test]
+fn monitor_is_neither_adopted_nor_unplugged() {
+    let (mut f, mut eve) = start();
+    eve.call("create backup").ok();
+    eve.call("heartbeat add backup").ok();
+    assert_owned_by_eve(&mut f, "heartbeat add backup every=1h");
+    let ping = format!("GET /v1/ping/{}/backup?create=1", f.token("root"));
+    assert_eq!(f.hub.http(&ping, &[], "").status, 403);
+
+    f.run("heartbeat delete backup");
+    f.run("heartbeat add backup every=1h");
+    for command in [
+        "private create backup",
+        "delete backup",
+        "heartbeat add backup",
+    ] {
+        assert_eq!(eve.call(command).code(), "not-allowed", "{command}");
+    }
+}
+
+#[test]
+fn work_queue_is_not_adopted() {
+    let (mut f, mut eve) = start();
+    f.run("allow eve orders read");
+    eve.call("subscribe orders group=workers ack=on").ok();
+    assert_owned_by_eve(&mut f, "subscribe orders group=workers ack=on");
+
+    eve.call("subscribe jobs group=workers ack=on").ok();
+    f.run("subscribe jobs group=workers ack=on");
+    assert_eq!(eve.call("group delete workers jobs").code(), "not-allowed");
+}
+
+#[test]
+fn create_reports_existing_channel() {
+    let (mut f, _) = start();
+    assert_eq!(f.run("create new"), json!({}));
+    f.run("publish used x");
+    for command in ["create new", "create used"] {
+        assert_eq!(f.run(command), json!({"existed": true}));
+    }
+}

@@ -1,0 +1,169 @@
+//! Nobody can grant themselves a right, or escape a limit by making the hub write for them.
+
+use crate::fixture::{Fixture, text};
+use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store, wait};
+use serde_json::json;
+
+on_every_store!(
+    only_route_of_another_writer_assigns_alert,
+    durable_channels_of_non_admins_count_toward_disk_limit,
+    edit_cannot_outgrow_history,
+);
+
+/// Returns the id of the first message of a channel.
+fn first_id(client: &mut Client, channel: &str) -> String {
+    text(&client.call(&format!("history {channel}")).json()["messages"][0]["id"])
+}
+
+fn only_route_of_another_writer_assigns_alert(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut reader = f.account("reader", "can=read=ops");
+    let mut friend = f.account("friend", "can=read=ops,write=person:reader");
+    let phone = f.webhook("person:reader", "phone", "");
+    reader.call("route add ops person:reader").ok();
+    friend.call("route add ops person:reader").ok();
+    f.run("route add ops person:reader after=1h");
+    f.run("alert open ops key=a fire");
+    assert_eq!(f.sent(&phone), ["alert.opened fire"]);
+    assert_eq!(reader.call("alert ack ops a").code(), "not-allowed");
+    reader.call("route delete ops person:reader").ok();
+    assert_eq!(reader.call("alert ack ops a").code(), "not-allowed");
+
+    // An assignment outlasts the end of the shift.
+    f.run("route add ops person:reader");
+    f.run("alert open ops key=b flood");
+    f.sent(&phone);
+    f.run("route delete ops person:reader");
+    reader.call("alert ack ops b").ok();
+}
+
+#[test]
+fn reader_cannot_flood_channel_with_snoozes() {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let mut reader = f.account("reader", "can=read=ops");
+    f.webhook("person:reader", "phone", "");
+    f.run("route add ops person:reader");
+    f.run(&format!("alert open ops key=a {}", "x".repeat(4_000)));
+    for _ in 0..7 {
+        reader.call("alert ack ops key=a for=1h").ok();
+    }
+    assert_eq!(reader.call("alert ack ops key=a for=1h").code(), "too-many");
+    reader.call("alert ack ops a").ok();
+}
+
+#[test]
+fn text_that_hub_repeats_is_charged_to_rate_limit() {
+    let mut f = Fixture::with_accounts(hub::builder().args(["--user-bytes", "30"]));
+    let long = "x".repeat(3_900);
+    let publish =
+        |headers| json!({"op": "publish", "channel": "ops", "data": "x", "headers": headers});
+    let ack = json!({"op": "alert", "action": "ack", "channel": "ops", "key": "a"});
+    let snooze = publish(json!({"alert": "acked", "sequence": "b", "alert-for": "1h"}));
+    let untitled = publish(json!({"alert": "acked", "sequence": "c"}));
+    f.run(&format!("alert open ops key=a {long}"));
+    f.run(&format!("alert open ops key=b {long}"));
+    f.run(&format!("alert open ops key=c title={long} x"));
+
+    for (name, command) in [("ann", ack), ("bob", snooze), ("eve", untitled)] {
+        let mut member = f.account(name, "role=member");
+        member.call_json(command).ok();
+        assert_eq!(
+            member.call("publish ops x").code(),
+            "rate-limited",
+            "{name}"
+        );
+    }
+}
+
+fn edit_cannot_outgrow_history(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub().args(["--history-bytes", "8KiB"]));
+    let mut eve = f.account("eve", "role=member");
+    f.run("create durable keep=1d/8KiB");
+    for channel in ["durable", "plain"] {
+        eve.call(&format!("publish {channel} x")).ok();
+        let id = first_id(&mut eve, channel);
+        let edit = |bytes| format!("edit {channel} {id} {}", "x".repeat(bytes));
+        eve.call(&edit(4_000)).ok();
+        assert_eq!(eve.call(&edit(9_000)).code(), "too-large");
+    }
+}
+
+#[test]
+fn edits_count_toward_quota_of_direct_messages() {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let mut eve = f.account("eve", "role=member");
+    eve.call("msg root x").ok();
+    let channel = text(&eve.call("conversations").json()["conversations"][0]["channel"]);
+    let id = first_id(&mut eve, &channel);
+    let edit =
+        json!({"op": "edit", "channel": channel, "message_id": id, "data": "x".repeat(500_000)});
+    for _ in 0..8 {
+        eve.call_json(edit.clone()).ok();
+    }
+    assert_eq!(eve.call_json(edit).code(), "too-many");
+}
+
+fn durable_channels_of_non_admins_count_toward_disk_limit(storage: &Storage) {
+    let args = ["--history-disk-bytes=100000", "--keep=ruled=forever"];
+    let mut f = Fixture::with_accounts(storage.hub().args(args));
+    let mut bob = f.account("bob", "role=member");
+    let mut eve = f.account("eve", "role=member");
+    f.run("allow everyone feedback write");
+    f.hub
+        .client(Encoding::Json)
+        .call("create feedback keep=forever")
+        .ok();
+    bob.call("private create modest").ok();
+    for command in [
+        "create kept keep=forever",
+        "private create hidden",
+        "alert open alerted x",
+        "heartbeat add monitored",
+        "create ruled keep=forever",
+        "create lifted keep=forever",
+    ] {
+        eve.call(command).ok();
+    }
+    f.run("create lifted keep=forever");
+
+    let mut publish = |channel: &str, bytes| f.publish(channel, &"x".repeat(bytes), json!({}));
+    publish("modest", 30_000);
+    for channel in [
+        "ruled",
+        "lifted",
+        "feedback",
+        "kept",
+        "hidden",
+        "alerted",
+        "monitored",
+    ] {
+        publish(channel, 110_000);
+    }
+    // Each of these is smaller than Bob's channel.
+    for n in 0..6 {
+        eve.call(&format!("create small.{n} keep=forever")).ok();
+        publish(&format!("small.{n}"), 20_000);
+    }
+
+    let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
+    let remaining = wait::until("the eviction", || {
+        Some(storage.sql(select)).filter(|channels| channels.len() <= 6)
+    });
+    assert_eq!(remaining[..3], ["lifted", "modest", "ruled"]);
+}
+
+#[test]
+fn dead_letters_of_account_are_bounded_by_disk_limit() {
+    let mut f = Fixture::with_accounts(hub::builder().args(["--history-disk-bytes=30000"]));
+    let mut eve = f.account("eve", "role=member");
+    for group in ["a", "b"] {
+        eve.call(&format!(
+            "subscribe jobs.{group} group={group} ack=on attempts=1"
+        ))
+        .ok();
+        f.publish(&format!("jobs.{group}"), &"x".repeat(20_000), json!({}));
+        let delivery = text(eve.message().get("delivery"));
+        eve.call(&format!("nack {delivery}")).ok();
+    }
+    f.hub.wait_for_log("discard");
+}
