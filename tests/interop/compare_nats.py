@@ -183,6 +183,7 @@ DIFFERENCES = [
     ("subject", "SUB c\0 2|PUB c\0 0|", "MSG c\0 2", "MSG c%00 2"),
     ("a line that is not UTF-8", "PUB a \xff 0|", "MSG a 1 \xff 0", "-ERR 'Parser Error: a line must be UTF-8'|CLOSED"),
     ("a message or subscription beyond a limit", "PUB a " + "x" * 2000 + " 0|", "MSG a 1", DENIED + 'Publish to "a" ('),
+    ("a leading wildcard, as in `>`", "SUB *.b 2|PUB _INBOX.b 0||PUB a 0|", "MSG _INBOX.b 2", "MSG a 1"),
     ("subscription ID", f"SUB b {'x' * 257}|PUB b 0|", "MSG b xxx", DENIED),
     ("reserved names", "SUB $sys.a 2|PUB $sys.a 0|", "MSG $sys.a 2", DENIED),
     ("reserved names", "PUB a _R_.a 0|", DENIED, "MSG a 1 _R_.a 0"),
