@@ -1,7 +1,13 @@
 //! The `search` command: full-text search in the stored messages that the caller may read.
+//!
+//! The store searches in steps of bounded work, and where a step ends depends on all messages,
+//! including hidden ones. A client must not see that, so the command runs steps until its page is
+//! full or no messages remain. The queries of other tenants can run between the steps.
 
-use super::context::{Call, Outcome, Result, parse_time, spawn_then};
+use super::context::{Call, Outcome, RequestContext, Result, parse_time, spawn_then};
 use crate::auth::AccessControl;
+use crate::cluster::rpc::lists::truncate_rows;
+use crate::services::message_bytes;
 use crate::store;
 use hubbub_hub::Login;
 use hubbub_shared::message::id::MessageId;
@@ -10,6 +16,7 @@ use hubbub_shared::names::{Pattern, is_system_channel, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::reply::SearchReply;
@@ -32,37 +39,62 @@ pub(super) fn search(call: Call<'_>) -> Result<Outcome> {
         )?;
     }
 
-    let scope = Scope {
-        access: server.access.clone(),
-        login: caller.login.clone(),
-        server: server.engine()?.store.server,
-        // The reply must fit into the client's outbox.
-        max_bytes: server.hub.limits.max_queue / 4,
-    };
-    let (engine, conversations) = (server.engine()?.clone(), server.conversations.clone());
-    let tenant = caller.client()?.tenant().id;
-    let find = async move {
-        match request.channel() {
+    let engine = server.engine()?.clone();
+    let conversations = server.conversations.clone();
+    let channel = request.channel().map(String::from);
+    let flush = async move {
+        match channel {
             // Older matches remain useful if the newest messages cannot be saved.
-            Some(name) => drop(
-                conversations
-                    .flush_channels(&engine, vec![name.into()])
-                    .await,
-            ),
+            Some(name) => drop(conversations.flush_channels(&engine, vec![name]).await),
             None => conversations.flush(&engine).await,
         }
-        let query = move |reader: &mut dyn Reader| request.run(reader, &scope);
-        engine.store.query(tenant, query).await
     };
+    spawn_then(call.into_context(), flush, |ctx, ()| {
+        fill_page(ctx, request, Vec::new())
+    })
+}
 
-    spawn_then(call.into_context(), find, |ctx, reply| {
+/// Appends older matches to `messages` until they exceed a page or none remain, and then replies.
+/// Stops early if the caller disconnects.
+fn fill_page(
+    ctx: RequestContext<'_>,
+    request: Request,
+    mut messages: Vec<Message>,
+) -> Result<Outcome> {
+    let store = &ctx.server.engine()?.store;
+    // The reply must fit into the client's outbox.
+    let max_bytes = ctx.server.hub.limits.max_queue / 4;
+    let scope = Scope {
+        access: ctx.server.access.clone(),
+        login: ctx.caller.login.clone(),
+        server: store.server,
+        // One more match shows whether there is a next page.
+        max_messages: request.limit + 1 - messages.len(),
+        max_bytes,
+    };
+    let step = store.query(ctx.caller.client()?.tenant().id, move |reader| {
+        Ok((request.run(reader, &scope)?, request))
+    });
+
+    spawn_then(ctx, step, move |ctx, step| {
+        let (found, request) = step?;
+        messages.extend(found.messages);
         // The caller may have lost permissions in the meantime.
-        let mut reply = reply?;
-        let (access, login) = (&ctx.server.access, ctx.caller.login.as_deref());
-        reply
-            .messages
-            .retain(|message| may_read(access, login, &message.channel));
-        Ok(Outcome::Reply(Reply::Search(reply)))
+        let login = ctx.caller.login.as_deref();
+        messages.retain(|message| may_read(&ctx.server.access, login, &message.channel));
+
+        let max_bytes = max_bytes.max(messages.first().map_or(0, message_bytes));
+        let next = if truncate_rows(&mut messages, request.limit, max_bytes, message_bytes) {
+            messages.last().and_then(|oldest| oldest.id)
+        } else if let Some(before) = found.next {
+            return fill_page(ctx, Request { before, ..request }, messages);
+        } else {
+            None
+        };
+        Ok(Outcome::Reply(Reply::Search(SearchReply {
+            messages,
+            next,
+        })))
     })
 }
 
@@ -77,12 +109,13 @@ struct Request {
     limit: usize,
 }
 
-/// What a search needs to know about the caller and the server.
+/// What one step of a search needs to know about the caller and the server.
 struct Scope {
     access: Arc<AccessControl>,
     login: Option<Arc<Login>>,
     /// The number that identifies this server in message ids.
     server: u16,
+    max_messages: usize,
     max_bytes: usize,
 }
 
@@ -136,7 +169,7 @@ impl Request {
             },
             after: self.after,
             before: self.before,
-            max_messages: self.limit,
+            max_messages: scope.max_messages,
             max_bytes: scope.max_bytes,
         };
         let matches = search::find(reader, &query)?;

@@ -139,7 +139,7 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
     let title = "a caller who may read one quiet channel";
     let search = || json!({"op": "search", "text": "word0", "limit": SEARCH_PAGE});
     check_search(title, &measure(report, title, &mut guest, search), true)?;
-    // The worst case. On PostgreSQL, it takes several pages.
+    // The worst case. On PostgreSQL, it takes several steps.
     let search = || json!({"op": "search", "text": "passed failed"});
     measure(report, "common words that never meet", &mut reader, search);
 

@@ -49,7 +49,8 @@ pub struct Query<'a> {
 pub struct Matches {
     pub page: Page,
     /// The [`Query::before`] that continues the search, or `None` if it is complete. The work per
-    /// call is bounded, so even an empty page can have a next one.
+    /// call is bounded, so even an empty page can have a next one. The value depends on messages
+    /// that the query does not accept, so it must not be sent to a client.
     pub next: Option<MessageId>,
 }
 
