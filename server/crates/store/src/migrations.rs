@@ -46,6 +46,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/034_authors.sql"),
     include_str!("../migrations/035_alert_assignees.sql"),
     include_str!("../migrations/036_disk_shares.sql"),
+    include_str!("../migrations/037_channel_revision.sql"),
     // Append here.
 ];
 

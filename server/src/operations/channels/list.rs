@@ -79,17 +79,18 @@ fn gather_channels(
     };
 
     let limits = &ctx.server.hub.limits;
-    let query = StoredChannelsQuery {
+    let query = Arc::new(StoredChannelsQuery {
         pattern,
         visibility: Visibility::new(&ctx.server.access, ctx.caller.login.clone()),
         default_retention: retention::format_default(limits),
         max_bytes: limits.max_queue / 4,
-    };
-    let tenant = ctx.server.tenant_of(ctx.caller).id;
-    let followers = store.query(tenant, |sql| {
-        conversations::follower_counts(sql, MAX_LIST_ROWS)
     });
-    let stored = try_join(Arc::new(query).run(store, tenant), followers);
+    let tenant = ctx.server.tenant_of(ctx.caller).id;
+    let filter = query.clone();
+    let followers = store.query(tenant, move |sql| {
+        conversations::follower_counts(sql, MAX_LIST_ROWS, |name| filter.accepts(name))
+    });
+    let stored = try_join(query.run(store, tenant), followers);
     let stored = rt::timeout_at(Instant::now() + STORE_TIMEOUT, stored);
     spawn_then(ctx, stored, |ctx, stored| {
         finish(ctx, stored.and_then(Result::ok))
@@ -140,6 +141,12 @@ impl StoredChannelsQuery {
         self.pattern.as_ref().map_or("", Pattern::literal_prefix)
     }
 
+    fn accepts(&self, name: &str) -> bool {
+        let pattern = self.pattern.as_ref();
+        pattern.is_none_or(|pattern| pattern.matches(name))
+            && self.visibility.includes(SubjectKind::Channel, name)
+    }
+
     /// Converts a stored channel to a row, or returns `None` if it is filtered out.
     fn row(&self, channel: Summary) -> Option<ChannelInfo> {
         let Summary {
@@ -149,11 +156,7 @@ impl StoredChannelsQuery {
             messages,
             created_ms,
         } = channel;
-        let is_match = self
-            .pattern
-            .as_ref()
-            .is_none_or(|pattern| pattern.matches(&name));
-        if !is_match || !self.visibility.includes(SubjectKind::Channel, &name) {
+        if !self.accepts(&name) {
             return None;
         }
 

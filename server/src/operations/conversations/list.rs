@@ -263,7 +263,7 @@ impl Counter {
         let accept = |name: &str| pattern.matches(name) && !matcher.is_private(name);
         let prefix = pattern.literal_prefix();
         let names = unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)?;
-        Ok((names, amendments::latest_version(sql, prefix, accept)?))
+        Ok((names, amendments::revision(sql, prefix, accept)?))
     }
 
     /// Restores the capitalization of a case-folded account name.

@@ -232,14 +232,14 @@ fn list(
     pattern: Option<&Pattern>,
     states: &[bool],
 ) -> std::result::Result<Vec<AlertInfo>, Error> {
+    let accept = |channel: &str| {
+        pattern.is_none_or(|pattern| pattern.matches(channel))
+            && viewer.has(Permission::Read, channel)
+    };
     let mut ids = Vec::new();
     for is_resolved in states {
-        let visible = alerts::summaries(sql, *is_resolved)?
-            .into_iter()
-            .filter(|(_, channel)| pattern.is_none_or(|pattern| pattern.matches(channel)))
-            .filter(|(_, channel)| viewer.has(Permission::Read, channel));
         let room = lists::READ_ROWS - ids.len();
-        ids.extend(visible.map(|(id, _)| id).take(room));
+        ids.extend(alerts::newest(sql, *is_resolved, room, accept)?);
     }
 
     let (table, alerts) = (viewer.routes.table(), alerts::load(sql, &ids)?);

@@ -564,12 +564,12 @@ impl Replay {
             return false;
         }
 
-        self.gap_cursor = self
-            .gap_cursor
-            .map(|cursor| Cursor::advance(Some(cursor), id));
         if is_hidden(&message.channel, &self.subscriptions, hub) {
             return false;
         }
+        self.gap_cursor = self
+            .gap_cursor
+            .map(|cursor| Cursor::advance(Some(cursor), id));
         let matches_channel =
             |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
         let subscription = self

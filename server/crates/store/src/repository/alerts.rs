@@ -13,9 +13,6 @@ use serde::de::{DeserializeOwned, IntoDeserializer, value};
 /// The name of the queue of alert timers. A timer's key is the alert's id.
 pub const TIMER_QUEUE: &str = "alert-timers";
 
-/// The maximum number of rows that [`summaries`] reads, which takes tens of milliseconds.
-pub const MAX_SUMMARIES: usize = 100_000;
-
 /// The id of an occurrence. It is never reused.
 pub type AlertId = i64;
 
@@ -152,18 +149,26 @@ pub fn load(sql: &mut dyn Sql, ids: &[AlertId]) -> Result<Vec<Alert>, Error> {
     rows.iter().map(decode).collect()
 }
 
-/// Returns the id and channel of the newest [`MAX_SUMMARIES`] alerts that are resolved, or of those
-/// that are not, newest first.
-pub fn summaries(sql: &mut dyn Sql, is_resolved: bool) -> Result<Vec<(AlertId, String)>, Error> {
+/// Returns the ids of the newest `limit` alerts whose channels pass `accept`, among those that are
+/// resolved or those that are not, newest first.
+pub fn newest(
+    sql: &mut dyn Sql,
+    is_resolved: bool,
+    limit: usize,
+    accept: impl Fn(&str) -> bool,
+) -> Result<Vec<AlertId>, Error> {
     let select = if is_resolved {
-        "SELECT id, channel FROM alert WHERE resolved_ms IS NOT NULL ORDER BY id DESC LIMIT $1"
+        "SELECT channel, id FROM alert WHERE resolved_ms IS NOT NULL AND id < $1
+        ORDER BY id DESC LIMIT $2"
     } else {
-        "SELECT id, channel FROM alert WHERE resolved_ms IS NULL ORDER BY id DESC LIMIT $1"
+        "SELECT channel, id FROM alert WHERE resolved_ms IS NULL AND id < $1
+        ORDER BY id DESC LIMIT $2"
     };
-    let rows = sql.query(select, &[&MAX_SUMMARIES])?;
-    rows.iter()
-        .map(|row| Ok((row.get(0)?, row.get(1)?)))
-        .collect()
+    let rows = super::first_accepted(limit, accept, |last| {
+        let before = last.map_or(Ok(AlertId::MAX), |row| row.get(1))?;
+        sql.query(select, &[&before, &super::PAGE_ROWS])
+    })?;
+    rows.iter().map(|row| row.get(1)).collect()
 }
 
 /// Returns up to `limit` of a channel's unresolved alerts.
@@ -256,11 +261,8 @@ pub fn set_timer(sql: &mut dyn Sql, alert: AlertId, due_ms: i64) -> Result<(), E
 /// could postpone them forever.
 pub fn expedite_timers(sql: &mut dyn Sql, patterns: &[Pattern]) -> Result<(), Error> {
     let alerts = if patterns.iter().any(Pattern::has_wildcards) {
-        summaries(sql, false)?
-            .into_iter()
-            .filter(|(_, channel)| patterns.iter().any(|pattern| pattern.matches(channel)))
-            .map(|(id, _)| id)
-            .collect()
+        let accept = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
+        newest(sql, false, usize::MAX, accept)?
     } else {
         let channels: Vec<String> = patterns.iter().map(ToString::to_string).collect();
         let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";

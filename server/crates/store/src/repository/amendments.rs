@@ -139,7 +139,7 @@ pub fn rewrite(
     sql.set_message_size(channel, id, new.bytes())?;
     let growth = new.bytes() as i64 - old.bytes() as i64;
     sql.execute(
-        "UPDATE channel SET bytes = bytes + $2 WHERE name = $1",
+        "UPDATE channel SET bytes = bytes + $2, revision = revision + 1 WHERE name = $1",
         &[&channel, &growth],
     )?;
 
@@ -176,23 +176,23 @@ pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendm
     amendments.collect()
 }
 
-/// Returns the version of the latest amendment in the channels that start with `prefix` and pass
-/// `accept`, or 0.
-pub fn latest_version(
+/// Returns the number of edits and deletions in the channels that start with `prefix` and pass
+/// `accept`. Unlike the feed version, it reveals nothing about other channels.
+pub fn revision(
     sql: &mut dyn Sql,
     prefix: &str,
     accept: impl Fn(&str) -> bool,
 ) -> Result<u64, Error> {
-    let select = r#"SELECT channel, max(version) FROM amendment
-        WHERE channel COLLATE "C" >= $1 AND channel COLLATE "C" < $2 GROUP BY channel"#;
+    let select = r#"SELECT name, revision FROM channel
+        WHERE revision > 0 AND name COLLATE "C" >= $1 AND name COLLATE "C" < $2"#;
     // `char::MAX` is a noncharacter, which no name contains.
-    let mut latest = 0;
+    let mut total = 0;
     for row in sql.query(select, &[&prefix, &format!("{prefix}{}", char::MAX)])? {
         if accept(row.get(0)?) {
-            latest = latest.max(row.get(1)?);
+            total += row.get::<u64>(1)?;
         }
     }
-    Ok(latest)
+    Ok(total)
 }
 
 /// Deletes the amendments of messages that retention has deleted. `evicted` maps the id of each

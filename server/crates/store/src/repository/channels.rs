@@ -381,14 +381,15 @@ pub(crate) fn copy(
 ) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
             keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored, evicted_place, last_place,
-            disk_share
+            disk_share, revision
         FROM channel
         WHERE name = $1";
     let update = "UPDATE channel
         SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
             kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
             deleted_ms = $12, cleared_ms = $13, monitored = $14, evicted_place = $15,
-            last_place = CASE WHEN last_place < $16 THEN $16 ELSE last_place END, disk_share = $17
+            last_place = CASE WHEN last_place < $16 THEN $16 ELSE last_place END, disk_share = $17,
+            revision = $18
         WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;

@@ -156,11 +156,19 @@ pub fn followers(sql: &mut dyn Sql, channel: &str) -> Result<Vec<String>, Error>
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-/// Returns the number of [`followers`] of up to `limit` channels, starting with the most followed.
-pub fn follower_counts(sql: &mut dyn Sql, limit: usize) -> Result<HashMap<String, u64>, Error> {
-    let select = "SELECT channel, count(*) FROM conversation WHERE channel NOT LIKE '$%'
-        GROUP BY channel ORDER BY 2 DESC LIMIT $1";
-    let rows = sql.query(select, &[&limit])?;
+/// Returns the number of [`followers`] of the first `limit` channels that pass `accept`.
+pub fn follower_counts(
+    sql: &mut dyn Sql,
+    limit: usize,
+    accept: impl Fn(&str) -> bool,
+) -> Result<HashMap<String, u64>, Error> {
+    let select = "SELECT channel, count(*) FROM conversation
+        WHERE channel > $1 AND channel NOT LIKE '$%'
+        GROUP BY channel ORDER BY channel LIMIT $2";
+    let rows = super::first_accepted(limit, accept, |last| {
+        let after = last.map_or(Ok(""), |row| row.get(0))?;
+        sql.query(select, &[&after, &super::PAGE_ROWS])
+    })?;
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?));
     rows.iter().map(decode).collect()
 }

@@ -26,7 +26,10 @@ pub mod usage;
 
 pub use feed::{Changes, FeedCursor};
 
-use crate::{Database, Error, Sql};
+use crate::{Database, Error, Row, Sql};
+
+/// The number of rows that [`first_accepted`] reads at a time, which bounds its memory use.
+const PAGE_ROWS: usize = 10_000;
 
 /// Acquires the hub-wide lock, which is held until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
@@ -49,4 +52,29 @@ pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
 /// Returns the database clock, in milliseconds since the Unix epoch.
 pub fn now_ms(sql: &mut dyn Sql) -> Result<i64, Error> {
     sql.query_one("SELECT now_ms()", &[])?.get(0)
+}
+
+/// Returns the first `limit` rows whose first column, a channel name, passes `accept`. Unlike with
+/// SQL's `LIMIT`, rejected rows do not count, so they cannot affect the result.
+///
+/// `page_after` selects the [`PAGE_ROWS`] rows that follow a given row, or the first ones.
+fn first_accepted(
+    limit: usize,
+    accept: impl Fn(&str) -> bool,
+    mut page_after: impl FnMut(Option<&Row>) -> Result<Vec<Row>, Error>,
+) -> Result<Vec<Row>, Error> {
+    let mut accepted = Vec::new();
+    let mut last = None;
+    loop {
+        let page = page_after(last.as_ref())?;
+        last = page.get(PAGE_ROWS - 1).cloned();
+        for row in page {
+            if accepted.len() < limit && accept(row.get(0)?) {
+                accepted.push(row);
+            }
+        }
+        if last.is_none() || accepted.len() == limit {
+            return Ok(accepted);
+        }
+    }
 }

@@ -15,7 +15,7 @@ pub struct Unread {
     pub count: u64,
     /// The id of the newest message.
     pub last: Option<MessageId>,
-    /// The version of the latest edit or deletion, or 0.
+    /// The number of edits and deletions so far.
     pub revision: u64,
 }
 
@@ -51,8 +51,7 @@ macro_rules! select_ends {
                 "ASC",
                 "AND place >= $2 AND (place > $2 OR server > $3)"
             ),
-            "id, messages, write_behind_place,
-            (SELECT max(version) FROM amendment WHERE amendment.channel = channel.name)
+            "id, messages, write_behind_place, revision
             FROM channel WHERE ",
             $condition
         )
@@ -79,9 +78,7 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
     };
     let (mut unread, mut uncounted) = (Unread::default(), Vec::<i64>::new());
     for row in rows {
-        unread.revision = unread
-            .revision
-            .max(row.get::<Option<u64>>(11)?.unwrap_or(0));
+        unread.revision += row.get::<u64>(11)?;
         unread.last = unread.last.max(decode_id(&row, 0)?);
         let numbered = |index| -> Result<Option<Numbered>, Error> {
             Ok(row.get::<Option<u64>>(index)?.zip(row.get(index + 1)?))
@@ -149,7 +146,7 @@ pub(super) fn last_id(sql: &mut dyn Sql, channel: &str) -> Result<Option<Message
     Ok(unread.last)
 }
 
-/// Returns the names of up to `limit` channels that start with `prefix`, pass `accept`, and may
+/// Returns the names of up to `limit` channels that extend `prefix`, pass `accept`, and may
 /// have messages after `marker`.
 pub fn changed_channels(
     sql: &mut dyn Sql,
@@ -158,23 +155,17 @@ pub fn changed_channels(
     limit: usize,
     accept: impl Fn(&str) -> bool,
 ) -> Result<Vec<String>, Error> {
-    /// Bounds the memory that a pattern with a short prefix needs.
-    const MAX_CANDIDATES: usize = 100_000;
-
     let select = r#"SELECT name FROM channel
-        WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND messages > 0
+        WHERE name COLLATE "C" > $1 AND name COLLATE "C" < $2 AND messages > 0
             AND (last_place >= $3 OR id IN (SELECT channel FROM staged_message))
-        LIMIT $4"#;
+        ORDER BY name COLLATE "C" LIMIT $4"#;
     // `char::MAX` is a noncharacter, which no name contains.
     let end = format!("{prefix}{}", char::MAX);
-    let rows = sql.query(select, &[&prefix, &end, &marker.hlc, &MAX_CANDIDATES])?;
-    let mut names: Vec<String> = rows
-        .iter()
-        .map(|row| row.get(0))
-        .collect::<Result<_, _>>()?;
-    names.retain(|name| accept(name));
-    names.truncate(limit);
-    Ok(names)
+    let rows = super::first_accepted(limit, accept, |last| {
+        let after = last.map_or(Ok(prefix), |row| row.get(0))?;
+        sql.query(select, &[&after, &end, &marker.hlc, &super::PAGE_ROWS])
+    })?;
+    rows.iter().map(|row| row.get(0)).collect()
 }
 
 /// The ids of the messages in SQLite's staging table, by channel. The table has no index by
