@@ -486,7 +486,9 @@ impl CancelRequest {
         };
         if let (None, Some(id)) = (&found, id) {
             let by_id = self.schedules.by_id(id, self.tenant).await?;
-            found = by_id.filter(|schedule| channel.is_none() || schedule.channel == channel);
+            found = by_id
+                .filter(|schedule| channel.is_none() || schedule.channel == channel)
+                .filter(|schedule| self.may_know_of(schedule));
             if let Some(schedule) = &found {
                 self.authorize(schedule)?;
             }
@@ -499,6 +501,19 @@ impl CancelRequest {
             .cancel(&schedule)
             .await?
             .then_some(schedule.value))
+    }
+
+    /// Returns `true` if the client may read or write the schedule's channel. To other clients, the
+    /// schedule does not exist.
+    fn may_know_of(&self, schedule: &Schedule) -> bool {
+        let login = self.access.login(self.principal.clone());
+        let channel = schedule.channel();
+        [Permission::Read, Permission::Write]
+            .into_iter()
+            .any(|permission| {
+                self.access
+                    .allows(Some(&login), permission, SubjectKind::Channel, channel)
+            })
     }
 
     /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write

@@ -17,7 +17,8 @@ fn cancel_requires_write_access_and_ownership() {
     let cluster = Cluster::joined(2);
     let mut operator = add_admin(cluster.hub(0));
     operator.call("allow everyone status read").ok();
-    let [bob, eve] = ["bob", "eve"].map(|name| add_account(&mut operator, name, "write=status"));
+    let [bob, eve] =
+        ["bob", "eve"].map(|name| add_account(&mut operator, name, "read-write=status"));
     let read_only = create_token(&mut operator, "bob can=read=status");
     // Creates a schedule, and returns the command that cancels it.
     let create_schedule = |client: &mut Client| {
