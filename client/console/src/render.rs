@@ -233,7 +233,9 @@ pub fn servers(servers: &[ServerInfo], style: Style) -> String {
             format!("{}{}", server.name, if server.is_self { "*" } else { "" }),
             server.state.clone(),
             server.clients.to_string(),
-            server.channels.to_string(),
+            server
+                .channels
+                .map_or("-".to_owned(), |count| count.to_string()),
             format!("{:.0}%", server.load * 100.0),
             format_seconds(server.uptime_s),
             server.pid.to_string(),
@@ -408,7 +410,7 @@ mod tests {
             peer_addr: peer_addr.map(str::to_owned),
             state: state.into(),
             clients: 12,
-            channels: 3,
+            channels: Some(3),
             load,
             uptime_s: 302.0,
             is_self: name == "alpha",

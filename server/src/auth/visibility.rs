@@ -1,12 +1,18 @@
-//! ACL filtering of list replies.
+//! Decides what a reply may reveal to its caller.
 //!
-//! Each server applies the filter while it collects rows. Hidden rows therefore do not count toward
-//! limits, and do not cause a reply to be marked as truncated.
+//! Each server applies [`Visibility::includes`] while it collects rows. Hidden rows therefore do not
+//! count toward limits, and do not cause a reply to be marked as truncated. [`Visibility::redact`]
+//! then hides the names and totals within the remaining rows.
 
 use super::AccessControl;
 use hubbub_hub::{Login, Principal};
 use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::delivery::AlertInfo;
+use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
 use std::sync::Arc;
+
+/// Stands for a person whom the caller may not look up. No client or account can have this name.
+const HIDDEN_NAME: &str = "(hidden)";
 
 /// A filter for the list rows that one caller may see. The default hides nothing.
 #[derive(Clone, Default)]
@@ -46,5 +52,104 @@ impl Visibility {
         self.access.as_ref().is_none_or(|access| {
             access.can_see(login, kind, name) && !access.cache().hides_inbox(login, kind, name)
         })
+    }
+
+    /// Removes from a client's row what the caller may not see. Returns `false` if the caller may
+    /// not look up its account or, if it has none, its name.
+    pub fn filter_client(&self, client: &mut ClientInfo) -> bool {
+        let person = client.account.as_ref().unwrap_or(&client.name);
+        if !self.includes(SubjectKind::Person, person) {
+            return false;
+        }
+
+        client
+            .channels
+            .retain(|name| self.includes(SubjectKind::Channel, name));
+        if !self.includes_totals() {
+            client.messages_in = None;
+            client.messages_out = None;
+        }
+        true
+    }
+
+    /// Hides the people whom the caller may not look up, and the totals that count hidden messages.
+    /// The sender of a published message is part of that message, and remains.
+    pub fn redact(&self, reply: &mut Reply) {
+        match reply {
+            Reply::Topic(topic) => self.redact_names(&mut topic.set_by),
+            Reply::Members(list) => self.redact_names(&mut list.owner),
+            Reply::Schedules(list) => {
+                self.redact_names(list.schedules.iter_mut().map(|row| &mut row.from))
+            }
+            Reply::Route(reply) => self.redact_names(&mut reply.route.owner),
+            Reply::Routes(list) => {
+                self.redact_names(list.routes.iter_mut().flat_map(|row| &mut row.owner))
+            }
+            Reply::Alert(reply) => self.redact_names(people_of(&mut reply.alert)),
+            Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
+            Reply::Silences(list) => {
+                self.redact_names(list.silences.iter_mut().map(|row| &mut row.by))
+            }
+            Reply::Heartbeat(reply) => self.redact_names(&mut reply.heartbeat.owner),
+            Reply::Heartbeats(list) => {
+                self.redact_names(list.heartbeats.iter_mut().flat_map(|row| &mut row.owner))
+            }
+            Reply::Servers(list) if !self.includes_totals() => {
+                for server in &mut list.servers {
+                    server.channels = None;
+                }
+            }
+            Reply::Stats(stats) if !self.includes_totals() => **stats = without_totals(stats),
+            _ => {}
+        }
+    }
+
+    /// Returns `true` if the caller may see totals across all channels. An admin's token may even
+    /// if it is restricted, so that monitoring needs no access to messages.
+    fn includes_totals(&self) -> bool {
+        self.access.as_ref().is_none_or(|access| {
+            !access.has_accounts() || access.cache().has_admin_role(self.login.as_deref())
+        })
+    }
+
+    fn redact_names<'a>(&self, names: impl IntoIterator<Item = &'a mut String>) {
+        let Some(access) = &self.access else { return };
+        if self.includes(SubjectKind::Person, ">") {
+            return;
+        }
+
+        let cache = access.cache();
+        for name in names {
+            // A name such as `ann-phone` reveals the account `ann`.
+            let person = cache.reserved.reserving_account(name).unwrap_or(name);
+            if !self.includes(SubjectKind::Person, person) {
+                HIDDEN_NAME.clone_into(name);
+            }
+        }
+    }
+}
+
+/// Returns the names of those who have changed an alert or were notified of it.
+fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
+    let recipients = alert.deliveries.iter_mut().flat_map(|row| &mut row.person);
+    recipients
+        .chain([&mut alert.opened_by])
+        .chain(&mut alert.acked_by)
+        .chain(&mut alert.resolved_by)
+}
+
+/// Returns the statistics that do not depend on messages or requests.
+fn without_totals(stats: &StatsReply) -> StatsReply {
+    StatsReply {
+        server: stats.server.clone(),
+        version: stats.version.clone(),
+        pid: stats.pid,
+        uptime_s: stats.uptime_s,
+        clients: stats.clients,
+        clients_total: stats.clients_total,
+        clients_refused: stats.clients_refused,
+        peers: stats.peers,
+        redacted: true,
+        ..StatsReply::default()
     }
 }

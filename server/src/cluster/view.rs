@@ -346,7 +346,7 @@ impl ClusterView {
             .as_str()
             .to_owned(),
             clients,
-            channels: hub.channels.count() as u64,
+            channels: Some(hub.channels.count() as u64),
             load: load_ratio(clients, hub.limits.max_clients as u64),
             uptime_s: self.uptime_s(now),
             is_self: true,
@@ -369,7 +369,7 @@ impl ClusterView {
                 peer_addr: Some(status.member.peer_addr.to_string()),
                 state: status.state.as_str().to_owned(),
                 clients: u64::from(clients),
-                channels: u64::from(channels),
+                channels: Some(u64::from(channels)),
                 load: load_ratio(u64::from(clients), u64::from(max_clients)),
                 uptime_s: f64::from(uptime_s) + if status.state.is_live() { age_s } else { 0.0 },
                 is_self: false,

@@ -51,6 +51,7 @@ pub use server::DEFAULT_DRAIN_TIMEOUT;
 pub(crate) use crate::delivery::metrics::register as register_delivery_metrics;
 pub use crate::services::NewRequest;
 
+use crate::auth::Visibility;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{ArgKind, Command, RequiredAccess, Value};
@@ -147,15 +148,20 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Services => services::services,
         Op::Reverse => services::reverse,
     };
-    match spec.op {
+    let reborrowed = Call {
+        caller: &mut *call.caller,
+        ..call
+    };
+    let outcome = match spec.op {
         Op::History
         | Op::Search
         | Op::Conversations
         | Op::Retained
         | Op::Schedules
-        | Op::Alerts => queue_bulk_read(call, operation),
-        _ => operation(call),
-    }
+        | Op::Alerts => queue_bulk_read(reborrowed, operation)?,
+        _ => operation(reborrowed)?,
+    };
+    Ok(redact(outcome, call.server, call.caller))
 }
 
 /// Copies a command out of the input buffer, and passes it to [`run_bulk_read`].
@@ -194,6 +200,22 @@ fn queue_bulk_read(call: Call<'_>, operation: fn(Call<'_>) -> Result<Outcome>) -
         check_permissions(&call)?;
         operation(call)
     })
+}
+
+/// Applies [`Visibility::redact`] to a command's reply, now or when the command completes.
+fn redact(outcome: Outcome, server: &Server, caller: &Caller) -> Outcome {
+    match outcome {
+        Outcome::Reply(mut reply) => {
+            Visibility::new(&server.access, caller.login.clone()).redact(&mut reply);
+            Outcome::Reply(reply)
+        }
+        Outcome::Suspended(mut resume) => Outcome::Suspended(Box::new(move |ctx| {
+            let RequestContext { server, caller, .. } = ctx;
+            Some(resume(ctx)?.map(|outcome| redact(outcome, server, caller)))
+        })),
+        // Lists that are gathered from peers are filtered when they are merged.
+        Outcome::Deferred => Outcome::Deferred,
+    }
 }
 
 /// Checks that the caller has the permissions that the command's

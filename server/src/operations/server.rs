@@ -118,6 +118,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         gossip_bytes_out,
         link_bytes_in: counters.link_bytes_in.get(),
         link_bytes_out: counters.link_bytes_out.get(),
+        redacted: false,
     }))))
 }
 

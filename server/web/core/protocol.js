@@ -139,7 +139,7 @@
  * @property {string} state
  * @property {number} load From 0 to 1.
  * @property {number} clients
- * @property {number} channels
+ * @property {number} [channels]
  * @property {number} uptime_s
  * @property {boolean} [self] Whether the client is connected to this server.
  */
@@ -338,7 +338,7 @@
  * @property {Command<NoArgs, { services: { name: string }[] }>} services
  * @property {Command<{ channel?: string, for?: string, reason?: string }>} silence
  * @property {Command<NoArgs, { silences: SilenceInfo[], truncated?: boolean }>} silences
- * @property {Command<NoArgs, { messages_out: number }>} stats
+ * @property {Command<NoArgs, { messages_out: number, redacted?: boolean }>} stats
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
  * @property {Command<TokenArgs & { action: "create" | "delete" }, NewToken>} token
  * @property {Command<{ channel: string }, { topic: string }>} topic

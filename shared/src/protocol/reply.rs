@@ -258,8 +258,9 @@ pub struct ServerInfo {
     pub state: String,
     /// The number of connected clients.
     pub clients: u64,
-    /// The number of channels.
-    pub channels: u64,
+    /// The number of channels. Absent unless the caller may see the traffic totals of `stats`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub channels: Option<u64>,
     /// Connected clients as a fraction of `max-clients`, from 0 to 1.
     pub load: f64,
     /// The uptime, in seconds.
@@ -439,8 +440,7 @@ pub struct HistoryReply {
 pub struct SearchReply {
     /// The matching messages, newest first.
     pub messages: Vec<Message>,
-    /// The `before` argument for the next page. Absent if there are no more matches. A page can be
-    /// short, or empty, and still have a next one.
+    /// The `before` argument for the next page. Absent if there are no more matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<MessageId>,
 }
@@ -842,4 +842,7 @@ pub struct StatsReply {
     /// Bytes written to links. They are also counted in `bytes_out`.
     #[serde(default)]
     pub link_bytes_out: u64,
+    /// Whether all counters but those of clients and peers are withheld, and therefore 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub redacted: bool,
 }

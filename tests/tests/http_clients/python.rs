@@ -91,7 +91,6 @@ tags=['house', 'water']; click=https://door.example/open; content_type=text/mark
 event=message; topic=ops; title=Tür; message=two\nlines; action=Look, now; action=Open it; file=door.png, image/png, 8
 event=message_clear; topic=alarms; sequence_id=cellar
 event=message_delete; topic=alarms; sequence_id=cellar
-messages 4
 ";
 
     let hub = Hub::start();
@@ -100,7 +99,7 @@ messages 4
     };
     assert_eq!(
         script.finish().ok(),
-        format!("account * anonymous\n{open}{rest}")
+        format!("account * anonymous\n{open}{rest}messages 4\n")
     );
 
     let (hub, _) = hub_with_accounts();
@@ -111,7 +110,7 @@ messages 4
     .unwrap();
     assert_eq!(
         script.finish().ok(),
-        format!("account ann user\nwith a token ann\n{open}{rest}")
+        format!("account ann user\nwith a token ann\n{open}{rest}messages 0\n")
     );
     for (login, error) in [
         (

@@ -4,7 +4,7 @@
 //! combines the portions with [`Merge`].
 
 use super::cache_scan::{CacheScan, PAGE_CHANNELS};
-use crate::auth::Visibility;
+use crate::auth::{AUTHORIZATION_COST, Visibility};
 use crate::config::retention;
 use crate::services::{
     GatheredResponses, Lookup, Page, RetentionWindow, Services, database_read_error, message_bytes,
@@ -98,11 +98,11 @@ impl BoundedRows<ClientInfo> {
             };
             match row(&client) {
                 Some(mut row) => {
-                    turn.consume_budget(ENTRY_COST * row.channels.len());
-                    row.channels
-                        .retain(|name| visibility.includes(SubjectKind::Channel, name));
-                    let bytes = client_bytes(&row);
-                    self.push(row, bytes, &hub.limits, turn);
+                    turn.consume_budget(AUTHORIZATION_COST + ENTRY_COST * row.channels.len());
+                    if visibility.filter_client(&mut row) {
+                        let bytes = client_bytes(&row);
+                        self.push(row, bytes, &hub.limits, turn);
+                    }
                 }
                 None => turn.consume_budget(ENTRY_COST),
             }
@@ -150,7 +150,6 @@ pub(crate) fn clients(
             matching
                 .as_deref()
                 .is_none_or(|pattern| glob(pattern, name))
-                && visibility.includes(SubjectKind::Person, name)
         };
         let open_row = |client: &Arc<Client>| {
             (!client.is_idle_http() && is_listed(client.name().as_str()))
@@ -536,15 +535,12 @@ fn service_bytes(service: &ServiceInfo) -> usize {
     150 + service.name.len() + 2 * service.about.len()
 }
 
-/// A predicate that returns `true` if the caller may see the named channel, client or service.
-pub(crate) type VisibilityFilter<'a> = dyn Fn(SubjectKind, &str) -> bool + 'a;
-
 /// A list reply that is assembled from the responses of several servers.
 pub(crate) trait Merge: DeserializeOwned + Send + 'static {
     /// Adds the rows from another server.
     fn merge(&mut self, other: Self);
     /// Removes the rows that the caller may not see.
-    fn retain(&mut self, is_visible: &VisibilityFilter<'_>);
+    fn retain(&mut self, visibility: &Visibility);
     /// Returns the lowest byte limit that may be passed to `finish`, so that the most important row
     /// is sent however large it is.
     fn min_bytes(&self) -> usize {
@@ -562,14 +558,9 @@ impl Merge for ClientsReply {
         self.truncated |= other.truncated;
     }
 
-    fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
+    fn retain(&mut self, visibility: &Visibility) {
         self.clients
-            .retain(|client| is_visible(SubjectKind::Person, &client.name));
-        for client in &mut self.clients {
-            client
-                .channels
-                .retain(|name| is_visible(SubjectKind::Channel, name));
-        }
+            .retain_mut(|client| visibility.filter_client(client));
     }
 
     /// Sorts open clients first, oldest connection first, and then closed clients, most recently
@@ -617,9 +608,9 @@ impl Merge for ChannelsReply {
         self.channels = by_name.into_values().collect();
     }
 
-    fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
+    fn retain(&mut self, visibility: &Visibility) {
         self.channels
-            .retain(|channel| is_visible(SubjectKind::Channel, &channel.name));
+            .retain(|channel| visibility.includes(SubjectKind::Channel, &channel.name));
     }
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
@@ -644,7 +635,7 @@ impl Merge for HistoryReply {
     }
 
     /// Does nothing, because read permission covers all messages of a channel.
-    fn retain(&mut self, _: &VisibilityFilter<'_>) {}
+    fn retain(&mut self, _: &Visibility) {}
 
     /// Returns the size of the newest message.
     fn min_bytes(&self) -> usize {
@@ -698,9 +689,9 @@ impl Merge for ServicesReply {
         self.services = by_name.into_values().collect();
     }
 
-    fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
+    fn retain(&mut self, visibility: &Visibility) {
         self.services
-            .retain(|service| is_visible(SubjectKind::Service, &service.name));
+            .retain(|service| visibility.includes(SubjectKind::Service, &service.name));
     }
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {

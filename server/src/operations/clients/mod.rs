@@ -299,6 +299,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
         .map(|(_, server)| server.to_owned());
     let local = rpc::whois(&local, &call.server.hub, call.turn).map(Ok);
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
+    let not_found = not_connected(&name);
 
     scatter_gather(
         call.into_context(),
@@ -306,6 +307,11 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
         remote,
         move |mut gathered| {
             let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
+            rows.retain_mut(|row| visibility.filter_client(row));
+            if rows.is_empty() {
+                return Err(not_found);
+            }
+
             let connections = rows.iter().filter_map(|row| row.connections).sum();
             // Prefer the connection on the requested server, and then the newest one.
             let rank = |row: &ClientInfo| {
@@ -317,9 +323,6 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
             rows.sort_by_cached_key(rank);
 
             let mut latest = rows.swap_remove(0);
-            latest
-                .channels
-                .retain(|name| visibility.includes(SubjectKind::Channel, name));
             latest.connections = Some(connections).filter(|connections| *connections > 1);
             Ok(Reply::Whoami(Box::new(latest)))
         },

@@ -752,9 +752,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
 
         // Filter again with this server's ACLs, because those of a peer may be out of date.
         if let Some(list) = &mut list {
-            // Read access to a channel includes seeing its subscribers.
-            let is_subscriber = |kind| kind == SubjectKind::Person && channel.is_some();
-            list.retain(&|kind, name| is_subscriber(kind) || visibility.includes(kind, name));
+            list.retain(&visibility);
         }
 
         match (list, channel) {

@@ -18,7 +18,7 @@ use hubbub_shared::protocol::reply::Reply;
 /// The approximate encoded size of a row without its display name, in bytes.
 const ROW_BYTES: usize = 200;
 
-/// Lists the accounts that the caller may look up or message.
+/// Lists the accounts that the caller may look up, or shows one that it may look up or message.
 pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
         return show(call.server, call.caller, &name);
@@ -34,7 +34,13 @@ pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
                 break;
             };
             ctx.turn.consume_budget(AUTHORIZATION_COST);
-            if let Some(row) = describe(ctx.server, ctx.caller, &account) {
+            let login = ctx.caller.login.as_deref();
+            if ctx
+                .server
+                .access
+                .can_see(login, SubjectKind::Person, &account.name)
+                && let Some(row) = describe(ctx.server, ctx.caller, &account)
+            {
                 let bytes = ROW_BYTES + row.display_name.as_deref().map_or(0, str::len);
                 rows.push(row, bytes, &ctx.server.hub.limits, ctx.turn);
             }

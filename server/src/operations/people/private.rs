@@ -472,8 +472,8 @@ fn reply_with_members(ctx: RequestContext<'_>, channel: String) -> Result<Outcom
         return Ok(Outcome::Reply(Reply::Members(MembersReply {
             channel,
             private: true,
-            owner: account_names(&cache, owner).pop(),
-            members: account_names(&cache, members),
+            owner: owner.and_then(|key| Some(cache.account(&key)?.name.clone())),
+            members: visible_names(&ctx, members),
         })));
     }
 
@@ -484,15 +484,18 @@ fn reply_with_members(ctx: RequestContext<'_>, channel: String) -> Result<Outcom
         let followers = BTreeSet::from_iter(followers?);
         Ok(Outcome::Reply(Reply::Members(MembersReply {
             channel,
-            members: account_names(&ctx.server.access.cache(), followers),
+            members: visible_names(&ctx, followers),
             ..MembersReply::default()
         })))
     })
 }
 
-/// Converts case-folded account names to their original spelling.
-fn account_names(cache: &AclCache, keys: impl IntoIterator<Item = String>) -> Vec<String> {
+/// Returns the original spelling of those case-folded account names that the caller may look up.
+fn visible_names(ctx: &RequestContext<'_>, keys: BTreeSet<String>) -> Vec<String> {
+    let access = &ctx.server.access;
+    let cache = access.cache();
     keys.into_iter()
+        .filter(|key| access.can_see(ctx.caller.login.as_deref(), SubjectKind::Person, key))
         .filter_map(|key| Some(cache.account(&key)?.name.clone()))
         .take(MAX_LIST_ROWS)
         .collect()

@@ -19,7 +19,8 @@ import { invitationUrl } from "../names.js";
  * @property {ClientInfo[]} closedClients
  * @property {Partial<AccessInfo> | null} access `null` if the user is not permitted to list it.
  * @property {InviteInfo[] | null} invites `null` if the user cannot invite.
- * @property {number} outboundRate The delivery rate of the connected server, not of the cluster.
+ * @property {number | null} outboundRate The delivery rate of the connected server, not of the
+ *   cluster. Null if the hub withholds it.
  */
 
 const MIN_POLL_INTERVAL_MS = 2000;
@@ -101,7 +102,9 @@ export class DashboardController {
         closedClients: closed?.clients ?? [],
         access,
         invites: invites?.invites ?? null,
-        outboundRate: this.#seriesFor("outbound").addRate(stats.messages_out, now),
+        outboundRate: stats.redacted
+          ? null
+          : this.#seriesFor("outbound").addRate(stats.messages_out, now),
       };
       this.#store.emit("dashboardUpdated");
       this.#store.notify();

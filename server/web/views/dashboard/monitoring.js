@@ -64,7 +64,7 @@ export function serversSection({ state, actions }) {
         renderSparkline(server.loadHistory, 1),
         el("span", {}, isUnhealthy(server) && warningIcon(), status),
         formatNumber(server.clients),
-        formatNumber(server.channels),
+        server.channels === undefined ? "–" : formatNumber(server.channels),
         formatDuration(server.uptime_s),
       ],
       actions: server.self && state.isAdmin ? [drain] : [],

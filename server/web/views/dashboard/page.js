@@ -40,7 +40,7 @@ function renderSummary({ servers, channels, outboundRate }) {
     figure(inboundRate),
     " messages per second",
     // The outbound rate covers only one server, so it would be misleading for a cluster.
-    ...(isSingleServer ? [" in, ", figure(outboundRate), " out."] : ["."]),
+    ...(isSingleServer && outboundRate !== null ? [" in, ", figure(outboundRate), " out."] : ["."]),
   );
 }
 

@@ -510,7 +510,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     server.state,
                     server.pid,
                     server.clients,
-                    server.channels,
+                    server
+                        .channels
+                        .map_or("-".to_owned(), |count| count.to_string()),
                     server.load,
                     server.client_addr,
                     server.uptime_s,

@@ -182,7 +182,7 @@ fn ntfy_tolerates_extreme_parameters() {
         );
     }
     assert!(
-        hub.stat("messages_in") > 100,
+        hub.operator().call("stats").json()["messages_in"].as_u64() > Some(100),
         "the requests must reach the handlers"
     );
     let operator = hub.operator();

@@ -392,6 +392,10 @@ impl Session {
             ["openapi.json"] => response::ok(JSON, openapi::document().await),
             ["metrics"] => {
                 let stats = self.stats().await?;
+                if stats.redacted {
+                    let message = "metrics require the token of an admin, which may be restricted";
+                    return Err(HttpError::new(40301, message));
+                }
                 let scrape = shared
                     .metrics
                     .scrape(server, &stats, self.client.tenant().id);
