@@ -72,7 +72,7 @@ pub(super) fn rearm(
 /// Decides what a monitor must do at `now_ms`. `resumed_ms` is the end of the hub's last outage.
 pub(crate) fn next_step(monitor: &Monitor, resumed_ms: i64, now_ms: i64) -> Step {
     if let Some(failure) = &monitor.failure {
-        return Step::Open(format!("The job failed: {failure}"));
+        return Step::Open(failure_alert_text(failure));
     }
     if monitor.is_down && monitor.is_passing {
         return Step::Resolve;
@@ -91,6 +91,18 @@ pub(crate) fn next_step(monitor: &Monitor, resumed_ms: i64, now_ms: i64) -> Step
             ),
         }),
     }
+}
+
+/// Returns the description that a monitor stores, if `item` reports a failure.
+pub(crate) fn reported_failure(item: &Item<'_>) -> Option<String> {
+    let is_failure = Headers::trusted(item.headers).get(HEARTBEAT)? == "fail";
+    let text = item.payload.to_text();
+    is_failure.then(|| text[..text.floor_char_boundary(MAX_SHORT_TEXT_BYTES)].to_owned())
+}
+
+/// Returns the text of the alert for a [`reported_failure`].
+pub(crate) fn failure_alert_text(failure: &str) -> String {
+    format!("The job failed: {failure}")
 }
 
 /// Sets a monitor's timer to the time of its next step.
@@ -170,9 +182,7 @@ fn record(monitor: &mut Monitor, item: &Item<'_>, now_ms: i64) -> bool {
             true
         }
         Some("fail") => {
-            let text = item.payload.to_text();
-            monitor.failure =
-                Some(text[..text.floor_char_boundary(MAX_SHORT_TEXT_BYTES)].to_owned());
+            monitor.failure = reported_failure(item);
             (monitor.is_passing, monitor.started_ms) = (false, None);
             true
         }

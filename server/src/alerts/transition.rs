@@ -25,11 +25,13 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::time::Duration;
 
+/// The text of an alert or a notification that must still be sent after its message was deleted.
+pub(crate) const DELETED_TEXT: &str = "(deleted)";
 /// The longest key that is used as it is, in bytes. It equals the limit of ntfy's sequence ids.
 const MAX_KEY_BYTES: usize = 64;
 /// The longest payload, and the longest headers, that an alert's row stores. The message in the
 /// channel is complete.
-const MAX_STORED_BYTES: usize = 4 << 10;
+pub(crate) const MAX_STORED_BYTES: usize = 4 << 10;
 /// The longest list of group members that an alert's row stores.
 const MAX_MEMBERS_BYTES: usize = 16 << 10;
 /// The value that is stored as the tenant of alerts that the hub opens itself. The quota of
@@ -187,6 +189,16 @@ pub(crate) fn message_bytes(alert: &Alert) -> usize {
     /// An allowance for the sender's name and the headers that the hub adds.
     const OVERHEAD_BYTES: usize = 128;
     alert.payload.len() + alert.headers.as_ref().map_or(0, String::len) + OVERHEAD_BYTES
+}
+
+/// Returns a function that reads an alert again, before a message that repeats its text is stored.
+/// It returns `None` if the alert or that text has been deleted meanwhile.
+pub(crate) fn reloader(
+    alert: &Alert,
+) -> impl Fn(&mut dyn Sql) -> Result<Option<Alert>, Error> + use<> {
+    let id = alert.id;
+    let was_deleted = alert.payload == DELETED_TEXT;
+    move |sql| Ok(alerts::get(sql, id)?.filter(|alert| was_deleted || alert.payload != DELETED_TEXT))
 }
 
 /// Returns `true` if an alert is acknowledged, but the acknowledgment has expired.

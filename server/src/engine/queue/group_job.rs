@@ -87,6 +87,21 @@ impl Failure {
         path.any(|channel| channel.strip_prefix("$dead.") == Some(self.group.as_str()))
     }
 
+    /// Returns the id of the message in `source` that a message in `channel` is a dead letter of,
+    /// directly or through other dead letters. Ignores the headers that its publisher has set.
+    pub fn source_in(source: &str, channel: &str, headers: &Headers<'_>) -> Option<MessageId> {
+        let mut channel = Cow::from(channel);
+        let mut prefix = String::new();
+        while is_dead_letter_channel(&channel) {
+            channel = headers.get(&format!("{prefix}channel"))?;
+            if channel == source {
+                return headers.get(&format!("{prefix}{SOURCE_ID}"))?.parse().ok();
+            }
+            prefix += ORIGINAL_PREFIX;
+        }
+        None
+    }
+
     /// Reverses [`Failure::add_headers`], returning the job's original channel and headers.
     pub fn remove_headers(dead_letter_headers: &Headers<'_>) -> Option<(String, Headers<'static>)> {
         let mut job_headers = Headers::default();

@@ -10,6 +10,7 @@ use crate::operations::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,
     validate_short_text,
 };
+use crate::operations::conversations::derived::{Cascade, Source};
 use crate::store::acl::channel_owner_name;
 use crate::store::to_stored_retention;
 use futures::TryFutureExt;
@@ -154,12 +155,18 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
         Ok(Ok(ChannelChange::Delete))
     };
     let (engine, tenant) = (server.engine()?.clone(), server.tenant_of(caller));
+    let cascade = Cascade {
+        channel: name.clone(),
+        source: Source::Channel,
+        by: caller.name.clone(),
+    };
     let actor = caller.actor();
-    let committed = server
-        .channel_sync
-        .clone()
-        .commit(engine, tenant.id, name, plan)
-        .inspect_ok(move |previous| actor.log(&format!("channel/{}", previous.name), "deleted"));
+    let sync = server.channel_sync.clone();
+    let committed = async move {
+        let previous = sync.commit(engine.clone(), tenant.id, name, plan).await?;
+        actor.log(&format!("channel/{}", previous.name), "deleted");
+        cascade.run(&engine, tenant.id).await.map(|()| previous)
+    };
     spawn_then(ctx, committed, |_, previous| {
         reply_done(format!("deleted {}", previous?.name))
     })

@@ -4,6 +4,7 @@
 //! history cache and notified its subscribers.
 
 use super::copies::Original;
+use super::derived::{AlertContent, Cascade, Source, tombstone, tombstone_headers};
 use super::parse_id;
 use crate::auth::AccessControl;
 use crate::engine::{Engine, Hint, attachments};
@@ -11,9 +12,9 @@ use crate::operations::clients::direct::charge_storage;
 use crate::operations::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
 use hubbub_hub::quota::exceeded;
 use hubbub_hub::{Login, Principal, Timestamp, check_size};
-use hubbub_shared::encoding::{Payload, PayloadBuf};
+use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{is_direct_channel, other_participant};
@@ -21,9 +22,8 @@ use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_SHORT_TEXT_BYTES};
-use hubbub_store::repository::{amendments, channels};
+use hubbub_store::repository::{amendments, channels, lock_hub};
 use hubbub_store::{Error, Record, Transaction};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A request to change one message, with the state that its transaction needs.
@@ -98,6 +98,7 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         format!("message/{channel}/{id}"),
     );
     let actor = caller.actor();
+    let retained = server.retained_channels.get().cloned();
     let committed = async move {
         // If the flush fails, a message can exist without being in the database.
         let flushed = sync.flush_channels(&engine, vec![channel.clone()]).await;
@@ -112,21 +113,16 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
             return Err(not_found);
         }
 
-        let writer = amendment.clone();
-        let write = move |sql: &mut dyn Transaction| writer.write(sql, &not_found);
-        engine
-            .store
-            .transact_channels(vec![channel], write)
-            .await??;
+        if let Some(retained) = retained {
+            retained.flush_all_servers().await;
+        }
+        amendment.commit(&engine, tenant, not_found).await?;
         if is_moderator {
             actor.log(&subject, "deleted");
         }
         engine.hints.broadcast(Hint::Retained);
-        let result = if is_deletion {
-            amendment.delete_dead_letters(&engine, tenant).await
-        } else {
-            Ok(())
-        };
+        let source = Source::Message(id, amendment.payload.clone());
+        let result = amendment.cascade(source).run(&engine, tenant).await;
         sync.propagate(&engine).await;
         result
     };
@@ -138,11 +134,55 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
 }
 
 impl Amendment {
+    /// Changes the message, its copies and the later messages of its alert.
+    async fn commit(
+        self: &Arc<Self>,
+        engine: &Engine,
+        tenant: u64,
+        not_found: ProtocolError,
+    ) -> Result<()> {
+        let write = |has_cascaded| {
+            let amendment = self.clone();
+            let not_found = not_found.clone();
+            engine
+                .store
+                .transact_channels(vec![self.channel.clone()], move |sql| {
+                    amendment.write(sql, &not_found, has_cascaded)
+                })
+        };
+
+        if let Some(content) = write(false).await?? {
+            self.cascade(Source::Alert(self.id, content))
+                .run(engine, tenant)
+                .await?;
+            write(true).await??;
+        }
+        if self.payload.is_none() {
+            // This frees the contents of the attachment.
+            engine.store.request_cleanup();
+        }
+        Ok(())
+    }
+
+    fn cascade(&self, source: Source) -> Cascade {
+        Cascade {
+            channel: self.channel.clone(),
+            source,
+            by: self.name.clone(),
+        }
+    }
+
+    /// Changes the copies of the message, and then the message itself.
+    ///
+    /// The messages that repeat the content of an alert are recognized by that content. Until the
+    /// change `has_cascaded` to them, such a message is therefore left as it is, so that the command
+    /// can be repeated after a failure, and its content is returned.
     fn write(
         &self,
         sql: &mut dyn Transaction,
         not_found: &ProtocolError,
-    ) -> std::result::Result<Result<()>, Error> {
+        has_cascaded: bool,
+    ) -> std::result::Result<Result<Option<AlertContent>>, Error> {
         sql.flush_channel(&self.channel)?;
         let page = amendments::get(sql, &self.channel, self.id)?;
         let Some((_, old)) = page.iter().next() else {
@@ -171,7 +211,8 @@ impl Amendment {
             let message = "the channel's history has no room for a longer text; send a new message";
             return Ok(Err(ProtocolError::new(Code::TooLarge, message)));
         }
-        amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;
+
+        lock_hub(sql)?;
         let original = Original {
             channel: &self.channel,
             id: self.id,
@@ -180,88 +221,16 @@ impl Amendment {
         if is_deletion {
             let owner = Some(self.tenant.as_str()).filter(|_| !self.is_admin());
             original.delete_copies(sql, owner)?;
-            self.delete_quotations(sql, &old)?;
         } else {
             original.edit_copies(sql, new.payload)?;
         }
-        Ok(Ok(()))
-    }
+        original.clear_monitor(sql)?;
 
-    /// If `old` has opened an alert, deletes the acknowledgments and the resolution, in which the
-    /// hub has repeated its text.
-    fn delete_quotations(
-        &self,
-        sql: &mut dyn Transaction,
-        old: &Record<'_>,
-    ) -> std::result::Result<(), Error> {
-        let headers = Headers::trusted(old.headers);
-        let is_opening = AlertState::from_headers(old.headers) == Some(AlertState::Open);
-        let Some(alert_id) = headers.get(alert::ID).filter(|_| is_opening) else {
-            return Ok(());
-        };
-
-        let header = format!(r#""{}":"{alert_id}""#, alert::ID);
-        for id in amendments::later_with_header(sql, &self.channel, self.id, &header)? {
-            let page = amendments::get(sql, &self.channel, id)?;
-            for (_, later) in page.iter() {
-                let text = later.payload.to_text();
-                let quotation = text.split_once(": ").map_or("", |(_, quotation)| quotation);
-                if AlertState::from_headers(later.headers) != Some(AlertState::Open)
-                    && !quotation.is_empty()
-                    && old.payload.to_text().starts_with(quotation)
-                {
-                    self.delete_derived(sql, &self.channel, id, &later)?;
-                }
-            }
+        if !has_cascaded && let Some(content) = AlertContent::of(&original.item) {
+            return Ok(Ok(Some(content)));
         }
-        Ok(())
-    }
-
-    /// Deletes the dead letters of the message. Its jobs must have been deleted, so that no more of
-    /// them can fail.
-    async fn delete_dead_letters(self: Arc<Self>, engine: &Engine, tenant: u64) -> Result<()> {
-        let (channel, id) = (self.channel.clone(), self.id);
-        let find = engine.store.query(tenant, move |sql| {
-            amendments::dead_letters(sql, &channel, id)
-        });
-        let letters = find.await?;
-        if letters.is_empty() {
-            return Ok(());
-        }
-
-        let channels: BTreeSet<_> = letters.iter().map(|(channel, _)| channel.clone()).collect();
-        let write = move |sql: &mut dyn Transaction| {
-            for (channel, id) in &letters {
-                sql.flush_channel(channel)?;
-                for (_, letter) in amendments::get(sql, channel, *id)?.iter() {
-                    self.delete_derived(sql, channel, *id, &letter)?;
-                    let item = letter.item();
-                    Original {
-                        channel,
-                        id: *id,
-                        item,
-                    }
-                    .delete_jobs(sql)?;
-                }
-            }
-            Ok(())
-        };
-        engine
-            .store
-            .transact_channels(Vec::from_iter(channels), write)
-            .await
-    }
-
-    /// Deletes a message that the hub has derived from the deleted one.
-    fn delete_derived(
-        &self,
-        sql: &mut dyn Transaction,
-        channel: &str,
-        id: MessageId,
-        old: &Record<'_>,
-    ) -> std::result::Result<(), Error> {
-        let headers = self.tombstone_headers(id, old);
-        amendments::rewrite(sql, channel, id, [old, &tombstone(old, &headers)], true)
+        amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;
+        Ok(Ok(None))
     }
 
     fn is_admin(&self) -> bool {
@@ -300,25 +269,9 @@ impl Amendment {
         }
     }
 
-    fn tombstone_headers(&self, id: MessageId, old: &Record<'_>) -> Headers<'static> {
-        // ntfy's apps remove the notification that `sequence` names. An alert must stay.
-        let old_headers = Headers::trusted(old.headers);
-        let is_alert = AlertState::from_headers(old.headers).is_some();
-        let sequence = old_headers.get("sequence").filter(|_| !is_alert);
-
-        let mut headers = Headers::default();
-        headers.append("event", "message_delete");
-        headers.append(
-            "sequence",
-            &sequence.unwrap_or_else(|| id.to_string().into()),
-        );
-        headers.append(DELETED_BY, self.name.as_str());
-        headers
-    }
-
     fn new_headers(&self, old: &Record<'_>) -> Result<Headers<'static>> {
         let Some(payload) = &self.payload else {
-            return Ok(self.tombstone_headers(self.id, old));
+            return Ok(tombstone_headers(self.id, old, &self.name));
         };
 
         let mut headers = Headers::trusted(old.headers).into_owned();
@@ -338,15 +291,6 @@ impl Amendment {
         Headers::parse_stored(headers.as_json().unwrap_or("{}"))?;
         check_size(payload.get(), headers.as_json(), &self.limits)?;
         Ok(headers)
-    }
-}
-
-fn tombstone<'a>(old: &Record<'a>, headers: &'a Headers<'_>) -> Record<'a> {
-    Record {
-        payload: Payload::Text(""),
-        headers: headers.as_json(),
-        reply: None,
-        ..*old
     }
 }
 

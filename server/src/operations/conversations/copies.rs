@@ -1,6 +1,8 @@
 //! Applies an edit or a deletion to the copies of a message in other tables: queued jobs, an alert,
-//! the retained MQTT message and an attachment.
+//! a monitor, the retained MQTT message and an attachment.
 
+use crate::alerts::monitor;
+use crate::alerts::transition::DELETED_TEXT;
 use crate::delivery::job::{Delivery, alert_job_key, message_job_key, truncate};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self, AlertState};
@@ -12,12 +14,10 @@ use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_store::repository::mqtt::retained::{self, Retained};
 use hubbub_store::repository::mqtt::session_queue;
 use hubbub_store::repository::queue::{self, Job};
-use hubbub_store::repository::{self, alerts, attachment, envelope};
+use hubbub_store::repository::{self, alerts, attachment, envelope, monitors};
 use hubbub_store::{Error, Sql};
 use serde_json::{Map, Value};
 
-/// The text of an alert or a notification that must still be sent after its message was deleted.
-const DELETED_TEXT: &str = "(deleted)";
 /// An edit may grow a queued copy to this size. Its queue's quota was checked for the original.
 const MAX_GROWN_BYTES: usize = 16 << 10;
 
@@ -38,7 +38,7 @@ impl Original<'_> {
             let text = message.payload.get().to_text();
             let raw = self.item.payload.as_bytes();
             if text.starts_with(&*old) || raw.starts_with(&job.payload) {
-                let payload = truncate(new, MAX_GROWN_BYTES.max(job.payload.len()));
+                let payload = fit_edit(new, job.payload.len());
                 replace_content(
                     sql,
                     &job,
@@ -49,6 +49,14 @@ impl Original<'_> {
                 )?;
             }
         }
+
+        let queued = Item::new(fit_edit(new, self.item.payload.len())).to_message();
+        session_queue::edit_message(
+            sql,
+            self.channel,
+            &format!("{}/", self.id),
+            &queued.to_bytes(),
+        )?;
 
         if let Some(copy) = self.retained_copy(sql)? {
             let message = Item {
@@ -115,9 +123,21 @@ impl Original<'_> {
         Ok(retained::get(sql, self.channel)?.filter(is_copy))
     }
 
+    /// Removes the text from a failure that has not opened the monitor's alert yet.
+    pub(super) fn clear_monitor(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        if let Some(failure) = monitor::reported_failure(&self.item)
+            && let Some(mut monitor) = monitors::get(sql, self.channel)?
+            && monitor.failure == Some(failure)
+        {
+            monitor.failure = Some(DELETED_TEXT.to_owned());
+            monitors::update(sql, &monitor)?;
+        }
+        Ok(())
+    }
+
     /// If the message has opened an alert or repeated it, removes the text from the alert and from
     /// its queued notifications. The alert stays in its state.
-    fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+    pub(super) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         let headers = Headers::trusted(self.item.headers);
         let is_opening = AlertState::from_headers(self.item.headers) == Some(AlertState::Open);
         let id = headers.get(alert::ID).and_then(|id| id.parse().ok());
@@ -145,6 +165,11 @@ impl Original<'_> {
         }
         Ok(())
     }
+}
+
+/// Shortens an edited payload for a copy that had `old_bytes`.
+fn fit_edit(new: Payload<'_>, old_bytes: usize) -> Payload<'_> {
+    truncate(new, MAX_GROWN_BYTES.max(old_bytes))
 }
 
 /// Returns the headers that control the delivery of a message, without those that people read.

@@ -2,6 +2,7 @@
 
 pub(super) mod amend;
 mod copies;
+pub(super) mod derived;
 pub(super) mod list;
 pub(super) mod scrollback;
 

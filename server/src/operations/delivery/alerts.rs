@@ -496,7 +496,7 @@ impl Server {
         self.quotas
             .charge(tenant, 0, message.byte_len(), turn.now.instant);
 
-        let id = alert.id;
+        let reload = transition::reloader(alert);
         let has_effect = move |current: AlertState| match current {
             AlertState::Open => true,
             AlertState::Acked => state == AlertState::Resolved || ack_for_s.is_some(),
@@ -506,7 +506,7 @@ impl Server {
             tenant: Some(tenant),
             actor: Some(by),
             precondition: Some(Arc::new(move |sql| {
-                Ok(alerts::get(sql, id)?.is_some_and(|alert| has_effect(alert.state())))
+                Ok(reload(sql)?.is_some_and(|alert| has_effect(alert.state())))
             })),
         };
         let channel = self.hub.channels.open(&alert.channel, turn.now)?;

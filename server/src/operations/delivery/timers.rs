@@ -135,7 +135,7 @@ fn reopening(alert: &Alert) -> TimerMessage {
     let mut headers = Headers::trusted(alert.headers.clone());
     headers.set(header::STATE, AlertState::Open.as_str());
 
-    let id = alert.id;
+    let reload = transition::reloader(alert);
     TimerMessage {
         channel: alert.channel.clone(),
         message: Message {
@@ -143,11 +143,10 @@ fn reopening(alert: &Alert) -> TimerMessage {
             headers,
             reply: None,
         },
-        // Whatever has changed the alert meanwhile has also set its timer.
+        // A change of state has also set the timer. Otherwise it fires when its lease expires.
         precondition: Arc::new(move |sql| {
             let now_ms = repository::now_ms(sql)?;
-            Ok(alerts::get(sql, id)?
-                .is_some_and(|alert| transition::is_ack_expired(&alert, now_ms)))
+            Ok(reload(sql)?.is_some_and(|alert| transition::is_ack_expired(&alert, now_ms)))
         }),
     }
 }

@@ -7,13 +7,10 @@
 use super::{FeedCursor, feed, search};
 use crate::page::{is_live, select_messages, to_columns};
 use crate::{Error, Expiry, Page, Reader, Record, Sql, Transaction};
-use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
 use std::collections::BTreeMap;
 
 const FEED: &str = "amendments";
-/// How much earlier than its message a dead letter can appear to be, if another server has sent it.
-const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
 
 /// A message that was edited or deleted.
 #[derive(Debug, Clone)]
@@ -44,69 +41,44 @@ pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Erro
     Ok(page)
 }
 
-/// Returns the ids of up to 100 messages whose headers contain `text`, among the 10,000 that follow
-/// the message `after`.
-pub fn later_with_header(
+/// Returns the channels and ids of the first 200 messages after the HLC value `after` that have a
+/// header with this `value`, whose name ends with `name`. Searches the dead letters and `channel`.
+pub fn find_by_header(
     sql: &mut dyn Sql,
-    channel: &str,
-    after: MessageId,
-    text: &str,
-) -> Result<Vec<MessageId>, Error> {
-    let select = "SELECT place, server FROM (
-            SELECT place, server, headers FROM message
-            WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place > $2
-            ORDER BY place LIMIT 10000) AS later
-        WHERE strpos(headers, $3) > 0 LIMIT 100";
-    let rows = sql.query(select, &[&channel, &after.hlc, &text])?;
-    let ids = rows.iter().map(|row| {
-        Ok(MessageId {
-            hlc: row.get(0)?,
-            server: row.get(1)?,
-        })
-    });
-    ids.collect()
-}
-
-/// Returns the channels and ids of up to 1,000 dead letters of the message `id` in `channel`,
-/// including the dead letters of those.
-pub fn dead_letters(
-    sql: &mut dyn Sql,
-    channel: &str,
-    id: MessageId,
+    channel: Option<&str>,
+    name: &str,
+    value: &str,
+    after: u64,
 ) -> Result<Vec<(String, MessageId)>, Error> {
     macro_rules! select_from {
         ($table:literal) => {
             concat!(
-                "SELECT name, place, server FROM channel CROSS JOIN ",
+                "SELECT name, place, server FROM searched CROSS JOIN ",
                 $table,
-                r#" AS letter
-                WHERE name COLLATE "C" > '$dead.' AND name COLLATE "C" < '$dead/'
-                    AND letter.channel = channel.id AND place > $1
-                    AND strpos(headers, $2) > 0 AND strpos(headers, $3) > 0"#
+                " WHERE channel = searched.id AND place > $1 AND strpos(headers, $2) > 0"
             )
         };
     }
     let select = concat!(
+        r#"WITH searched AS (
+            SELECT id, name FROM channel
+            WHERE name COLLATE "C" > '$dead.' AND name COLLATE "C" < '$dead/'
+            UNION SELECT id, name FROM channel WHERE name = $3) "#,
         select_from!("message"),
         " UNION ALL ",
         select_from!("staged_message"),
-        " ORDER BY place LIMIT 1000"
+        " ORDER BY place LIMIT 200"
     );
-    // The name of a header may have a prefix, so its opening quote is omitted.
-    let headers = [
-        format!(r#"{SOURCE_ID}":"{id}""#),
-        format!(r#"channel":{}"#, serde_json::Value::from(channel)),
-    ];
-    let after = MessageId::hlc_at(id.unix_ms() - MAX_CLOCK_SKEW_MS);
-    let rows = sql.query(select, &[&after, &headers[0], &headers[1]])?;
-    let letters = rows.iter().map(|row| {
+    let header = format!(r#"{name}":{}"#, serde_json::Value::from(value));
+    let rows = sql.query(select, &[&after, &header, &channel])?;
+    let found = rows.iter().map(|row| {
         let id = MessageId {
             hlc: row.get(1)?,
             server: row.get(2)?,
         };
         Ok((row.get(0)?, id))
     });
-    letters.collect()
+    found.collect()
 }
 
 /// Replaces the payload, headers and reply channel of the message `old` with those of `new`. The

@@ -308,9 +308,10 @@ pub fn lock_job(sql: &mut dyn Sql, lease: Lease) -> Result<Option<(String, u64)>
 /// Moves a locked job to [`DEAD_LETTER_QUEUE`], with new metadata.
 pub fn dead_letter(sql: &mut dyn Sql, job: i64, metadata: &str) -> Result<(), Error> {
     let queue = queue::open(sql, DEAD_LETTER_QUEUE)?;
+    // The id makes the key unique in the shared queue.
     let update =
-        "UPDATE job SET queue = $2, metadata = $3, key = NULL, due_ms = now_ms(), is_leased = false,
-        fence = fence + 1 WHERE id = $1";
+        "UPDATE job SET queue = $2, metadata = $3, key = id || ' ' || key, due_ms = now_ms(),
+        is_leased = false, fence = fence + 1 WHERE id = $1";
     sql.execute(update, &[&job, &queue, &metadata]).map(drop)
 }
 

@@ -407,7 +407,8 @@ pub fn find_by_keys(sql: &mut dyn Sql, channel: &str, keys: &[String]) -> Result
     let select = concat!(
         "SELECT ",
         columns!(),
-        " FROM job WHERE channel = $1 AND key = ANY($2) FOR UPDATE"
+        // `groups::dead_letter` prefixes a key with a number and a space.
+        " FROM job WHERE channel = $1 AND substr(key, strpos(key, ' ') + 1) = ANY($2) FOR UPDATE"
     );
     let rows = sql.query(select, &[&channel, &keys])?;
     rows.iter().map(decode).collect()

@@ -170,6 +170,24 @@ pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Res
     write(sql, &writes, |_, _, _| false).map(drop)
 }
 
+/// Replaces the payload of the jobs that [`remove_message`] would remove. Requires [`lock_hub`].
+pub fn edit_message(
+    sql: &mut dyn Sql,
+    channel: &str,
+    key_prefix: &str,
+    payload: &[u8],
+) -> Result<(), Error> {
+    let update = "UPDATE job SET bytes = bytes - length(payload) + $4, payload = $3
+        WHERE channel = $1 AND strpos(key, $2) = 1 AND queue IN (SELECT id FROM mqtt_session)
+        RETURNING queue";
+    for row in sql.query(update, &[&channel, &key_prefix, &payload, &payload.len()])? {
+        let session: SessionId = row.get(0)?;
+        let owner = sql.query_one("SELECT owner FROM mqtt_session WHERE id = $1", &[&session])?;
+        recount(sql, session, owner.get(0)?)?;
+    }
+    Ok(())
+}
+
 /// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
 pub fn read(sql: &mut dyn Sql, session: SessionId, after: i64) -> Result<Vec<Job>, Error> {
     queue::list(sql, session, (after, i64::MAX), usize::MAX)
