@@ -112,6 +112,7 @@ def password_change_revokes_only_other_sessions(page, other):
     page.reload()
     expect_delivery(page)
     expect(other.locator(".login")).to_be_visible()
+    other.goto(f"{HUB}/ops")
     log_in(other, "battery-stäple")
 
 
@@ -160,6 +161,50 @@ def queue_is_sent_only_by_its_author(_, page):
     assert sent == [("ann", "queued until ann logs in again")], sent
 
 
+def every_end_of_a_login_clears_all_tabs(page, _):
+    def revoke(_):
+        command("token", action="delete", of=second.evaluate("JSON.parse(localStorage.hubbub).token"))
+
+    def revoke_while_offline(tab):
+        second.evaluate("goOffline()")
+        revoke(tab)
+        expect(tab.locator(".login .error")).to_contain_text("revoked")
+        second.reload()
+
+    def expire_while_offline(_):
+        for tab in (first, second):
+            tab.evaluate("goOffline()")
+        context.clock.fast_forward("25:00:00")
+
+    command("allow", who="everyone", subject="ops", access="default")
+    command("publish", channel="layoffs", data="about carol")
+    for end, shares_token in ((log_out, False), (revoke, True), (revoke_while_offline, True), (expire_while_offline, False)):
+        context = page.context.browser.new_context()
+        context.add_init_script(NETWORK_CONTROL)
+        context.clock.install()
+        first, second = context.new_page(), context.new_page()
+        first.goto(f"{HUB}/ops")
+        first.locator("#stay-logged-in").set_checked(shares_token)
+        log_in(first, "battery-stäple")
+        first.wait_for_function("() => JSON.parse(localStorage.hubbub).author")
+        second.goto(f"{HUB}/ops")
+        if not shares_token:
+            log_in(second, "battery-stäple")
+        second.goto(f"{HUB}/layoffs")
+        expect(second.locator(".log")).to_contain_text("about carol")
+        second.locator("textarea").fill("a draft about carol")
+
+        end(first)
+        for tab in (first, second):
+            expect(tab.locator(".login")).to_be_visible()
+            assert "carol" not in tab.content() + tab.locator("textarea").input_value(), end
+        # Leaving the page saves its state.
+        second.reload()
+        stored = second.evaluate("JSON.stringify([localStorage, sessionStorage])")
+        assert not any(word in stored for word in ("carol", "layoffs", "tk_")), (end, stored)
+        context.close()
+
+
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:
     browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
@@ -173,6 +218,7 @@ with sync_playwright() as playwright:
         password_change_revokes_only_other_sessions,
         token_created_with_password_survives_logout,
         queue_is_sent_only_by_its_author,
+        every_end_of_a_login_clears_all_tabs,
     ):
         step(*pages)
         print("ok", step.__name__)

@@ -116,6 +116,7 @@ export function createApp(isScrolledToEnd) {
   });
 
   function start() {
+    session.start();
     people.start();
     search.start();
     channels.start();

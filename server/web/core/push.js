@@ -107,3 +107,9 @@ export async function subscribe(key) {
       .then(resolve, (error) => fail(error.message));
   });
 }
+
+/** Returns the notifications that the service worker is showing. */
+export async function pushedNotifications() {
+  const registration = await navigator.serviceWorker?.getRegistration("/").catch(() => null);
+  return (await registration?.getNotifications?.().catch(() => null)) ?? [];
+}

@@ -53,6 +53,7 @@
  */
 
 const DEVICE_KEY = "hubbub-device";
+const END_REASON_KEY = "end-reason";
 const SNAPSHOT_KEY = "hubbub";
 const TAB_TOKEN_KEY = "token";
 
@@ -130,8 +131,25 @@ export function onDeviceSaved(listener) {
   });
 }
 
-export function clearStorage() {
-  saveDevice(null);
+/**
+ * Deletes the snapshot and this tab's token.
+ * @param {Preferences} [preferences] The preferences to keep.
+ */
+export function clearStorage(preferences) {
   localStorage.removeItem(SNAPSHOT_KEY);
   sessionStorage.clear();
+  if (preferences) saveSnapshot({ preferences, session: {}, conversations: [], unsent: [] });
+}
+
+/**
+ * Saves why the session has ended, for the next page load in this tab.
+ * @param {string} reason
+ */
+export const saveEndReason = (reason) => sessionStorage.setItem(END_REASON_KEY, reason);
+
+/** Removes and returns the text that {@link saveEndReason} has saved. */
+export function takeEndReason() {
+  const reason = sessionStorage.getItem(END_REASON_KEY) ?? "";
+  sessionStorage.removeItem(END_REASON_KEY);
+  return reason;
 }

@@ -63,6 +63,7 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {[]} change The state changed and must be rendered.
  * @property {[]} route The URL changed and `page` was updated.
  * @property {[]} accountChanged Another account logged in. The previous one's input must go.
+ * @property {[]} sessionEnded The login has ended, and the page is about to reload.
  * @property {[]} conversationSwitched `current` changed.
  * @property {[]} conversationOpened The user opened a conversation with a command or shortcut.
  * @property {[conversation: Conversation]} conversationRemoved
@@ -203,17 +204,22 @@ export class Store {
     clearTimeout(this.#saveTimer);
     this.#saveTimer = undefined;
     if (this.#isCleared) return;
+    // The URL can name a private conversation before anybody has logged in.
+    const wasOnline = this.savedSession.author !== undefined;
     saveSnapshot({
       preferences: this.state.preferences,
-      session: this.savedSession,
-      conversations: serializeConversations(this.conversations),
+      session: wasOnline ? this.savedSession : { ...this.savedSession, currentKey: undefined },
+      conversations: wasOnline ? serializeConversations(this.conversations) : [],
       unsent: this.#connection.unsentMessages(),
     });
   }
 
-  /** Deletes all saved data and disables further saves. */
-  clearSaved() {
+  /**
+   * Deletes the saved data and disables further saves.
+   * @param {Preferences} [preferences] The preferences to keep.
+   */
+  clearSaved(preferences) {
     this.#isCleared = true;
-    clearStorage();
+    clearStorage(preferences);
   }
 }

@@ -26,6 +26,8 @@ export class LoginForm {
     $("#login-method").onclick = () => this.#setMethod(!this.#usesToken);
     $("#login-cancel").onclick = () => this.#close();
     on("showLogin", (error) => this.#open(error));
+    // The reload that follows can be slow, if the hub is unreachable.
+    on("sessionEnded", () => document.body.style.setProperty("display", "none"));
     on("hideLogin", () => this.#close());
 
     onSubmit(this.#form, () => {

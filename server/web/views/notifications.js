@@ -7,6 +7,7 @@
 import { toHubId } from "../core/ids.js";
 import { isDirectChannel, keyFromUrl, kindOf, nameOf } from "../core/names.js";
 import { levelOf, personalRoutes, pushTag } from "../core/notifications.js";
+import { pushedNotifications } from "../core/push.js";
 import { $ } from "../lib/dom.js";
 import { parseTags } from "../lib/emoji.js";
 import { singleLine } from "../lib/text.js";
@@ -42,12 +43,6 @@ function isPushed({ device, delivery, user }, { channel, headers }) {
   return level === "all" || (level === "alerts" && headers.alert !== null);
 }
 
-/** Returns the notifications that the service worker is showing. */
-async function pushedNotifications() {
-  const registration = await navigator.serviceWorker?.getRegistration("/").catch(() => null);
-  return (await registration?.getNotifications?.().catch(() => null)) ?? [];
-}
-
 /**
  * Whether a pushed notification is about a message that has been read. An alert's notification
  * leads to the alert and not to a conversation, so it stays.
@@ -79,6 +74,8 @@ export function installNotifications({ state, actions, on }) {
       shown.delete(notification);
     }
   };
+
+  on("sessionEnded", () => closeShown(() => true));
 
   let isCloseScheduled = false;
   on("read", (conversation) => {

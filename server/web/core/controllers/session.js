@@ -2,6 +2,8 @@
 //
 // Passwords are never stored. They are exchanged for a token, which the browser discards with the
 // tab unless the user chooses to stay logged in.
+//
+// However a login ends, each tab deletes the saved data and reloads, which clears its memory.
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Credentials, HubEvent, Request } from "../protocol.js" */
@@ -13,7 +15,8 @@
 import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import { CLIENT_NAME } from "../names.js";
-import { saveTabToken } from "../storage.js";
+import { pushedNotifications } from "../push.js";
+import { saveEndReason, saveTabToken, takeEndReason } from "../storage.js";
 
 /**
  * @typedef {object} SessionHooks
@@ -22,6 +25,7 @@ import { saveTabToken } from "../storage.js";
  */
 
 const DAY_MS = 86_400_000;
+const EXPIRY_CHECK_INTERVAL_MS = 5000;
 
 export class SessionController {
   #store;
@@ -29,6 +33,14 @@ export class SessionController {
   #sync;
   #navigation;
   #hooks;
+  /** Tells the other tabs that a login has ended. */
+  #tabs = new BroadcastChannel("session");
+  /** Why the previous session of this tab has ended. */
+  #endReason = takeEndReason();
+  /** Whether the hub has yet to accept the credentials that the user has entered. */
+  #isLoggingIn = false;
+  #wasOnline = false;
+  #isEnding = false;
 
   /**
    * @param {Store} store
@@ -45,6 +57,21 @@ export class SessionController {
     this.#hooks = hooks;
   }
 
+  /** Watches for the ends of a login that the hub cannot report to this tab. */
+  start() {
+    const { state, savedSession } = this.#store;
+    this.#tabs.onmessage = ({ data }) => {
+      if (data.isLogout) this.#logOutTab();
+      // A tab with a token learns from the hub whether that token is affected.
+      else if (!state.hasToken && savedSession.owner) this.#end(data.reason);
+    };
+    const checkExpiry = () => {
+      if ((savedSession.expiresAt ?? Infinity) <= Date.now()) this.#end("your login has expired");
+    };
+    checkExpiry();
+    setInterval(checkExpiry, EXPIRY_CHECK_INTERVAL_MS);
+  }
+
   /**
    * Authenticates a new connection and restores its subscriptions. If the hub requires a login,
    * shows the login form and throws.
@@ -52,8 +79,9 @@ export class SessionController {
    */
   async handshake(request) {
     const { state } = this.#store;
-    state.error = null;
+    state.error = this.#endReason || null;
     const { name, account, server, servers } = await this.#hello(request);
+    this.#isLoggingIn = false;
     Object.assign(state.user, { account, server });
     state.serverAddresses = servers;
     // Save even a generated name, so that the user's earlier messages are recognized after a
@@ -82,10 +110,12 @@ export class SessionController {
 
     const hasAccess = await this.#resubscribe(request);
     if (!account && !hasAccess) {
-      this.promptLogin();
+      this.promptLogin(this.#endReason);
       throw new Error("login required");
     }
     this.#claimQueue();
+    this.#wasOnline = true;
+    this.#endReason = "";
     this.#store.emit("hideLogin");
   }
 
@@ -96,6 +126,7 @@ export class SessionController {
   handleEvent(event) {
     const store = this.#store;
     if (event.event === "closing" && event.code === "not-allowed") {
+      if (this.#hasLogin) this.#end(event.message);
       store.credentials = {};
       store.savedSession.name = undefined;
       store.setError(event.message);
@@ -115,6 +146,8 @@ export class SessionController {
    * @param {Credentials} credentials
    */
   logIn(credentials) {
+    this.#isLoggingIn = true;
+    this.#endReason = "";
     this.#store.credentials = credentials;
     this.#store.savedSession.name = undefined;
     this.#setExpiry(undefined);
@@ -129,14 +162,10 @@ export class SessionController {
     this.#store.save();
   }
 
-  /** Revokes the token, deletes all saved data and reloads the page. */
-  async logOut() {
-    await this.#hooks.beforeLogOut();
-    const { token } = this.#store.credentials;
-    await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
-    this.#connection.disconnect();
-    this.#store.clearSaved();
-    location.assign("/");
+  /** Logs out all tabs of this browser. */
+  logOut() {
+    this.#tabs.postMessage({ isLogout: true });
+    return this.#logOutTab();
   }
 
   /**
@@ -186,6 +215,50 @@ export class SessionController {
     this.#store.save();
   }
 
+  /** Whether the credentials are a token with which this browser has loaded data. */
+  get #hasLogin() {
+    const { state, savedSession } = this.#store;
+    return state.hasToken && Boolean(savedSession.owner) && !this.#isLoggingIn;
+  }
+
+  /** Deletes all saved data, revokes this tab's token and reloads the page. */
+  async #logOutTab() {
+    const { token } = this.#store.credentials;
+    this.#clear();
+    await this.#hooks.beforeLogOut();
+    if (token)
+      await this.#connection.request("token", { action: "delete", of: token }).catch(() => {});
+    this.#connection.disconnect();
+    for (const notification of await pushedNotifications()) notification.close();
+    location.replace("/");
+  }
+
+  /**
+   * Deletes the data of a login that was revoked or has expired, and reloads the page. The device
+   * and the notifications of open alerts remain, so that an expiry does not stop anybody's pages.
+   * @param {string} reason
+   */
+  async #end(reason) {
+    if (this.#isEnding) return;
+    this.#clear(this.#store.state.preferences);
+    this.#connection.disconnect();
+    saveEndReason(reason);
+    this.#tabs.postMessage({ reason });
+    for (const notification of await pushedNotifications()) {
+      if (!notification.data?.ackUrl) notification.close();
+    }
+    // A link that the user has just opened must still work after the login.
+    if (this.#wasOnline) history.replaceState(null, "", "/");
+    location.reload();
+  }
+
+  /** @param {Preferences} [preferences] The preferences to keep. */
+  #clear(preferences) {
+    this.#isEnding = true;
+    this.#store.clearSaved(preferences);
+    this.#store.emit("sessionEnded");
+  }
+
   /**
    * Returns the queued messages to their drafts if another identity wrote them. Must run only when
    * the handshake succeeds, so that the queue outlasts a prompt to log in again.
@@ -213,6 +286,7 @@ export class SessionController {
         return hello();
       });
     } catch (error) {
+      if (hasCode(error, "not-allowed") && this.#hasLogin) this.#end(errorMessage(error));
       if (hasCode(error, "not-allowed") && store.state.hasToken) this.#saveToken(undefined);
       if (!hasCode(error, DISCONNECTED)) this.promptLogin(errorMessage(error));
       throw error;

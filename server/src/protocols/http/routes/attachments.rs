@@ -257,7 +257,8 @@ pub(crate) fn download(
         .with_header_value(header::CONTENT_LENGTH, end - start)
         .with_header(header::ACCEPT_RANGES, "bytes")
         .with_header_value(header::ETAG, format!("\"{name}\""))
-        .with_header(header::CACHE_CONTROL, "private, max-age=604800, immutable")
+        // A cached copy would outlive the deletion of the file, and the logout of its reader.
+        .with_header(header::CACHE_CONTROL, "no-store")
         // An uploaded HTML page must not run with the hub's origin.
         .with_header(
             header::CONTENT_SECURITY_POLICY,
