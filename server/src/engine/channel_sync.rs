@@ -129,6 +129,9 @@ impl ChannelSync {
                 match &planned {
                     Ok((previous, ChannelChange::Put(new))) if *new != previous.metadata => {
                         channels::put(sql, &previous.name, new)?;
+                        if previous.metadata.topic.is_some() {
+                            sql.request_scrub();
+                        }
                     }
                     Ok((previous, ChannelChange::Delete)) => channels::delete(sql, &previous.name)?,
                     _ => {}

@@ -521,6 +521,7 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
             monitors::transfer(sql, &channel, &operator, &ping_key)?;
         }
         sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
+        sql.request_scrub();
     }
 
     let upsert = "INSERT INTO account

@@ -69,6 +69,9 @@ const INDEX_PAUSE_FACTORS: [(f64, f64); 3] =
 /// Up to this publish rate, in messages per second, indexing minimizes disk writes rather than the
 /// delay of other commits.
 const MAX_BULK_INDEX_RATE: f64 = 100.0;
+/// The pause after a scrub, as a multiple of its duration. Frequent deletions therefore take at most
+/// 5% of the thread's time.
+const SCRUB_PAUSE_FACTOR: u32 = 19;
 /// Maximum attempts for a transaction that conflicts with another server.
 const MAX_ATTEMPTS: usize = 3;
 
@@ -109,6 +112,8 @@ pub(super) struct HistoryWriter {
     cleanup_pacer: Pacer,
     /// When to sync, or `None` if all flushed data is synced.
     next_sync: Option<Instant>,
+    /// The earliest time for the next scrub.
+    next_scrub: Instant,
 }
 
 impl HistoryWriter {
@@ -133,6 +138,7 @@ impl HistoryWriter {
             next_cleanup: Instant::now(),
             cleanup_pacer: Pacer::new(&CLEANUP_PAUSE_FACTORS),
             next_sync: None,
+            next_scrub: Instant::now(),
         }
     }
 
@@ -143,6 +149,7 @@ impl HistoryWriter {
         if self.next_flush <= Instant::now() && self.hub.channels.history.changed_count() > 0 {
             self.flush_slice();
         }
+        self.scrub();
         self.sync();
         self.index();
         if self.is_sweep_urgent() {
@@ -192,6 +199,18 @@ impl HistoryWriter {
                 next_check.max(now + interval.max(BURST_INTERVAL))
             }
         };
+    }
+
+    /// Removes deleted content from the database's files. What has to wait is left to a later tick.
+    pub(super) fn scrub(&mut self) {
+        let started = Instant::now();
+        if self.next_scrub > started {
+            return;
+        }
+        if let Err(error) = self.database.scrub() {
+            log::debug!("cannot remove deleted content from the database's files: {error}");
+        }
+        self.next_scrub = Instant::now() + (started.elapsed() * SCRUB_PAUSE_FACTOR).min(MAX_PAUSE);
     }
 
     fn sync(&mut self) {

@@ -581,6 +581,8 @@ impl WriterThread {
             }
         }
 
+        self.history_writer.scrub();
+
         let result = commit_result.map_err(|error| health::client_error(&error));
         if let Err(error) = &result {
             for receipt in ops.iter().filter_map(|op| op.pipeline_receipt()) {

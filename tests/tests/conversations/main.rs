@@ -6,6 +6,7 @@
 mod amendments;
 mod devices;
 mod direct;
+mod erasure;
 mod fixture;
 mod invites;
 mod private;

@@ -24,6 +24,10 @@ pub trait Sql {
     /// Returns the backend's dialect, for the few statements that this crate cannot share.
     fn dialect(&self) -> Dialect;
 
+    /// Notes that this transaction deletes content for which [`crate::Database::scrub`] must run.
+    /// Routine deletions, such as those of acknowledged jobs, are too frequent for that.
+    fn request_scrub(&mut self) {}
+
     /// Runs a statement and returns its rows.
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error>;
 

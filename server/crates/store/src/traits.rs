@@ -90,6 +90,12 @@ pub trait Database: Send {
     fn checkpoint(&mut self) -> Result<(), Error> {
         Ok(())
     }
+    /// Removes the old versions of deleted rows from the database's files, if the backend can and
+    /// [`Sql::request_scrub`] has been called. If another connection prevents that, the request
+    /// stays pending.
+    fn scrub(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
     /// Finalizes the database at shutdown. Must be the last call.
     fn finish(&mut self) -> Result<(), Error>;
 }
@@ -206,6 +212,11 @@ pub trait Transaction: Sql {
         _id: MessageId,
         _size: u64,
     ) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Lets this transaction free pages without zeroing them, which saves disk writes. It must not
+    /// change any table that holds the content of messages.
+    fn skip_zeroing(&mut self) -> Result<(), Error> {
         Ok(())
     }
     /// Advances id sequences past rows that were inserted with explicit ids.

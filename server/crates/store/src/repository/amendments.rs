@@ -122,6 +122,7 @@ pub fn rewrite(
         upsert,
         &[&channel, &id.hlc, &id.server, &version, &is_deleted],
     )?;
+    sql.request_scrub();
     search::reindex(sql, id)
 }
 

@@ -313,6 +313,7 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
 
     let delete_chunks = "DELETE FROM attachment_chunk WHERE (attachment, start) IN
         (SELECT attachment, start FROM attachment_chunk WHERE attachment = ANY($1) LIMIT 16)";
+    sql.request_scrub();
     sql.execute(delete_chunks, &[&ids])?;
     let delete_empty = "DELETE FROM attachment
         WHERE id = ANY($1) AND NOT EXISTS

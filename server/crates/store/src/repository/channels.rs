@@ -346,6 +346,7 @@ pub fn sequence_watermark(sql: &mut dyn Sql, name: &str) -> Result<u64, Error> {
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     // This takes the hub lock, which must precede the locks on the usage counters.
     let version = feed::advance(sql, FEED)?;
+    sql.request_scrub();
     sql.reset_channel(name)?;
     // The timestamps are used to purge the tombstone and to merge databases from earlier releases.
     let update = "UPDATE channel

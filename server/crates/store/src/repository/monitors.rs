@@ -139,6 +139,7 @@ pub fn delete(sql: &mut dyn Transaction, channel: &str) -> Result<(), Error> {
     if sql.execute("DELETE FROM monitor WHERE channel = $1", &[&channel])? == 0 {
         return Ok(());
     }
+    sql.request_scrub();
     queue::cancel_timers(sql, TIMER_QUEUE, &[channel.to_owned()])?;
     mark_channel(sql, channel, false)
 }

@@ -283,6 +283,7 @@ pub fn purge(sql: &mut dyn Sql, queue: QueueId, limit: usize) -> Result<bool, Er
     let statement = "DELETE FROM job WHERE id IN (SELECT id FROM job WHERE queue = $1 LIMIT $2)";
     let is_empty = sql.execute(statement, &[&queue, &limit])? < limit as u64;
     if is_empty {
+        sql.request_scrub();
         delete(sql, queue)?;
     }
     Ok(is_empty)
@@ -326,6 +327,7 @@ pub fn cancel(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Erro
 /// Like [`cancel`], unless a consumer holds an unexpired lease on the job. Returns whether it was
 /// deleted.
 pub fn cancel_unleased(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
+    sql.request_scrub();
     let delete =
         "DELETE FROM job WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
     Ok(sql.execute(delete, &[&queue, &key])? > 0)

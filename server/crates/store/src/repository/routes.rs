@@ -224,6 +224,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[RouteId]) -> Result<(), Error> {
         return Ok(());
     }
 
+    sql.request_scrub();
     sql.execute("DELETE FROM route WHERE queue = ANY($1)", &[&ids])?;
     for id in ids {
         queue::set_timer(sql, PURGE_QUEUE, &id.to_string(), None, None)?;

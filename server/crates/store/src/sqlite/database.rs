@@ -18,23 +18,28 @@ use std::time::Duration;
 
 /// Files up to this size get a full integrity check on open, which takes an estimated 50 ms.
 const MAX_FULL_CHECK_BYTES: u64 = 32 << 20;
-/// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 64 MiB.
+/// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 96 MiB.
 ///
 /// The page size applies only to a new file. Even a tiny commit writes four or five pages, so
 /// halving the default was measured to save a tenth of the disk writes at low traffic. It costs a
 /// third more CPU time to write a large message.
+///
+/// `secure_delete` applies to all writes, because a row that moves would otherwise leave a copy.
 const SETTINGS: &str = "
 PRAGMA page_size = 2048;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
 PRAGMA foreign_keys = ON;
+PRAGMA secure_delete = ON;
 PRAGMA mmap_size = 0;
 PRAGMA cache_size = -16000;
-PRAGMA journal_size_limit = 67108864;
+PRAGMA journal_size_limit = 100663296;
 ";
 /// How long to wait for another writer. Transactions normally take milliseconds, unless their
 /// process is suspended.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a scrub waits for other connections. Writes wait meanwhile.
+const SCRUB_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A process's write connection to an SQLite database. Several processes on one machine can open
 /// the same file.
@@ -341,9 +346,26 @@ impl Database for Sqlite {
         result.map_err(|error| self.writer.files.convert_error(error))
     }
 
+    fn scrub(&mut self) -> Result<(), Error> {
+        if self.writer.needs_scrub
+            && let Some((lock, _)) = &mut self.locks
+        {
+            // `secure_delete` has zeroed the content, but only in the latest version of each page.
+            let _guard = lock.acquire(SCRUB_TIMEOUT)?;
+            self.connection.busy_timeout(SCRUB_TIMEOUT)?;
+            let truncate = "PRAGMA wal_checkpoint(TRUNCATE)";
+            let is_busy = self.connection.query_row(truncate, [], |row| row.get(0));
+            self.connection.busy_timeout(BUSY_TIMEOUT)?;
+            self.writer.needs_scrub =
+                is_busy.map_err(|error| self.writer.files.convert_error(error))?;
+        }
+        Ok(())
+    }
+
     fn finish(&mut self) -> Result<(), Error> {
         self.merge_staged(None);
         if !self.is_alone()? {
+            self.scrub()?;
             return self.checkpoint();
         }
         let result = self

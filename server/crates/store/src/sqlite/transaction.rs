@@ -46,6 +46,10 @@ pub(crate) struct WriterState {
     /// Whether an I/O error requires the write-ahead log to be restarted before the next
     /// transaction.
     pub needs_wal_reset: bool,
+    /// Whether the files may hold deleted content. See [`Sql::request_scrub`].
+    pub needs_scrub: bool,
+    /// Whether the last transaction has called [`Transaction::skip_zeroing`].
+    skips_zeroing: bool,
 }
 
 /// The hub-wide counters that every commit of durable messages reads.
@@ -81,6 +85,9 @@ impl WriterState {
             last_origin: None,
             last_hlc,
             needs_wal_reset: false,
+            // The previous process may have crashed with a request pending.
+            needs_scrub: true,
+            skips_zeroing: false,
         }
     }
 
@@ -141,6 +148,10 @@ impl<'a> SqliteTransaction<'a> {
         writer: &'a mut WriterState,
         guard: Option<WriteGuard>,
     ) -> SqliteResult<SqliteTransaction<'a>> {
+        if writer.skips_zeroing {
+            connection.pragma_update(None, "secure_delete", "ON")?;
+            writer.skips_zeroing = false;
+        }
         writer.channels.clear_if_full();
         let insert = connection.prepare_cached(
             "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers,
@@ -355,6 +366,10 @@ impl<'a> SqliteTransaction<'a> {
 impl Sql for SqliteTransaction<'_> {
     fn dialect(&self) -> Dialect {
         Dialect::Sqlite
+    }
+
+    fn request_scrub(&mut self) {
+        self.writer.needs_scrub = true;
     }
 
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
@@ -577,6 +592,11 @@ impl Transaction for SqliteTransaction<'_> {
             insert.execute(params![id, prefix, number, count, seq, hlc, now_ms, server])?;
             Ok(())
         })
+    }
+
+    fn skip_zeroing(&mut self) -> Result<(), Error> {
+        self.writer.skips_zeroing = true;
+        self.run(|this| this.connection.pragma_update(None, "secure_delete", "FAST"))
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {

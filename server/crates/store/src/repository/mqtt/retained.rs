@@ -146,6 +146,7 @@ pub fn import(
 pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
     let version = feed::advance(sql, FEED)?;
     version.log_deletions(sql, &[(channel, version.now_ms)])?;
+    sql.request_scrub();
     Ok(sql.execute("DELETE FROM mqtt_retained WHERE channel = $1", &[&channel])? > 0)
 }
 

@@ -165,6 +165,7 @@ impl<'a> Deleter<'a> {
             if cutoff_ms == i64::MAX {
                 let delete = "DELETE FROM channel WHERE id = ANY($1)";
                 self.sql.execute(delete, &[&finished])?;
+                self.sql.request_scrub();
             } else {
                 self.update_oldest(finished, cutoff_ms)?;
             }

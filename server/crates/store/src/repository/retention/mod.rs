@@ -195,7 +195,7 @@ impl Cleaner {
     }
 
     /// Deletes about `limit` idempotency keys and about `limit` messages, or fewer if they are
-    /// large. Returns `true` if work remains.
+    /// large, and purges deleted attachments. Returns `true` if work remains.
     pub(crate) fn clean(
         &mut self,
         sql: &mut dyn Sql,
@@ -207,7 +207,8 @@ impl Cleaner {
                 FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
         let deleted_keys =
             sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
-        Ok(self.clean_messages(sql, expiry, limit)? || deleted_keys >= limit as u64)
+        let has_messages = self.clean_messages(sql, expiry, limit)?;
+        Ok(super::attachment::purge(sql)? || has_messages || deleted_keys >= limit as u64)
     }
 
     fn clean_messages(

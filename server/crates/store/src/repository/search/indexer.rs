@@ -46,6 +46,7 @@ fn index_batches(database: &mut dyn Database, max_batches: usize) -> Result<bool
         // Unlike a rollback, a commit preserves the writer's caches.
         return transaction.commit().map(|()| false);
     };
+    transaction.skip_zeroing()?;
     if !index_batch(&mut *transaction, watermarks, &batch)? {
         return Ok(false);
     }
