@@ -331,6 +331,8 @@ export class SessionController {
     this.#store.credentials = { token };
     this.#setExpiry(Date.now() + days * DAY_MS);
     this.#saveToken(token);
+    // Otherwise this connection would outlive the revocation of the token.
+    await request("login", { token });
   }
 
   /** @param {number | undefined} expiresAt In Unix milliseconds. */

@@ -299,7 +299,7 @@ export class SyncController {
 
   /**
    * Deletes the conversations and unsent input that another account has left in this browser. An
-   * anonymous session keeps them, because it may be the owner's, whose login has expired.
+   * anonymous session keeps them, because it may be the owner's, in a tab without the token.
    */
   #forgetOtherAccount() {
     const { savedSession, state, identity } = this.#store;
