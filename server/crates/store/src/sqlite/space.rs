@@ -51,6 +51,10 @@ pub(super) struct SpaceLimit {
     pub purpose: Purpose,
     measured_at: Option<Instant>,
     defers_checkpoints: bool,
+    /// Whether the write-ahead log may lack the space to record the zeroing of freed pages.
+    is_log_cramped: bool,
+    /// Whether the connection currently zeroes freed pages.
+    zeroes_pages: bool,
 }
 
 impl SpaceLimit {
@@ -63,6 +67,8 @@ impl SpaceLimit {
             purpose: Purpose::Messages,
             measured_at: None,
             defers_checkpoints: false,
+            is_log_cramped: false,
+            zeroes_pages: true,
         };
         limit.set_checkpoint_threshold(connection)?;
         Ok(limit)
@@ -83,6 +89,7 @@ impl SpaceLimit {
         self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
             let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
             // Some file systems report no size.
+            self.is_log_cramped = free <= MAX_RESERVE && total > 0;
             (free < AMPLE_FREE_BYTES && total > 0).then(|| {
                 let reserve = MAX_RESERVE.min(total / 4);
                 let usable = length(files.database.clone())
@@ -120,6 +127,16 @@ impl SpaceLimit {
     pub(super) fn defer_checkpoints(&mut self, connection: &Connection, defer: bool) -> Result<()> {
         if std::mem::replace(&mut self.defers_checkpoints, defer) != defer {
             self.set_checkpoint_threshold(connection)?;
+        }
+        Ok(())
+    }
+
+    /// Sets whether freed pages are zeroed. On a full disk they never are, or deletions would fail.
+    pub(super) fn zero_pages(&mut self, connection: &Connection, zero: bool) -> Result<()> {
+        let zero = zero && !self.is_log_cramped;
+        if self.zeroes_pages != zero {
+            connection.pragma_update(None, "secure_delete", if zero { "ON" } else { "FAST" })?;
+            self.zeroes_pages = zero;
         }
         Ok(())
     }

@@ -48,8 +48,6 @@ pub(crate) struct WriterState {
     pub needs_wal_reset: bool,
     /// Whether the files may hold deleted content. See [`Sql::request_scrub`].
     pub needs_scrub: bool,
-    /// Whether the last transaction has called [`Transaction::skip_zeroing`].
-    skips_zeroing: bool,
 }
 
 /// The hub-wide counters that every commit of durable messages reads.
@@ -87,7 +85,6 @@ impl WriterState {
             needs_wal_reset: false,
             // The previous process may have crashed with a request pending.
             needs_scrub: true,
-            skips_zeroing: false,
         }
     }
 
@@ -148,10 +145,7 @@ impl<'a> SqliteTransaction<'a> {
         writer: &'a mut WriterState,
         guard: Option<WriteGuard>,
     ) -> SqliteResult<SqliteTransaction<'a>> {
-        if writer.skips_zeroing {
-            connection.pragma_update(None, "secure_delete", "ON")?;
-            writer.skips_zeroing = false;
-        }
+        writer.space.zero_pages(connection, true)?;
         writer.channels.clear_if_full();
         let insert = connection.prepare_cached(
             "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers,
@@ -595,8 +589,7 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn skip_zeroing(&mut self) -> Result<(), Error> {
-        self.writer.skips_zeroing = true;
-        self.run(|this| this.connection.pragma_update(None, "secure_delete", "FAST"))
+        self.run(|this| this.writer.space.zero_pages(this.connection, false))
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
