@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Files up to this size get a full integrity check on open, which takes an estimated 50 ms.
 const MAX_FULL_CHECK_BYTES: u64 = 32 << 20;
-/// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 96 MiB.
+/// Pragmas for the write connection: cache 16,000 KiB, and shrink an oversized log to 128 MiB.
 ///
 /// The page size applies only to a new file. Even a tiny commit writes four or five pages, so
 /// halving the default was measured to save a tenth of the disk writes at low traffic. It costs a
@@ -33,7 +33,7 @@ PRAGMA foreign_keys = ON;
 PRAGMA secure_delete = ON;
 PRAGMA mmap_size = 0;
 PRAGMA cache_size = -16000;
-PRAGMA journal_size_limit = 100663296;
+PRAGMA journal_size_limit = 134217728;
 ";
 /// How long to wait for another writer. Transactions normally take milliseconds, unless their
 /// process is suspended.

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 const MAX_LOG_BYTES: u64 = 16_000 << 10;
 /// The checkpoint threshold while checkpoints are deferred. A checkpoint writes each page once,
 /// however often it has changed, and each merge of the staging table changes many of the same
-/// pages. A log of this size spans three merges.
-const MAX_DEFERRED_LOG_BYTES: u64 = 6 * MAX_LOG_BYTES;
+/// pages. A log of this size spans three or four merges.
+const MAX_DEFERRED_LOG_BYTES: u64 = 8 * MAX_LOG_BYTES;
 /// The disk space reserved for the write-ahead log. On a small disk, a quarter of the disk is
 /// reserved instead.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_BYTES;
