@@ -8,6 +8,7 @@ mod commands;
 mod fixture;
 mod forgery;
 mod limits;
+mod random_commands;
 mod storage;
 mod stored_values;
 mod text;
