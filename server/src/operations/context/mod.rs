@@ -45,7 +45,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
-use read_queue::ReadQueue;
+use read_queue::{ReadQueue, Ticket};
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -323,6 +323,8 @@ pub struct Caller {
     pub pipeline_receipt: Option<CommitReceipt>,
     /// The number of routes that the current HTTP request has passed through, if a route sent it.
     pub hops: Option<u8>,
+    /// The current command's place in the [`ReadQueue`], if it runs in [`run_bulk_read`].
+    read_ticket: Option<Arc<Ticket>>,
 }
 
 impl Caller {
@@ -335,6 +337,7 @@ impl Caller {
             client: Some(client),
             pipeline_receipt: None,
             hops: None,
+            read_ticket: None,
         }
     }
 
@@ -364,6 +367,7 @@ impl Caller {
             rate: None,
             pipeline_receipt: None,
             hops: None,
+            read_ticket: None,
         })
     }
 
@@ -533,8 +537,8 @@ pub(super) fn run_incrementally<'a>(
 }
 
 /// Runs a command that returns stored messages, once the caller's tenant has few enough of them in
-/// progress. The caller's next command waits until it has finished. Tenants without quotas wait
-/// only while memory is low.
+/// progress. The caller's next command waits at least until then. Tenants without quotas wait only
+/// while memory is low.
 ///
 /// The caller's permissions may have changed by the time `start` runs. Calls must not be nested.
 pub fn run_bulk_read(
@@ -547,23 +551,24 @@ pub fn run_bulk_read(
         return start(ctx);
     };
 
-    let ticket = ctx.server.read_queue.enter(&client);
+    let ticket = Arc::new(ctx.server.read_queue.enter(&client));
     let mut start = Some(start);
-    let mut step: Option<Continuation> = Some(Box::new(move |ctx| Some(start.take()?(ctx))));
+    let mut step: Continuation = Box::new(move |ctx| Some(start.take()?(ctx)));
     run_incrementally(ctx, move |ctx| {
         if ticket.is_waiting() {
             return None;
         }
-        let Some(resume) = &mut step else {
-            // A deferred reply has been queued once only this suspended command is pending.
-            return (client.pending_commands() <= 1).then_some(Ok(Outcome::Deferred));
+        let caller = &Caller {
+            read_ticket: Some(ticket.clone()),
+            ..ctx.caller.clone()
         };
-        step = match resume(ctx)? {
-            Ok(Outcome::Suspended(next)) => Some(next),
-            Ok(Outcome::Deferred) => None,
-            result => return Some(result),
-        };
-        None
+        match step(RequestContext { caller, ..ctx })? {
+            Ok(Outcome::Suspended(next)) => {
+                step = next;
+                None
+            }
+            result => Some(result),
+        }
     })
 }
 
@@ -673,7 +678,12 @@ fn send_peer_request(
         turn,
     } = ctx;
     let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
-    let finish = Box::new(finish);
+    // A bulk read keeps its place until the deferred reply is built.
+    let read_ticket = caller.read_ticket.clone();
+    let finish = Box::new(move |responses: GatheredResponses<'_>| {
+        let _read_ticket = read_ticket;
+        finish(responses)
+    });
     server.services.scatter_gather(
         &server.hub,
         GatherRequest {

@@ -3,7 +3,7 @@
 use crate::fixture::{PASSWORD, add_admin, create_token, history, login, try_login};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::client::http;
-use hubbub_tests::{Hub, Storage, on_every_store};
+use hubbub_tests::{Cluster, Hub, Storage, on_every_store};
 
 on_every_store!(
     rejected_message_evicts_no_attachment,
@@ -60,6 +60,29 @@ fn unread_history_delays_only_its_own_account() {
         socket.reset();
     }
     waiting.reply("history small").ok();
+}
+
+#[test]
+fn history_that_waits_for_a_peer_delays_no_other_command() {
+    let cluster = Cluster::joined(2);
+    let [_, bob] = add_members(cluster.hub(0));
+    let mut bob = login(cluster.hub(0), &bob);
+    bob.call("publish ops hello").ok();
+
+    cluster.pause(1);
+    bob.send("history ops");
+    assert_eq!(bob.whoami("name"), "bob");
+    cluster.resume(1);
+    let reply = bob.reply("history ops");
+    assert_eq!(reply.json()["messages"][0]["data"], "hello");
+
+    // More reads than may run at once.
+    for _ in 0..40 {
+        bob.send("history ops");
+    }
+    for _ in 0..40 {
+        bob.reply("history ops").ok();
+    }
 }
 
 fn rejected_message_evicts_no_attachment(storage: &Storage) {
