@@ -39,6 +39,7 @@ pub struct Options {
     pub(crate) name: Option<String>,
     pub(crate) login: Option<Login>,
     pub(crate) fallback_token: Option<TokenSource>,
+    pub(crate) prefer_fallback_token: bool,
     pub(crate) agent: Option<String>,
     pub(crate) echo: bool,
     pub(crate) direct_messages: bool,
@@ -65,6 +66,7 @@ impl Options {
             name: None,
             login: None,
             fallback_token: None,
+            prefer_fallback_token: false,
             agent: None,
             echo: true,
             direct_messages: true,
@@ -192,6 +194,13 @@ impl Options {
         source: impl Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
         self.fallback_token = Some(TokenSource(Arc::new(source)));
+        self
+    }
+
+    /// Sets whether a client without credentials uses its [fallback token](Self::fallback_token)
+    /// even if the hub does not restrict anonymous clients. Defaults to `false`.
+    pub fn prefer_fallback_token(mut self, prefer: bool) -> Self {
+        self.prefer_fallback_token = prefer;
         self
     }
 

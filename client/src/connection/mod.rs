@@ -199,8 +199,7 @@ impl Connection {
     }
 }
 
-/// Connects and sends `hello`, then logs in with the fallback token if the hub restricts anonymous
-/// clients.
+/// Connects and sends `hello`, then logs in with the fallback token if that is needed or preferred.
 async fn connect_and_login(
     addr: &str,
     identity: Identity<'_>,
@@ -221,10 +220,11 @@ async fn connect_and_login(
     .await?;
 
     let socket_addrs = stream.addrs();
-    let source = options.fallback_token.as_ref().filter(|_| hello.restricted);
-    if let Some(token) = source
-        .zip(socket_addrs)
-        .and_then(|(source, (local, peer))| source.0(local, peer))
+    let is_anonymous = identity.login.is_none() && hello.account.is_none();
+    if (hello.restricted || options.prefer_fallback_token && is_anonymous)
+        && let Some(source) = &options.fallback_token
+        && let Some((local, peer)) = socket_addrs
+        && let Some(token) = source.0(local, peer)
     {
         let identity = Identity {
             login: Some(&Login::Token(token)),

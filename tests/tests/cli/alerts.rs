@@ -180,4 +180,12 @@ fn operator_is_named_even_if_no_login_is_required() {
     assert!(run("alerts ack ops").ok().contains("by the operator"));
     run("silence ops 1h").ok();
     assert!(run("silences").ok().contains("the operator"));
+    assert!(!run("alerts --json").ok().contains("anon-"));
+
+    // The ping URL of an anonymous owner would stop working with the first account.
+    let monitor = run("heartbeat add backups --every 1d --json").json();
+    let url = monitor[0]["ping_url"].as_str().unwrap();
+    hub.operator().call("account add ann role=admin").ok();
+    let ping = format!("POST {}", &url[url.find("/v1/").unwrap()..]);
+    assert_eq!(hub.http(&ping, &[], "").status, 200);
 }

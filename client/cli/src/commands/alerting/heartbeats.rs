@@ -1,7 +1,7 @@
 //! `hubbub heartbeat` and `hubbub heartbeats`: manage the monitors that open an alert when a
 //! channel receives no message in time.
 
-use super::{duration_argument, print_line, time_cell, without_nulls};
+use super::{connect_as_author, duration_argument, print_line, time_cell, without_nulls};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
@@ -76,8 +76,9 @@ pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> R
         HeartbeatCommand::Add(args) => add(globals, args).await,
         HeartbeatCommand::Delete { channel } => {
             let params = json!({ "action": "delete", "channel": channel });
+            let client = connect_as_author(globals).await?;
             globals
-                .run_command("heartbeat", params, |_: &Value, out| {
+                .run_command_on(client, "heartbeat", params, |_: &Value, out| {
                     print_line(out, &format!("deleted the monitor of {channel}"))
                 })
                 .await
@@ -124,32 +125,38 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         "grace": args.grace.map(duration_argument),
         "priority": args.priority,
     }));
+    let client = connect_as_author(globals).await?;
     globals
-        .run_command("heartbeat", params, |reply: &HeartbeatReply, out| {
-            let monitor = &reply.heartbeat;
-            let verb = if reply.created { "added" } else { "updated" };
-            print_line(out, &format!("{verb} the monitor of {}", monitor.channel))?;
+        .run_command_on(
+            client,
+            "heartbeat",
+            params,
+            |reply: &HeartbeatReply, out| {
+                let monitor = &reply.heartbeat;
+                let verb = if reply.created { "added" } else { "updated" };
+                print_line(out, &format!("{verb} the monitor of {}", monitor.channel))?;
 
-            let mut details = vec![
-                ("schedule", schedule(monitor)),
-                ("grace", format_seconds(monitor.grace_s)),
-            ];
-            if let Some(deadline) = &monitor.deadline {
-                details.push(("deadline", format_timestamp(deadline)));
-            }
-            details.push(("ping URL", reply.ping_url.clone()));
-            out.text(&key_values(details, out.style))?;
+                let mut details = vec![
+                    ("schedule", schedule(monitor)),
+                    ("grace", format_seconds(monitor.grace_s)),
+                ];
+                if let Some(deadline) = &monitor.deadline {
+                    details.push(("deadline", format_timestamp(deadline)));
+                }
+                details.push(("ping URL", reply.ping_url.clone()));
+                out.text(&key_values(details, out.style))?;
 
-            if reply.targets == 0 {
-                out.flush()?;
-                print_error(&format!(
-                    "warning: {} has no route to a target, so only subscribers will see its \
+                if reply.targets == 0 {
+                    out.flush()?;
+                    print_error(&format!(
+                        "warning: {} has no route to a target, so only subscribers will see its \
                      alert; see hubbub route add --help",
-                    escape_text(&monitor.channel)
-                ));
-            }
-            Ok(())
-        })
+                        escape_text(&monitor.channel)
+                    ));
+                }
+                Ok(())
+            },
+        )
         .await
 }
 

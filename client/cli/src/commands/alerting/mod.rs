@@ -7,7 +7,7 @@ pub(crate) mod routes;
 pub(crate) mod silences;
 
 use crate::commands::messaging::schedules::format_timestamp;
-use hubbub_client::Client;
+use hubbub_client::{Client, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
@@ -18,13 +18,17 @@ use serde::Serialize;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Connects for a command whose author the hub records. Even if the hub requires no login, the user
-/// who runs it acts as the operator instead of under a generated name.
+/// Adjusts `options` for a command whose author the hub records. Even if the hub requires no login,
+/// the user who runs it acts as the operator instead of under a generated name.
+fn as_author(globals: &Globals, options: Options) -> Options {
+    options.prefer_fallback_token(globals.name.is_none())
+}
+
+/// Connects with the options of [`as_author`].
 async fn connect_as_author(globals: &Globals) -> Result<Client, Failure> {
-    if globals.name.is_some() {
-        return globals.connect(OnDisconnect::Exit).await;
-    }
-    globals.connect_as_account_or_operator().await
+    globals
+        .connect_with(OnDisconnect::Exit, |options| as_author(globals, options))
+        .await
 }
 
 /// Prints `reply` as JSON if `--json` is set, and otherwise calls `print`.

@@ -1,6 +1,6 @@
 //! `hubbub alert`: opens an alert, and optionally waits until somebody acknowledges it.
 
-use super::{duration_argument, print_line, print_reply};
+use super::{as_author, duration_argument, print_line, print_reply};
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::publish::{NotificationArgs, parse_header, read_stdin_message};
 use crate::commands::messaging::schedules::format_timestamp;
@@ -67,7 +67,8 @@ pub(crate) async fn run(globals: &Globals, args: AlertArgs) -> Result<(), Failur
         args.text.join(" ")
     };
 
-    let mut connection = RetryingConnection::open(globals).await?;
+    let mut connection =
+        RetryingConnection::open_with(globals, |options| as_author(globals, options)).await?;
     let client = connection.client.clone();
     let mut alert = client.alert(&args.channel, &text);
     if let Some(key) = &args.alert_key {

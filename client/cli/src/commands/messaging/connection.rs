@@ -5,7 +5,7 @@
 
 use crate::progress::StatusLine;
 use futures::{FutureExt, StreamExt, pin_mut, select_biased};
-use hubbub_client::{Client, Code, Error, Event, Events, ProtocolError};
+use hubbub_client::{Client, Code, Error, Event, Events, Options, ProtocolError};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::known_servers;
@@ -45,9 +45,16 @@ pub(crate) struct RetryingConnection {
 impl RetryingConnection {
     /// Connects, retrying transient failures until the timeout.
     pub(crate) async fn open(globals: &Globals) -> Result<RetryingConnection, Failure> {
+        RetryingConnection::open_with(globals, |options| options).await
+    }
+
+    /// Like [`Self::open`], after applying `configure` to the client options.
+    pub(crate) async fn open_with(
+        globals: &Globals,
+        configure: impl FnOnce(Options) -> Options,
+    ) -> Result<RetryingConnection, Failure> {
         let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-        let options = globals.options(OnDisconnect::Reconnect)?;
-        let options = options
+        let options = configure(globals.options(OnDisconnect::Reconnect)?)
             .connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT))
             .command_timeout(timeout);
         // Detect a hung server well before the timeout, to leave time to fail over to another one.
