@@ -15,7 +15,7 @@ use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
-    MAX_ALERT_TIME, MAX_ALERTS, MAX_ALERTS_PER_TENANT, MAX_HOPS, MAX_RESOLVED_ALERTS_PER_TENANT,
+    MAX_ALERT_TIME, MAX_ALERTS, MAX_ALERTS_PER_TENANT, MAX_RESOLVED_ALERTS_PER_TENANT,
     MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_store::repository::alerts::{self, Alert};
@@ -235,14 +235,13 @@ fn open(
     let is_new = alert.open_count == 0;
     let is_expired = is_ack_expired(alert, pager.now_ms);
     let has_new_member = members.is_some_and(|members| update_members(alert, members));
-    // Nobody may suppress a page by opening its alert in advance, either as the end of a routing
-    // loop or under the key of a heartbeat monitor.
+    // Nobody may suppress a page by opening its alert in advance, either with a hop count that
+    // stops it here or at a later hub, or under the key of a heartbeat monitor.
     let hops = job::hops(headers);
     let stored_hops = job::hops(&Headers::trusted(alert.headers.as_deref()));
-    let becomes_routable = stored_hops >= MAX_HOPS && hops < MAX_HOPS;
     let was_preempted = message.tenant.is_none() && alert.tenant != HUB_TENANT;
     let is_reopened = is_expired
-        || becomes_routable
+        || hops < stored_hops
         || (has_new_member || was_preempted) && alert.state() == AlertState::Acked;
 
     let priority = headers
@@ -251,10 +250,12 @@ fn open(
     let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
     headers.set("priority", &priority.to_string());
     let is_more_urgent = priority > alert.priority;
-    alert.priority = priority;
     // A copy that returns through a routing loop must not stop the escalation of the original.
     if is_new || hops <= stored_hops {
         store_content(alert, message.item.payload, headers);
+        alert.priority = priority;
+    } else {
+        alert.priority = alert.priority.max(priority);
     }
     // The hub's own message about an expired acknowledgment is not another report of the problem.
     alert.open_count += u64::from(!is_expired || message.tenant.is_some());

@@ -167,3 +167,26 @@ fn dead_letters_of_account_are_bounded_by_disk_limit() {
     }
     f.hub.wait_for_log("discard");
 }
+
+#[test]
+fn forged_hop_count_suppresses_neither_page_nor_follow_up() {
+    let mut f = Fixture::start(hub::builder());
+    let hook = f.webhook("ops", "hook", "");
+    let forge = |f: &Fixture, hops: u8, arguments: &str| {
+        let request = format!("POST /v1/alert?channel=ops&key=a&{arguments}");
+        f.hub
+            .http(&request, &[&format!("Hubbub-Hops: {hops}")], "")
+            .ok();
+    };
+
+    // A hub that received this page would not route it.
+    forge(&f, 2, "action=open&text=decoy");
+    assert_eq!(f.sent(&hook), ["alert.opened decoy"]);
+    f.run("alert open ops key=a priority=5 fire");
+    assert_eq!(f.sent(&hook), ["alert.opened fire"]);
+
+    forge(&f, 3, "action=open&text=decoy&priority=1");
+    assert_eq!(f.alert("ops", "a")["priority"], 5);
+    forge(&f, 3, "action=resolve");
+    assert_eq!(f.sent(&hook), ["alert.resolved fire"]);
+}
