@@ -20,7 +20,7 @@ mod wakeups;
 pub(crate) use enqueue::{
     DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
 };
-pub(crate) use route::{Endpoint, Path, Route, Source};
+pub(crate) use route::{Endpoint, Path, Route, Source, authorize_ack};
 pub(crate) use sending::send;
 pub(crate) use table::{RouteTable, SigningKeys};
 pub(crate) use wakeups::Wakeups;

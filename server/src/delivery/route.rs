@@ -8,7 +8,9 @@ use hubbub_shared::names::{Pattern, fold_case, validate_client_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::RouteConditions;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::alerts::{self, AlertId};
 use hubbub_store::repository::routes::{Definition, RouteId, StoredRoute};
+use hubbub_store::{Error, Sql};
 use std::fmt;
 
 /// The priority that ignores quiet hours.
@@ -268,6 +270,16 @@ impl Route {
         Ok(())
     }
 
+    /// Returns on whose behalf the route's links acknowledge: the person that it names, or else its
+    /// owner. Returns `None` if that person's account was deleted.
+    pub(crate) fn link_login(&self, access: &AccessControl) -> Option<Login> {
+        let principal = match self.person() {
+            Some(name) => access.cache().account(name)?.password_principal(),
+            None => self.owner.principal.clone(),
+        };
+        Some(access.login(principal.without_credential()))
+    }
+
     /// Returns what an acknowledgment link signs besides the ids of its alert and its route, which
     /// are reused after a restore: the recipient, and when the alert opened, in Unix milliseconds.
     pub(crate) fn link_context(&self, opened_ms: i64) -> String {
@@ -276,6 +288,30 @@ impl Route {
             self.source, self.definition.fingerprint
         )
     }
+}
+
+/// Checks that `login` may write to an alert's channel, or that the alert is assigned to its account.
+pub(crate) fn authorize_ack(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    login: Option<&Login>,
+    channel: &str,
+    alert: AlertId,
+) -> Result<Result<(), ProtocolError>, Error> {
+    let allowed = access.authorize(
+        login,
+        None,
+        Permission::Write,
+        SubjectKind::Channel,
+        channel,
+    );
+    if allowed.is_err()
+        && let Some(account) = login.and_then(Login::account)
+        && alerts::is_assigned(sql, alert, &fold_case(account))?
+    {
+        return Ok(Ok(()));
+    }
+    Ok(allowed)
 }
 
 /// Creates a login that is only used to evaluate rules, and therefore needs no unique number.

@@ -190,7 +190,7 @@ fn link_is_invalid_once_its_ids_are_reused() {
 }
 
 #[test]
-fn link_from_own_route_does_not_let_reader_acknowledge() {
+fn own_route_gives_reader_no_acknowledgment_link() {
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
     let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
     let hub = Hub::with(["--smtp", &smtp, "--smtp-from", "hub@example.org"]);
@@ -207,10 +207,10 @@ fn link_from_own_route_does_not_let_reader_acknowledge() {
 
     wait::until("the mail", || mail.is_finished().then_some(()));
     let mail = mail.join().unwrap();
-    let link = &mail[mail.find("/v1/ack/").expect(&mail)..];
-    let link = link.split_whitespace().next().unwrap();
-    assert_eq!(hub.http(&format!("POST {link}"), &[], "").status, 403);
-    assert_eq!(alerts(&hub)[0]["state"], "open");
+    assert!(
+        mail.contains("fire") && !mail.contains("/v1/ack/"),
+        "{mail}"
+    );
 }
 
 /// Accepts one mail over SMTP, and returns it without quoted-printable's soft line breaks.

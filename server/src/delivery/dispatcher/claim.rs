@@ -4,7 +4,7 @@ use super::collapse::Buckets;
 use super::recorder::{Attempt, Recorder};
 use crate::delivery::Routes;
 use crate::delivery::job::{self, AlertNotice, Delivery, Subject, alert_job_key};
-use crate::delivery::route::{Path, Route};
+use crate::delivery::route::{Path, Route, authorize_ack};
 use hubbub_notify::{Kind, Notification};
 use hubbub_shared::message::Message;
 use hubbub_shared::message::alert::AlertState;
@@ -128,7 +128,8 @@ fn check_jobs(
                 if route.person().is_some() && job.attempts == 1 {
                     buckets.charge(&delivery.subject, recorder.now_ms);
                 }
-                let notification = to_notification(recorder, route, job, delivery, message);
+                let token = ack_token(recorder, route, job, &delivery)?;
+                let notification = to_notification(job, delivery, message, token);
                 jobs.push(Claimed {
                     attempt,
                     notification,
@@ -329,36 +330,48 @@ fn is_private(route: &Route) -> bool {
             .is_some_and(|target| target.is_private())
 }
 
-fn to_notification(
-    recorder: &Recorder<'_>,
+/// Returns the token of an acknowledgment link, if a delivery pages one person who may use it.
+fn ack_token(
+    recorder: &mut Recorder<'_>,
     route: &Route,
+    job: &Job,
+    delivery: &Delivery,
+) -> Result<Option<String>, Error> {
+    let access = recorder.access;
+    if let Some((notice, channel)) = delivery.alert().zip(delivery.source(job))
+        && notice.reason.is_page()
+        && let Some(target) = route.endpoint.target()
+        && target.is_private()
+        && let Some(key) = &recorder.table.link_key
+        && let Some(login) = route.link_login(access)
+        && authorize_ack(recorder.sql, access, Some(&login), channel, notice.alert)?.is_ok()
+    {
+        // The time of a page is the time at which its alert opened.
+        let context = route.link_context(delivery.message.at_ms);
+        return Ok(Some(key.sign(notice.alert, route.id, &context)));
+    }
+    Ok(None)
+}
+
+fn to_notification(
     job: &Job,
     delivery: Delivery,
     message: Message<'_>,
+    ack_token: Option<String>,
 ) -> Notification {
     let channel = delivery.source(job).map(str::to_owned);
     let kind = match delivery.subject {
         Subject::Message => Kind::Message,
         Subject::Mention => Kind::Mention,
         Subject::Direct => Kind::Direct,
-        Subject::Alert(notice) => {
-            let link_key = recorder.table.link_key.as_ref().filter(|_| {
-                let target = route.endpoint.target();
-                notice.reason.is_page() && target.is_some_and(|target| target.is_private())
-            });
-            Kind::Alert(hubbub_notify::Alert {
-                id: notice.alert as u64,
-                key: notice.key,
-                reason: notice.reason,
-                count: notice.count,
-                by: notice.by,
-                ack_token: link_key.map(|key| {
-                    // The time of a page is the time at which its alert opened.
-                    let context = route.link_context(delivery.message.at_ms);
-                    key.sign(notice.alert, route.id, &context)
-                }),
-            })
-        }
+        Subject::Alert(notice) => Kind::Alert(hubbub_notify::Alert {
+            id: notice.alert as u64,
+            key: notice.key,
+            reason: notice.reason,
+            count: notice.count,
+            by: notice.by,
+            ack_token,
+        }),
     };
     Notification {
         id: delivery.notification_id,

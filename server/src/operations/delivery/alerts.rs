@@ -6,7 +6,7 @@
 use super::{arguments, lists};
 use crate::alerts::transition::{self, key_of, normalize_key};
 use crate::auth::AccessControl;
-use crate::delivery::{RouteTable, Routes};
+use crate::delivery::{RouteTable, Routes, authorize_ack};
 use crate::logging::audit::Actor;
 use crate::operations::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, spawn_then,
@@ -18,7 +18,7 @@ use hubbub_hub::{Login, Now, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::names::{ClientName, Pattern, fold_case, quote};
+use hubbub_shared::names::{ClientName, Pattern, quote};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
@@ -324,7 +324,8 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
                 Ok(alert) => alert,
                 Err(error) => return Ok(Err(error)),
             };
-            let allowed = authorize_ack(sql, viewer.access(), viewer.login.as_deref(), &alert)?;
+            let login = viewer.login.as_deref();
+            let allowed = authorize_ack(sql, viewer.access(), login, &alert.channel, alert.id)?;
             Ok(allowed.map(|()| alert))
         });
     spawn_then(call.into_context(), find, move |ctx, alert| {
@@ -355,29 +356,6 @@ fn charge_snooze(ctx: &RequestContext<'_>, alert: &Alert) -> Result<()> {
     }
     let message = "you have snoozed too often today; acknowledge the alert without a duration";
     Err(ProtocolError::new(Code::TooMany, message))
-}
-
-/// Checks that `login` may write to an alert's channel, or that the alert is assigned to its account.
-pub(super) fn authorize_ack(
-    sql: &mut dyn Sql,
-    access: &AccessControl,
-    login: Option<&Login>,
-    alert: &Alert,
-) -> std::result::Result<Result<()>, Error> {
-    let allowed = access.authorize(
-        login,
-        None,
-        Permission::Write,
-        SubjectKind::Channel,
-        &alert.channel,
-    );
-    if allowed.is_err()
-        && let Some(account) = login.and_then(Login::account)
-        && alerts::is_assigned(sql, alert.id, &fold_case(account))?
-    {
-        return Ok(Ok(()));
-    }
-    Ok(allowed)
 }
 
 /// Returns the alert of `channel` that `selector` names, or else its only unresolved one.

@@ -3,7 +3,8 @@
 //! A link's token names one occurrence of an alert and the route that the page took. It is valid
 //! for as long as both exist and the route may send the alert's channel.
 
-use super::alerts::{Change, authorize_ack, describe};
+use super::alerts::{Change, describe};
+use crate::delivery::authorize_ack;
 use crate::logging::audit::Actor;
 use crate::operations::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
 use hubbub_hub::{Login, Now};
@@ -52,29 +53,22 @@ impl Server {
                     return Ok(None);
                 }
 
-                let (recipient, principal) = match route.person() {
-                    Some(name) => {
-                        let Some(account) = access.cache().account(name).cloned() else {
-                            return Ok(None);
-                        };
-                        let principal = account.password_principal().without_credential();
-                        (Some(account.name), principal)
-                    }
-                    None => {
-                        let address = route
-                            .endpoint
-                            .target()
-                            .and_then(|target| target.mail_address());
-                        (address, route.owner.principal.clone())
-                    }
+                let Some(login) = route.link_login(&access) else {
+                    return Ok(None);
                 };
-                let login = access.login(principal);
-                let actor = authorize_ack(sql, &access, Some(&login), &row)?.map(|()| login);
+                let recipient = match route.person() {
+                    Some(_) => login.account().map(str::to_owned),
+                    None => route
+                        .endpoint
+                        .target()
+                        .and_then(|target| target.mail_address()),
+                };
+                let allowed = authorize_ack(sql, &access, Some(&login), &row.channel, row.id)?;
                 Ok(recipient.map(|recipient| LinkedAlert {
                     alert: describe(&row, &table, usize::MAX),
                     recipient,
                     row,
-                    actor,
+                    actor: allowed.map(|()| login),
                 }))
             })
         });
