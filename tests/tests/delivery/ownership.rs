@@ -95,3 +95,23 @@ fn create_reports_existing_channel() {
         assert_eq!(f.run(command), json!({"existed": true}));
     }
 }
+
+#[test]
+fn import_does_not_adopt_channel() {
+    let (mut f, mut eve) = start();
+    eve.call("create audit keep=1d").ok();
+    eve.call("private create hr").ok();
+    let import = |channel| {
+        json!({"op": "import", "messages": [{
+            "channel": channel, "from": "root", "seq": 1, "origin": "old",
+            "at": "2020-01-01T00:00:00.000Z", "data": "salaries",
+        }]})
+    };
+    for channel in ["audit", "hr"] {
+        let (_, message) = f.operator.call_json(import(channel)).error();
+        assert!(message.contains("belongs to eve;"), "{message}");
+    }
+
+    f.run("create audit keep=forever");
+    assert_eq!(f.operator.call_json(import("audit")).json()["added"], 1);
+}

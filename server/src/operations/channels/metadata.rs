@@ -324,7 +324,7 @@ impl UpdatePlan {
             return Err(already_owned(
                 &stored.name,
                 channel_owner_name(owner).unwrap_or("an anonymous client"),
-                "to take it over, set its retention, such as keep=30d or keep=none",
+                "to take it over, use create with a retention, such as keep=30d or keep=none",
             ));
         }
 

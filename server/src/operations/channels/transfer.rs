@@ -154,18 +154,16 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
     }
 
     // Make the channels permanent first. Otherwise they could be evicted together with the imported
-    // messages.
+    // messages. Like `create`, this fails for a channel that a non-admin owns.
     let channels: BTreeSet<String> = messages
         .iter()
         .map(|message| message.channel.clone())
         .collect();
     let create = |name: &String| {
+        server.check_private_owner(caller, name)?;
         server.update_channel(Some(caller), name, ChannelUpdate::default(), turn.now)
     };
-    let non_permanent = channels
-        .iter()
-        .filter(|name| !server.hub.channels.metadata.is_permanent(name));
-    let created = try_join_all(non_permanent.map(create).collect::<Result<Vec<_>>>()?);
+    let created = try_join_all(channels.iter().map(create).collect::<Result<Vec<_>>>()?);
     let actor = caller.actor();
     let added = async move {
         created.await?;
