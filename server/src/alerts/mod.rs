@@ -64,9 +64,9 @@ pub(crate) fn make_durable(
     });
     metadata.retention = Some(to_stored_retention(retention));
     if rule.is_none() {
-        // Neither a timer nor an admin's alert exempts the channel of a limited tenant.
+        // The channel counts toward the share of its creator, whoever opens the first alert.
         let creator = metadata.tenant.as_deref().and_then(Tenant::parse);
-        metadata.disk_share = tenant.disk_share().or_else(|| creator?.disk_share());
+        metadata.disk_share = creator.and_then(Tenant::disk_share);
     }
     channels::put(sql, channel, &metadata)?;
     channels::get(sql, channel).map(|stored| Ok(Some(stored)))

@@ -98,7 +98,8 @@ impl RetentionPolicy {
         let rule = history.configured_retention(channel.name)?;
         let applies = match channel.retention.map(from_stored_retention) {
             None => channel.is_permanent || channel.has_messages,
-            Some(stored) if stored == rule => false,
+            // Storing a rule's retention exempts the channel from the disk budget.
+            Some(stored) if stored == rule => channel.has_disk_share,
             Some(stored) => {
                 Some(stored) == history.default_retention(channel.name)
                     || self.rule_overrides_stored(channel.name, stored)

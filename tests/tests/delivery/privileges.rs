@@ -7,6 +7,7 @@ use serde_json::json;
 on_every_store!(
     only_route_of_another_writer_assigns_alert,
     durable_channels_of_non_admins_count_toward_disk_limit,
+    channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
     edit_cannot_outgrow_history,
 );
 
@@ -189,4 +190,18 @@ fn forged_hop_count_suppresses_neither_page_nor_follow_up() {
     assert_eq!(f.alert("ops", "a")["priority"], 5);
     forge(&f, 3, "action=resolve");
     assert_eq!(f.sent(&hook), ["alert.resolved fire"]);
+}
+
+fn channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut eve = f.account("eve", "role=member");
+    f.run("create ops");
+    eve.call("alert open ops fire").ok();
+    eve.call("create notes keep=forever").ok();
+    eve.call("create ruled keep=forever").ok();
+    drop(f);
+
+    let _hub = storage.hub().args(["--keep=ruled=forever"]).start();
+    let limited = storage.sql("SELECT name FROM channel WHERE disk_share IS NOT NULL");
+    assert_eq!(limited, ["notes"]);
 }

@@ -130,6 +130,8 @@ pub struct ChannelRow<'a> {
     pub is_permanent: bool,
     /// The retention limits, if the channel is durable.
     pub retention: Option<RetentionLimits>,
+    /// Whether the channel counts toward the disk budget although it is durable.
+    pub has_disk_share: bool,
     /// Whether the channel has stored messages from any server.
     pub has_messages: bool,
 }

@@ -96,7 +96,7 @@ impl Reader for PostgresReader {
         // counters for each channel.
         let select =
             "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0),
-                stays, kept, keep_ms, keep_bytes, messages > 0, id
+                stays, kept, keep_ms, keep_bytes, messages > 0, id, disk_share IS NOT NULL
             FROM hubbub.channel
             LEFT JOIN hubbub.counted
                 ON counted.channel = id AND counted.channel > $2 AND server = $1
@@ -134,5 +134,6 @@ fn decode_channel(row: &tokio_postgres::Row) -> ChannelRow<'_> {
             max_bytes: number(7),
         }),
         has_messages: row.get(8),
+        has_disk_share: row.get(10),
     }
 }

@@ -145,7 +145,7 @@ impl Reader for SqliteReader {
         let select = "SELECT name, created_ms, last_seq,
                 CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
                     THEN 0 ELSE published END,
-                stays, kept, keep_ms, keep_bytes, messages > 0
+                stays, kept, keep_ms, keep_bytes, messages > 0, disk_share IS NOT NULL
             FROM channel
             WHERE name IS NOT NULL";
         self.read(|connection| {
@@ -168,6 +168,7 @@ impl Reader for SqliteReader {
                     is_permanent: row.get(4)?,
                     retention: row.get::<_, bool>(5)?.then_some(retention),
                     has_messages: row.get(8)?,
+                    has_disk_share: row.get(9)?,
                 });
             }
             Ok(())
