@@ -85,6 +85,9 @@ pub struct CreateReply {
     /// Whether the channel existed before the command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub existed: bool,
+    /// Explains why the channel may retain less than was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// An empty object, returned by commands that have no result.

@@ -205,3 +205,15 @@ fn channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit(storage: &St
     let limited = storage.sql("SELECT name FROM channel WHERE disk_share IS NOT NULL");
     assert_eq!(limited, ["notes"]);
 }
+
+#[test]
+fn member_is_warned_that_disk_limit_overrides_retention() {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let mut eve = f.account("eve", "role=member");
+    let create = "create notes keep=forever";
+    for _ in 0..2 {
+        assert!(text(&eve.call(create).json()["warning"]).contains("disk limit"));
+    }
+    assert!(f.run(create)["warning"].is_null());
+    assert!(eve.call(create).json()["warning"].is_null());
+}

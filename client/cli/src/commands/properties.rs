@@ -158,6 +158,9 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
     };
     globals
         .run_command_on(client, "create", params, |reply: &CreateReply, out| {
+            if let Some(warning) = &reply.warning {
+                print_notice(&format!("warning: {warning}"));
+            }
             out.text(&confirmation(reply.existed))
         })
         .await

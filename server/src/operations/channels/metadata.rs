@@ -29,6 +29,10 @@ use hubbub_store::repository::usage;
 use hubbub_store::{Error, Sql};
 use std::future::Future;
 
+/// Tells a non-admin that the retention which they have set is subject to `--history-disk-bytes`.
+const DISK_LIMIT_WARNING: &str = "old messages may be deleted early when the hub reaches its disk \
+                                  limit, unless an admin sets the retention";
+
 /// A request to change a channel's settings. It also makes the channel permanent, so that it is not
 /// evicted when idle.
 #[derive(Default)]
@@ -74,13 +78,20 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             must_exist: false,
         };
         let is_in_memory = ctx.server.hub.channels.find(&name).is_some();
+        let requested = retention.flatten();
+        let is_change = requested != ctx.server.hub.channels.retention(&name);
         let committed = ctx
             .server
             .update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
-        spawn_then(ctx, committed, move |_, previous| {
+        spawn_then(ctx, committed, move |ctx, previous| {
+            let previous = previous?;
+            let is_limited = requested.is_some()
+                && ctx.server.tenant_of(ctx.caller).is_limited()
+                && (is_change || previous.metadata.disk_share.is_some());
             Ok(Outcome::Reply(Reply::Create(CreateReply {
                 channel: name,
-                existed: previous?.is_used() || is_in_memory,
+                existed: previous.is_used() || is_in_memory,
+                warning: is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
             })))
         })
     })

@@ -734,8 +734,17 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
             "stats".into()
         }
-        Reply::Create(reply) if reply.existed => format!("{} already exists", reply.channel),
-        Reply::Create(reply) => format!("created {}", reply.channel),
+        Reply::Create(reply) => {
+            let summary = if reply.existed {
+                format!("{} already exists", reply.channel)
+            } else {
+                format!("created {}", reply.channel)
+            };
+            match &reply.warning {
+                Some(warning) => format!("{summary}; {warning}"),
+                None => summary,
+            }
+        }
         Reply::Done(done) => done.summary.clone(),
     };
 
