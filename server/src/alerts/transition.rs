@@ -191,6 +191,15 @@ pub(crate) fn message_bytes(alert: &Alert) -> usize {
     alert.payload.len() + alert.headers.as_ref().map_or(0, String::len) + OVERHEAD_BYTES
 }
 
+/// Returns the start of the text that the hub writes when somebody acknowledges or resolves an alert.
+pub(crate) fn change_prefix(state: AlertState) -> &'static str {
+    if state == AlertState::Acked {
+        "Acknowledged by "
+    } else {
+        "Resolved by "
+    }
+}
+
 /// Returns a function that reads an alert again, before a message that repeats its text is stored.
 /// It returns `None` if the alert or that text has been deleted meanwhile.
 pub(crate) fn reloader(

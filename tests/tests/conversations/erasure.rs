@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 on_every_store!(
     deletion_reaches_the_messages_of_an_alert,
+    deleting_an_alert_keeps_what_others_wrote,
     edits_and_channel_deletions_reach_copies,
     deletions_leave_nothing_in_the_database,
 );
@@ -67,6 +68,23 @@ fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
         ["", "", "", "failed", "The job failed: failed"]
     );
     assert_eq!(team.run("alerts snoozed")["alerts"][0]["state"], "open");
+}
+
+fn deleting_an_alert_keeps_what_others_wrote(storage: &Storage) {
+    let mut team = Team::start(storage, 1);
+    let mut ann = team.add("ann");
+    let mut bob = team.add("bob");
+    let change = |state: &str, data: &str| {
+        let headers = json!({"alert": state, "sequence": "k"});
+        json!({"op": "publish", "channel": "ops", "data": data, "headers": headers})
+    };
+    let id = text(&ann.call_json(change("open", "disk full")).json()["id"]);
+    let note = "Ann's backup caused this: disk full";
+    bob.call_json(change("acked", note)).ok();
+    bob.call("alert resolve ops").ok();
+
+    ann.call(&format!("redact ops {id}")).ok();
+    assert_eq!(texts(&team.run("history ops")), ["", note, ""]);
 }
 
 fn edits_and_channel_deletions_reach_copies(storage: &Storage) {

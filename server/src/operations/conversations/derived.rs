@@ -203,7 +203,9 @@ impl AlertContent {
             self.alert_id = Some(alert_id.into());
             return Some(Action::Delete);
         }
-        if text.ends_with(&format!(": {}", self.text)) {
+        if text.starts_with(transition::change_prefix(state))
+            && text.ends_with(&format!(": {}", self.text))
+        {
             return Some(Action::Delete);
         }
         // The alert may have shortened the title.

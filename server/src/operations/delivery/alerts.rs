@@ -455,13 +455,9 @@ impl Server {
         }
 
         // In clients, this message replaces the one that opened the alert, so it repeats the text.
-        let verb = if state == AlertState::Acked {
-            "Acknowledged"
-        } else {
-            "Resolved"
-        };
         let text = format!(
-            "{verb} by {}: {}",
+            "{}{}: {}",
+            transition::change_prefix(state),
             by.name,
             transition::payload(alert).to_text()
         );
