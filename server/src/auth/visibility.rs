@@ -6,6 +6,7 @@
 
 use super::AccessControl;
 use hubbub_hub::{Login, Principal};
+use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
@@ -119,7 +120,11 @@ impl Visibility {
         }
 
         let cache = access.cache();
+        let operator = Principal::Operator.to_string();
         for name in names {
+            if name == HUB_SENDER || *name == operator {
+                continue;
+            }
             // A name such as `ann-phone` reveals the account `ann`.
             let person = cache.reserved.reserving_account(name).unwrap_or(name);
             if !self.includes(SubjectKind::Person, person) {

@@ -87,9 +87,13 @@ pub(crate) struct StatsArgs {}
 pub(crate) async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
     globals
         .run_command("stats", (), |stats: &StatsReply, out| {
-            let Ok(Value::Object(counters)) = serde_json::to_value(stats) else {
+            let Ok(Value::Object(mut counters)) = serde_json::to_value(stats) else {
                 return Ok(());
             };
+            if stats.redacted {
+                print_notice("only admins can see the traffic counters");
+                counters.retain(|key, value| key != "redacted" && value.as_f64() != Some(0.0));
+            }
             let rows = counters.iter().map(|(key, value)| {
                 let value = match (key.as_str(), value) {
                     ("uptime_s", Value::Number(n)) => {

@@ -2,7 +2,7 @@
 
 use crate::fixture::{add_admin, create_token, login, pipeline};
 use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, RequiredAccess};
-use hubbub_tests::{Client, Encoding, Hub, Storage, on_every_store, wait};
+use hubbub_tests::{Client, Encoding, Hub, Storage, hubbub, on_every_store, wait};
 use serde_json::{Value, json};
 
 on_every_store!(
@@ -104,6 +104,22 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
 }
 
 #[test]
+fn hub_and_operator_are_never_hidden() {
+    let mut team = Team::start(Hub::start(), |_| {});
+    team.operator.call("deny mia person:>").ok();
+    team.operator.call("heartbeat add job").ok();
+    let headers = json!({"heartbeat": "fail"});
+    let ping = json!({"op": "publish", "channel": "job", "data": "x", "headers": headers});
+    team.operator.call_json(ping).ok();
+
+    let mut member = team.login("mia");
+    let mut alert = || member.call("alerts job").json()["alerts"].get(0).cloned();
+    assert_eq!(wait::until("the alert", &mut alert)["opened_by"], "$hub");
+    team.operator.call("alert ack job").ok();
+    assert_eq!(alert().unwrap()["acked_by"], "the operator");
+}
+
+#[test]
 fn hidden_schedule_cannot_be_told_from_a_missing_one() {
     let mut team = Team::start(Hub::start(), |_| {});
     let schedule = team.bob.call("schedule leads 1h later");
@@ -125,6 +141,10 @@ fn traffic_totals_require_the_token_of_an_admin() {
         assert_eq!(metrics.status, if is_shown { 200 } else { 403 });
         let stats = team.hub.http("GET /v1/stats", &[&header], "").body;
         assert_eq!(stats.contains(r#""messages":0"#), !is_shown, "{stats}");
+        let cli = hubbub(&team.hub, ["--token", &token, "stats"]);
+        assert!(cli.stdout.contains("clients:"));
+        assert_eq!(cli.stdout.contains("messages_in:"), is_shown);
+        assert_eq!(cli.stderr.contains("only admins"), !is_shown);
 
         let mut client = login(&team.hub, &token);
         let closed = wait::until("the connection to close", || {
