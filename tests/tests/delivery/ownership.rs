@@ -75,6 +75,27 @@ fn monitor_is_neither_adopted_nor_unplugged() {
 }
 
 #[test]
+fn takeover_adopts_no_monitor_or_silence() {
+    let (mut f, mut eve) = start();
+    eve.call("create db").ok();
+    for (claim, remedy) in [
+        ("heartbeat add db", "heartbeat delete db"),
+        ("silence db 300d", "silence db off"),
+    ] {
+        eve.call(claim).ok();
+        assert_owned_by_eve(&mut f, "create db keep=30d");
+        assert_owned_by_eve(&mut f, "private create db root");
+        eve.call("publish db still public").ok();
+        f.run(remedy);
+    }
+    f.run("create db keep=30d");
+
+    // The channel now belongs to the admins, so this is not a takeover.
+    eve.call("silence db 1h").ok();
+    f.run("create db keep=60d");
+}
+
+#[test]
 fn work_queue_is_not_adopted() {
     let (mut f, mut eve) = start();
     f.run("allow eve orders read");

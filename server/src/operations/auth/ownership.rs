@@ -9,6 +9,7 @@ use crate::cluster::rpc::{PeerRequest, lists};
 use crate::operations::context::{
     Caller, Outcome, RequestContext, Result, Server, scatter_gather_then,
 };
+use crate::operations::delivery::heartbeats::check_reuse;
 use crate::services::{DATABASE_TIMEOUT, GatheredResponses};
 use crate::store::acl::channel_owner;
 use hubbub_hub::groups::GroupKey;
@@ -18,7 +19,9 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::protocol::reply::HistoryReply;
-use hubbub_store::repository::channels::Metadata;
+use hubbub_store::repository::channels::{Metadata, StoredChannel};
+use hubbub_store::repository::{monitors, silences};
+use hubbub_store::{Error, Sql};
 use std::sync::Arc;
 
 /// A caller's privileges on one channel, captured so that a transaction can compare them with the
@@ -163,6 +166,33 @@ pub(crate) fn outranks(access: &AccessControl, login: Option<&Login>, owner: &Pr
     !access.is_open()
         && access.is_admin(login)
         && !access.is_admin(Some(&access.login(owner.without_credential())))
+}
+
+/// Fails with `not-allowed` if an admin is about to take over a non-admin's channel, and a non-admin
+/// would still control its paging through a monitor or a silence.
+pub(crate) fn check_takeover(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    login: Option<&Login>,
+    channel: &StoredChannel,
+) -> std::result::Result<Result<()>, Error> {
+    let StoredChannel { name, metadata, .. } = channel;
+    if !access.is_admin(login) || metadata.owner.is_none() && metadata.disk_share.is_none() {
+        return Ok(Ok(()));
+    }
+
+    let silences = silences::current(sql)?;
+    if let Some(silence) = silences.iter().find(|silence| silence.pattern == *name) {
+        let author = serde_json::from_str(&silence.principal).unwrap_or(Principal::Anonymous);
+        if outranks(access, login, &author) {
+            return Ok(Err(already_owned(
+                &format!("a silence of {name}"),
+                &silence.author,
+                &format!("to take the channel over, use silence {name} off first"),
+            )));
+        }
+    }
+    Ok(monitors::get(sql, name)?.map_or(Ok(()), |monitor| check_reuse(access, login, &monitor)))
 }
 
 impl Server {

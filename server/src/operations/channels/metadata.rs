@@ -5,7 +5,9 @@
 
 use crate::config::retention;
 use crate::engine::channel_sync::ChannelChange;
-use crate::operations::auth::ownership::{ChannelPrivileges, already_owned, check_unused_then};
+use crate::operations::auth::ownership::{
+    ChannelPrivileges, already_owned, check_takeover, check_unused_then,
+};
 use crate::operations::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,
     validate_short_text,
@@ -233,7 +235,16 @@ impl Server {
             rule_retention: channels.history.configured_retention(name),
             min_bytes: self.hub.limits.history_bytes as u64,
         };
-        let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| plan.run(sql, stored);
+        let access = self.access.clone();
+        let login = caller.and_then(|caller| caller.login.clone());
+        let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
+            if plan.update.retention.is_some()
+                && let Err(error) = check_takeover(sql, &access, login.as_deref(), stored)?
+            {
+                return Ok(Err(error));
+            }
+            plan.run(sql, stored)
+        };
         Ok(self
             .channel_sync
             .clone()

@@ -125,7 +125,7 @@ impl Editor {
 
 /// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
 /// non-admin, who knows its ping URL and can change it.
-pub(super) fn check_reuse(
+pub(crate) fn check_reuse(
     access: &AccessControl,
     login: Option<&Login>,
     existing: &Monitor,

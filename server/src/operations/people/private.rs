@@ -5,7 +5,9 @@ use crate::auth::AclCache;
 use crate::auth::records::{Account, Changes, Invitation, PrivateChannel, Role};
 use crate::delivery::Source;
 use crate::operations::auth::commit::{AclContext, commit_future, commit_then};
-use crate::operations::auth::ownership::{ChannelPrivileges, already_owned, check_unused_then};
+use crate::operations::auth::ownership::{
+    ChannelPrivileges, already_owned, check_takeover, check_unused_then,
+};
 use crate::operations::channels::metadata::ChannelUpdate;
 use crate::operations::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
 use hubbub_hub::{Retention, SubscriberSet};
@@ -127,11 +129,17 @@ fn create(ctx: RequestContext<'_>, mut request: Request) -> Result<Outcome> {
     check_unused_then(ctx, request.channel.clone(), move |ctx, is_unused| {
         let privileges = ChannelPrivileges::of(ctx.server, ctx.caller, &request.channel);
         let (queried, tenant) = (request.clone(), ctx.server.tenant_of(ctx.caller).id);
-        let read = engine
-            .store
-            .query(tenant, move |sql| queried.stored_use(sql, &privileges));
+        let access = ctx.server.access.clone();
+        let login = ctx.caller.login.clone();
+        let read = engine.store.query(tenant, move |sql| {
+            let channel = channels::get(sql, &queried.channel)?;
+            if let Err(error) = check_takeover(sql, &access, login.as_deref(), &channel)? {
+                return Ok(Err(error));
+            }
+            queried.stored_use(sql, &privileges).map(Ok)
+        });
         spawn_then(ctx, read, move |ctx, stored| {
-            commit_creation(ctx, request, is_unused, stored?)
+            commit_creation(ctx, request, is_unused, stored??)
         })
     })
 }
