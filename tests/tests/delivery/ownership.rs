@@ -96,6 +96,17 @@ fn takeover_adopts_no_monitor_or_silence() {
 }
 
 #[test]
+fn invitation_and_route_name_owner_of_private_channel() {
+    let (mut f, mut eve) = start();
+    let mut ann = f.account("ann", "role=admin");
+    eve.call("private create hr ann").ok();
+    assert_owned_by_eve(&mut f, "invite create channels=hr");
+    ann.call("invite create channels=hr").ok();
+    let warning = f.run("route add hr person:root")["warning"].to_string();
+    assert!(warning.contains("belongs to eve"), "{warning}");
+}
+
+#[test]
 fn work_queue_is_not_adopted() {
     let (mut f, mut eve) = start();
     f.run("allow eve orders read");

@@ -3,7 +3,6 @@
 //! ACLs grant reading and publishing. Two actions also require ownership, because they affect other
 //! users: deleting a channel's history, and consuming the messages of a shared group.
 
-use crate::auth::records::Account;
 use crate::auth::{AccessControl, digest};
 use crate::cluster::rpc::{PeerRequest, lists};
 use crate::operations::context::{
@@ -199,23 +198,26 @@ impl Server {
     /// Fails with `not-allowed` if an admin is about to set up the private channel of a non-admin,
     /// who has chosen its readers and hidden it from wildcard routes.
     pub(crate) fn check_private_owner(&self, caller: &Caller, channel: &str) -> Result<()> {
-        let owner = {
-            let cache = self.access.cache();
-            let private = cache.private_channel(channel);
-            private
-                .and_then(|private| cache.account(private.owner.as_ref()?))
-                .map(Account::password_principal)
+        let Some(owner) = self.outranked_private_owner(caller, channel) else {
+            return Ok(());
         };
-        match owner {
-            Some(owner) if outranks(&self.access, caller.login.as_deref(), &owner) => {
-                Err(already_owned(
-                    &format!("the private channel {channel}"),
-                    &owner.to_string(),
-                    &format!("to take it over, use private remove {channel} {owner}"),
-                ))
-            }
-            _ => Ok(()),
-        }
+        Err(already_owned(
+            &format!("the private channel {channel}"),
+            &owner.to_string(),
+            &format!("to take it over, use private remove {channel} {owner}"),
+        ))
+    }
+
+    /// Returns the owner of a private channel if the caller [`outranks`] that owner.
+    pub(crate) fn outranked_private_owner(
+        &self,
+        caller: &Caller,
+        channel: &str,
+    ) -> Option<Principal> {
+        let cache = self.access.cache();
+        let name = cache.private_channel(channel)?.owner.as_ref()?;
+        let owner = cache.account(name)?.password_principal();
+        outranks(&self.access, caller.login.as_deref(), &owner).then_some(owner)
     }
 
     /// Checks that a caller may join a group with `ack=on`. Read access to the group's pattern is

@@ -254,8 +254,17 @@ fn add(call: Call<'_>) -> Result<Outcome> {
 
     let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
     let added = route.commit(engine, cache, server.tenant_of(caller).id, caller.actor());
-    spawn_then(call.into_context(), added, |_, reply| {
-        Ok(Outcome::Reply(Reply::Route(Box::new(reply?))))
+    spawn_then(call.into_context(), added, |ctx, reply| {
+        let mut reply = reply?;
+        let source = &reply.route.source;
+        if let Some(owner) = ctx.server.outranked_private_owner(ctx.caller, source) {
+            let note = format!("the private channel {source} belongs to {owner}");
+            reply.warning = Some(match reply.warning {
+                Some(warning) => format!("{note}; {warning}"),
+                None => note,
+            });
+        }
+        Ok(Outcome::Reply(Reply::Route(Box::new(reply))))
     })
 }
 

@@ -59,6 +59,18 @@ fn create(call: Call<'_>) -> Result<Outcome> {
         Some(list) => crate::config::parse_channels(&list).map_err(ProtocolError::bad_argument)?,
         None => defaults.channels.clone(),
     };
+    let account = call.caller.principal().account();
+    for channel in &channels {
+        let cache = call.server.access.cache();
+        let is_member = cache
+            .private_channel(channel)
+            .zip(account)
+            .is_some_and(|(private, id)| private.members.contains(&*fold_case(&id.name)));
+        if !is_member {
+            call.server.check_private_owner(call.caller, channel)?;
+        }
+    }
+
     let token = format!("{SECRET_PREFIX}{}", random_secret()?);
     let (id, hash) = token_id_and_hash(&token);
     let invitation = Invitation {
