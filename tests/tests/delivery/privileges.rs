@@ -86,6 +86,15 @@ fn edit_cannot_outgrow_history(storage: &Storage) {
         let edit = |bytes| format!("edit {channel} {id} {}", "x".repeat(bytes));
         eve.call(&edit(4_000)).ok();
         assert_eq!(eve.call(&edit(9_000)).code(), "too-large");
+
+        f.run(&format!("publish {channel} {}", "x".repeat(3_000)));
+        eve.call(&format!("publish {channel} x")).ok();
+        let id = text(&f.run(&format!("history {channel}"))["messages"][2]["id"]);
+        let edit = |bytes| format!("edit {channel} {id} {}", "y".repeat(bytes));
+        assert_eq!(eve.call(&edit(500)).code(), "too-large");
+        eve.call(&edit(10)).ok();
+        assert_eq!(eve.call(&edit(20)).code(), "too-large");
+        eve.call(&edit(10)).ok();
     }
 }
 

@@ -21,10 +21,13 @@ use hubbub_shared::names::direct::{is_direct_channel, other_participant};
 use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
-use hubbub_shared::protocol::limits::{Limits, MAX_SHORT_TEXT_BYTES};
+use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::repository::{amendments, channels, lock_hub};
 use hubbub_store::{Error, Record, Transaction};
 use std::sync::Arc;
+
+/// The bytes that the first edit of a message may add even if its channel is full.
+const MAX_CORRECTION_BYTES: usize = 16;
 
 /// A request to change one message, with the state that its transaction needs.
 struct Amendment {
@@ -202,10 +205,11 @@ impl Amendment {
             },
             None => tombstone(&old, &headers),
         };
-        // A busy channel is always full, and must still allow correcting a short message.
+        // A busy channel is always full, and must still allow correcting a typo.
         let growth = new.payload.len().saturating_sub(old.payload.len());
-        if growth > 0
-            && new.payload.len() > MAX_SHORT_TEXT_BYTES
+        let is_edited = Headers::trusted(old.headers).get(EDITED).is_some();
+        let allowance = if is_edited { 0 } else { MAX_CORRECTION_BYTES };
+        if growth > allowance
             && !channels::has_room(sql, &self.channel, growth, self.limits.history_bytes)?
         {
             let message = "the channel's history has no room for a longer text; send a new message";

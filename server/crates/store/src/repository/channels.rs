@@ -196,8 +196,8 @@ pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     sql.query_one(select, &[&name])?.get(0)
 }
 
-/// Returns `true` if a flushed channel can grow by `bytes` within its size limit, which is
-/// `default_limit` bytes unless the channel is durable.
+/// Returns `true` if a flushed channel can grow by `bytes` and keep a quarter of its size limit
+/// free for new messages. The limit is `default_limit` bytes unless the channel is durable.
 pub fn has_room(
     sql: &mut dyn Sql,
     name: &str,
@@ -205,7 +205,7 @@ pub fn has_room(
     default_limit: usize,
 ) -> Result<bool, Error> {
     let select = "SELECT NOT EXISTS (SELECT 1 FROM channel
-        WHERE name = $1 AND bytes + $2 > CASE WHEN kept THEN keep_bytes ELSE $3 END)";
+        WHERE name = $1 AND bytes + $2 > CASE WHEN kept THEN keep_bytes ELSE $3 END / 4 * 3)";
     sql.query_one(select, &[&name, &bytes, &default_limit])?
         .get(0)
 }
