@@ -2,7 +2,7 @@
 //!
 //! Both protocols allow things that the hub does not: arbitrary characters in names, and repeated
 //! header names. These are escaped so that a message reaches subscribers of its own protocol
-//! unchanged.
+//! unchanged. Only the names of [`RESERVED`] headers stay escaped, so that they cannot be forged.
 
 mod names;
 
@@ -59,7 +59,8 @@ impl<'a> HeadersBuilder<'a> {
         if occurrences > 0
             || name == BASE64.0
             || RESERVED.contains(&name)
-            || original_header_name(name) != Some(name)
+            || strip_number(name).is_some()
+            || original_header_name(name).is_none()
         {
             self.headers
                 .append(&format!("{name}#{}", occurrences + 1), value);
@@ -71,12 +72,19 @@ impl<'a> HeadersBuilder<'a> {
 }
 
 /// Reverses the escaping of [`HeadersBuilder::append_user_header`]. Returns `None` for a
-/// protocol-defined header.
+/// protocol-defined header. A [`RESERVED`] name stays escaped.
 pub(crate) fn original_header_name(name: &str) -> Option<&str> {
-    match name.rsplit_once('#') {
-        Some((bare, number)) if number.parse::<u8>().is_ok() => Some(bare),
-        _ => Some(name).filter(|name| !name.starts_with("mqtt-") && *name != "nats-status"),
+    match strip_number(name) {
+        Some(bare) if RESERVED.contains(&bare) => Some(name),
+        Some(bare) => Some(bare),
+        None => Some(name).filter(|name| !name.starts_with("mqtt-") && *name != "nats-status"),
     }
+}
+
+/// Returns `name` without a suffix such as `#2`, or `None` if it has none.
+fn strip_number(name: &str) -> Option<&str> {
+    let (bare, number) = name.rsplit_once('#')?;
+    number.parse::<u8>().is_ok().then_some(bare)
 }
 
 /// Returns `true` if MQTT client libraries accept `c` in a string. Some disconnect on control
@@ -100,7 +108,7 @@ mod tests {
                 Just(b"aGk=".to_vec()),
             ],
             expected in prop::collection::vec(
-                ("a|a#2|a#1|encoding|edited|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"),
+                ("a|a#2|a#1|encoding|edited#1|mqtt-qos|[\"\\\\\n#ü]{0,3}", "base64|.{0,4}"),
                 0..6,
             ),
         ) {

@@ -42,6 +42,13 @@ fn reserved_headers_of_broker_clients_are_escaped() {
     let mut nats = Nats::connect(&hub, &hub.token());
     nats.exchange("HPUB ops 21 21|NATS/1.0|hops: 3||");
     assert_eq!(reader.message().get("headers"), &json!({"hops#1": "3"}));
+
+    nats.exchange("SUB chat 1");
+    let headers = json!({"deleted-by#1": "ann"});
+    let publish = json!({"op": "publish", "channel": "chat", "data": "x", "headers": headers});
+    reader.call_json(publish).ok();
+    let received = nats.lines(5);
+    assert!(received.contains("|deleted-by#1: ann|"), "{received}");
 }
 
 fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
