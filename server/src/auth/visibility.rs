@@ -8,7 +8,7 @@ use super::AccessControl;
 use hubbub_hub::{Login, Principal};
 use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::access::SubjectKind;
-use hubbub_shared::protocol::delivery::AlertInfo;
+use hubbub_shared::protocol::delivery::{AlertInfo, RouteInfo};
 use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
 use std::sync::Arc;
 
@@ -82,9 +82,11 @@ impl Visibility {
             Reply::Schedules(list) => {
                 self.redact_names(list.schedules.iter_mut().map(|row| &mut row.from))
             }
-            Reply::Route(reply) => self.redact_names(&mut reply.route.owner),
+            Reply::Route(reply) => self.redact_route(&mut reply.route),
             Reply::Routes(list) => {
-                self.redact_names(list.routes.iter_mut().flat_map(|row| &mut row.owner))
+                for route in &mut list.routes {
+                    self.redact_route(route);
+                }
             }
             Reply::Alert(reply) => self.redact_names(people_of(&mut reply.alert)),
             Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
@@ -111,6 +113,16 @@ impl Visibility {
         self.access.as_ref().is_none_or(|access| {
             !access.has_accounts() || access.cache().has_admin_role(self.login.as_deref())
         })
+    }
+
+    /// Hides a route's owner, and with it the last error, which may describe the owner's account.
+    fn redact_route(&self, route: &mut RouteInfo) {
+        self.redact_names(&mut route.owner);
+        if route.owner.as_deref() == Some(HIDDEN_NAME)
+            && let Some(error) = &mut route.last_error
+        {
+            "ask an admin for the reason".clone_into(error);
+        }
     }
 
     fn redact_names<'a>(&self, names: impl IntoIterator<Item = &'a mut String>) {

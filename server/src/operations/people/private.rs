@@ -221,9 +221,20 @@ impl Request {
             if private.owner == self.caller && private.members.is_subset(&self.names) {
                 return self.add(context);
             }
+            let owner = match private.owner.as_deref() {
+                Some(name)
+                    if context
+                        .access
+                        .can_see(context.login, SubjectKind::Person, name) =>
+                {
+                    name
+                }
+                Some(_) => "another account",
+                None => "the admins",
+            };
             return Err(already_owned(
                 &format!("the private channel {channel}"),
-                private.owner.as_deref().unwrap_or("the admins"),
+                owner,
                 "choose another name, or check its members and use private add",
             ));
         }
@@ -306,7 +317,12 @@ impl Request {
     fn add_to(&self, context: AclContext<'_>, mut private: PrivateChannel) -> Result<Changes> {
         let (cache, channel) = (context.access.cache(), &self.channel);
         let mut changes = Changes::default();
+        let AclContext { access, login } = context;
         for name in &self.names {
+            // This comes first, so that the error does not reveal whether the account exists.
+            if !access.can_see(login, SubjectKind::Person, name) {
+                access.authorize(login, None, Permission::Write, SubjectKind::Person, name)?;
+            }
             let Some(account) = cache.account(name) else {
                 let message = format!(
                     "account {} does not exist; the people command lists accounts",
@@ -314,7 +330,7 @@ impl Request {
                 );
                 return Err(ProtocolError::new(Code::NoSuchClient, message));
             };
-            if !context.access.rules_allow_reading(account, channel) {
+            if !access.rules_allow_reading(account, channel) {
                 let message = format!(
                     "the rules do not let {name} read {channel}; an admin can change that with: \
                      allow {name} {channel} read-write"

@@ -104,6 +104,27 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
 }
 
 #[test]
+fn errors_reveal_no_hidden_account() {
+    let mut team = Team::start(Hub::start(), |_| {});
+    team.operator.call("deny bob ops.jobs").ok();
+    team.operator.call("allow rita ops.> read-write").ok();
+    let mut rita = team.login("rita");
+    let route = rita.call("routes").json()["routes"][0].clone();
+    assert_eq!(route["state"], "failing");
+    assert!(!route.to_string().contains("bob"), "{route}");
+
+    let (_, message) = rita.call("private create ops.shared").error();
+    assert!(message.contains("belongs to another account"), "{message}");
+    for command in ["private create ops.new", "private add ops.shared"] {
+        let [existing, missing] = ["mia", "zoe"].map(|name| {
+            let (code, message) = rita.call(&format!("{command} {name}")).error();
+            (code, message.replace(name, ""))
+        });
+        assert_eq!(existing, missing);
+    }
+}
+
+#[test]
 fn hub_and_operator_are_never_hidden() {
     let mut team = Team::start(Hub::start(), |_| {});
     team.operator.call("deny mia person:>").ok();
