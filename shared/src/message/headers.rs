@@ -56,23 +56,28 @@ impl<'a> Headers<'a> {
     /// Returns `bad-argument` if a value is not a string, a name is repeated or [`RESERVED`], or an
     /// [`alert`] header is invalid, and `too-many` if there are more than [`MAX_HEADERS`] headers.
     pub fn parse(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
-        Headers::parse_without(json, &RESERVED)
+        Headers::parse_without(json, &RESERVED, MAX_HEADERS)
     }
 
     /// Validates and wraps the headers of a message that a hub has stored.
     ///
     /// # Errors
     ///
-    /// Fails like [`Headers::parse`], except that [`RESERVED`] names are allowed.
+    /// Fails like [`Headers::parse`], except that [`RESERVED`] names are allowed, and that the
+    /// limit is doubled to leave room for the headers that the hub adds.
     pub fn parse_stored(json: &'a str) -> Result<Headers<'a>, ProtocolError> {
-        Headers::parse_without(json, &[])
+        Headers::parse_without(json, &[], 2 * MAX_HEADERS)
     }
 
     #[inline]
-    fn parse_without(json: &'a str, reserved: &[&str]) -> Result<Headers<'a>, ProtocolError> {
+    fn parse_without(
+        json: &'a str,
+        reserved: &[&str],
+        max: usize,
+    ) -> Result<Headers<'a>, ProtocolError> {
         let (mut is_unique, mut names) = (true, Vec::new());
         let is_valid = scan_strings(json, |name| {
-            if names.len() <= MAX_HEADERS {
+            if names.len() <= max {
                 let name = unescape(name);
                 is_unique &= !names.contains(&name);
                 names.push(name);
@@ -81,10 +86,10 @@ impl<'a> Headers<'a> {
         if !is_valid || !is_unique {
             return Err(ProtocolError::bad_argument(INVALID_HEADERS));
         }
-        if names.len() > MAX_HEADERS {
+        if names.len() > max {
             return Err(ProtocolError::new(
                 Code::TooMany,
-                format!("a message may have at most {MAX_HEADERS} headers"),
+                format!("a message may have at most {max} headers"),
             ));
         }
         if let Some(name) = names.iter().find(|name| reserved.contains(&name.as_ref())) {

@@ -2,6 +2,7 @@
 
 use crate::fixture::{PASSWORD, add_admin, create_token, login};
 use hubbub_shared::message::headers::RESERVED;
+use hubbub_shared::protocol::limits::MAX_HEADERS;
 use hubbub_tests::client::brokers::Nats;
 use hubbub_tests::{Encoding, Hub, Storage, on_every_store, wait};
 use serde_json::json;
@@ -32,6 +33,24 @@ fn commands_reject_reserved_headers() {
     for channel in ["$dead.workers", "$sys.clients"] {
         eve.call(&format!("publish {channel} x")).error();
     }
+}
+
+#[test]
+fn headers_that_the_hub_adds_do_not_prevent_import() {
+    let hub = Hub::start();
+    let mut operator = hub.operator();
+    let mut headers = json!({"alert": "open"});
+    for n in 1..MAX_HEADERS {
+        headers[format!("h{n}")] = json!("x");
+    }
+    let publish = json!({"op": "publish", "channel": "ops", "data": "x", "headers": headers});
+    operator.call_json(publish).ok();
+
+    let messages = operator.call("history ops").json()["messages"].clone();
+    assert!(messages[0]["headers"].as_object().unwrap().len() > MAX_HEADERS);
+    operator
+        .call_json(json!({"op": "import", "messages": messages}))
+        .ok();
 }
 
 #[test]
