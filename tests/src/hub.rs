@@ -423,7 +423,13 @@ impl Hub {
 
     /// Returns the numeric field `key` of the reply to `stats`.
     pub fn stat(&self, key: &str) -> u64 {
-        let reply = self.client(Encoding::Json).call("stats");
+        let mut client = self.client(Encoding::Json);
+        let mut reply = client.call("stats");
+        // On a hub with accounts, only admins see the totals.
+        if reply.raw_json()["ok"].is_null() || reply.json()["redacted"] == true {
+            client.call(&format!("operator {}", self.token())).ok();
+            reply = client.call("stats");
+        }
         let ok = reply.json();
         ok[key]
             .as_u64()

@@ -31,7 +31,7 @@ fn unread_history_delays_only_its_own_account() {
         bob.call(&format!("publish large.{} {}", n % 2, "x".repeat(100_000)))
             .ok();
     }
-    let before = bob.call("stats").json()["memory_bytes"].as_u64().unwrap();
+    let before = hub.stat("memory_bytes");
 
     let get = |path: &str| {
         let mut socket = hub.socket();
@@ -53,7 +53,8 @@ fn unread_history_delays_only_its_own_account() {
     assert_eq!(history(&mut bob, "small"), ["hello"]);
     bob.call(&format!("publish other {}", "x".repeat(900_000)))
         .ok();
-    let after = bob.call("stats").json()["memory_bytes"].as_u64().unwrap();
+    let after = hub.stat("memory_bytes");
+    assert!(before > 0);
     assert!(after < before + (35 << 20), "{before} grew to {after}");
 
     for socket in unread {
