@@ -249,7 +249,7 @@ impl Pager<'_> {
                     .resolved_ms
                     .or(alert.acked_ms)
                     .unwrap_or(alert.opened_ms),
-                from: alert.opened_by.clone(),
+                from: alert.sender.clone(),
                 failure: None,
             },
             notification_id: match (delivery.round, step) {

@@ -42,6 +42,7 @@ const HUB_TENANT: &str = "hub";
 pub(crate) struct AlertMessage<'a> {
     pub channel: &'a str,
     pub id: MessageId,
+    pub sender: &'a str,
     /// The name that the alert records as the author of the change.
     pub author: &'a str,
     /// The publisher's tenant, or `None` if the hub itself is the publisher.
@@ -262,6 +263,7 @@ fn open(
     // A copy that returns through a routing loop must not stop the escalation of the original.
     if is_new || hops <= stored_hops {
         store_content(alert, message.item.payload, headers);
+        message.sender.clone_into(&mut alert.sender);
         alert.priority = priority;
     } else {
         alert.priority = alert.priority.max(priority);

@@ -6,7 +6,7 @@
 
 use super::AccessControl;
 use hubbub_hub::{Login, Principal};
-use hubbub_shared::names::HUB_SENDER;
+use hubbub_shared::names::{HUB_SENDER, RELAY_SENDER};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::{AlertInfo, RouteInfo};
 use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
@@ -134,7 +134,7 @@ impl Visibility {
         let cache = access.cache();
         let operator = Principal::Operator.to_string();
         for name in names {
-            if name == HUB_SENDER || *name == operator {
+            if name == HUB_SENDER || name == RELAY_SENDER || *name == operator {
                 continue;
             }
             // A name such as `ann-phone` reveals the account `ann`.

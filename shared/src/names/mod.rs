@@ -21,6 +21,10 @@ pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 /// The sender of the hub's own messages. It is not a valid name for a client or an account.
 pub const HUB_SENDER: &str = "$hub";
 
+/// The sender of a message in which the hub repeats a client's text, if it cannot use that client's
+/// name. It is not a valid name for a client or an account.
+pub const RELAY_SENDER: &str = "$relay";
+
 macro_rules! name_type {
     ($(#[$meta:meta])* $name:ident) => {
         $(#[$meta])*
@@ -81,6 +85,11 @@ impl ClientName {
         ClientName(HUB_SENDER.into())
     }
 
+    /// Returns [`RELAY_SENDER`], which [`ClientName::parse`] rejects.
+    pub fn relay() -> Self {
+        ClientName(RELAY_SENDER.into())
+    }
+
     /// Returns the case-folded name, for use as a lookup key. Does not allocate if the name is
     /// already in lower case.
     pub fn folded(&self) -> Arc<str> {
@@ -102,10 +111,10 @@ pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
     check_client_name(text).map(|()| text)
 }
 
-/// Validates the sender of a published message: a client's name or [`HUB_SENDER`]. Fails with
-/// `bad-name`.
+/// Validates the sender of a published message: a client's name, [`HUB_SENDER`] or
+/// [`RELAY_SENDER`]. Fails with `bad-name`.
 pub fn validate_sender(text: &str) -> Result<&str, ProtocolError> {
-    if text == HUB_SENDER {
+    if text == HUB_SENDER || text == RELAY_SENDER {
         return Ok(text);
     }
     validate_client_name(text)

@@ -9,6 +9,7 @@ on_every_store!(
     durable_channels_of_non_admins_count_toward_disk_limit,
     channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
     edit_cannot_outgrow_history,
+    reopened_alert_names_sender_of_its_text,
 );
 
 /// Returns the id of the first message of a channel.
@@ -225,4 +226,18 @@ fn member_is_warned_that_disk_limit_overrides_retention() {
     }
     assert!(f.run(create)["warning"].is_null());
     assert!(eve.call(create).json()["warning"].is_null());
+}
+
+fn reopened_alert_names_sender_of_its_text(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut eve = f.account("eve", "role=member");
+    f.run("alert open ops key=a fire");
+    eve.call("alert open ops key=a notice").ok();
+    f.run("alert ack ops key=a for=1s");
+
+    let reopened = wait::until("the reopening", || {
+        f.run("history ops")["messages"].get(3).cloned()
+    });
+    assert_eq!(reopened["data"], "notice");
+    assert_eq!(reopened["from"], "eve");
 }

@@ -75,7 +75,7 @@ fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
     let alpha = storage.hub_named("alpha").run_dir(&run_dir).start();
     let beta = storage.hub_named("beta").run_dir(&run_dir);
     let beta = beta.data_dir(&storage.path().join("beta")).start();
-    let readers = [&alpha, &beta].map(|hub| {
+    let mut readers = [&alpha, &beta].map(|hub| {
         wait::until("the link", || (hub.stat("peers") == 1).then_some(()));
         let mut reader = hub.operator();
         reader.call("subscribe backup").ok();
@@ -88,7 +88,12 @@ fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
     let headers = json!({"heartbeat": "fail"});
     eve.call_json(json!({"op": "publish", "channel": "backup", "data": "", "headers": headers}))
         .ok();
-    for mut reader in readers {
+    for reader in &mut readers {
+        assert_eq!(reader.message().get("from"), "eve");
+        assert_eq!(reader.message().get("from"), "$relay");
+    }
+    eve.call("publish backup done").ok();
+    for reader in &mut readers {
         assert_eq!(reader.message().get("from"), "eve");
         assert_eq!(reader.message().get("from"), "$hub");
     }

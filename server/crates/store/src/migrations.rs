@@ -47,6 +47,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/035_alert_assignees.sql"),
     include_str!("../migrations/036_disk_shares.sql"),
     include_str!("../migrations/037_channel_revision.sql"),
+    include_str!("../migrations/038_alert_sender.sql"),
     // Append here.
 ];
 

@@ -96,7 +96,7 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         state: AlertState::Acked,
         ack_for_s: None,
         // An address is not a valid name, so the hub publishes on its behalf.
-        from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::hub()),
+        from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::relay()),
         by: Actor {
             id: link.recipient.clone(),
             name: link.recipient,

@@ -28,6 +28,7 @@ const TIME_BUDGET: Duration = Duration::from_millis(20);
 /// A message that the hub publishes because a timer has fired.
 pub(crate) struct TimerMessage {
     channel: String,
+    from: ClientName,
     message: Message<'static>,
     precondition: Precondition,
 }
@@ -108,12 +109,12 @@ impl Server {
         handle.await
     }
 
-    /// Publishes a message in the hub's name. If that fails, the message's timer fires again when
-    /// its lease expires.
+    /// Publishes a timer's message. If that fails, the timer fires again when its lease expires.
     pub(crate) fn publish_timer_message(
         &self,
         TimerMessage {
             channel,
+            from,
             message,
             precondition,
         }: TimerMessage,
@@ -125,7 +126,6 @@ impl Server {
             precondition: Some(precondition),
         };
         let channel = self.hub.channels.open(&channel, turn.now)?;
-        let from = ClientName::hub();
         self.publish_authorized(&channel, &from, message.item(), author, None, turn)
     }
 }
@@ -138,6 +138,7 @@ fn reopening(alert: &Alert) -> TimerMessage {
     let reload = transition::reloader(alert);
     TimerMessage {
         channel: alert.channel.clone(),
+        from: ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay()),
         message: Message {
             payload: transition::payload(alert).to_buf(),
             headers,
@@ -171,6 +172,12 @@ fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
     let channel = monitor.channel.clone();
     TimerMessage {
         channel: channel.clone(),
+        // The text of a failure comes from whoever has reported it.
+        from: if monitor.failure.is_some() {
+            ClientName::relay()
+        } else {
+            ClientName::hub()
+        },
         message: Message {
             payload: Payload::Text(&text).to_buf(),
             headers,

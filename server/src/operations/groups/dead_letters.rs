@@ -158,7 +158,7 @@ impl Server {
             .hub
             .channels
             .open(&format!("$dead.{}", failure.group), turn.now)?;
-        let from = ClientName::parse(&from).unwrap_or_else(|_| ClientName::hub());
+        let from = ClientName::parse(&from).unwrap_or_else(|_| ClientName::relay());
         turn.consume_budget(job.payload.len());
         turn.record_command();
         let author = AlertAuthor::publisher(Tenant::default(), None);

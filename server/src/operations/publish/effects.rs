@@ -206,6 +206,7 @@ impl Effects {
             let message = state.map(|state| AlertMessage {
                 channel,
                 id: first_id.offset_by(index),
+                sender: record.from,
                 author: author
                     .actor
                     .as_ref()

@@ -135,7 +135,7 @@ fn hub_and_operator_are_never_hidden() {
 
     let mut member = team.login("mia");
     let mut alert = || member.call("alerts job").json()["alerts"].get(0).cloned();
-    assert_eq!(wait::until("the alert", &mut alert)["opened_by"], "$hub");
+    assert_eq!(wait::until("the alert", &mut alert)["opened_by"], "$relay");
     team.operator.call("alert ack job").ok();
     assert_eq!(alert().unwrap()["acked_by"], "the operator");
 }

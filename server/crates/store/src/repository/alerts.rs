@@ -28,6 +28,8 @@ pub struct Alert {
     pub opened_ms: i64,
     /// The id of the message that last opened or reopened the alert.
     pub message_id: String,
+    /// The sender of the latest `open` message.
+    pub sender: String,
     /// The payload of the latest `open` message, possibly shortened.
     pub payload: String,
     /// Whether `payload` is a JSON value rather than text.
@@ -101,7 +103,7 @@ macro_rules! select {
         concat!(
             "SELECT id, channel, key, tenant, opened_by, opened_ms, message_id, payload, is_json,
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
-                acked_until_ms, resolved_by, resolved_ms
+                acked_until_ms, resolved_by, resolved_ms, sender
             FROM alert WHERE ",
             $condition
         )
@@ -225,7 +227,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET message_id = $2, payload = $3, is_json = $4, headers = $5,
             priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
-            resolved_ms = $15
+            resolved_ms = $15, sender = $16
         WHERE id = $1";
     sql.execute(
         update,
@@ -245,6 +247,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.acked_until_ms,
             &alert.resolved_by,
             &alert.resolved_ms,
+            &alert.sender,
         ],
     )
     .map(drop)
@@ -452,6 +455,7 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         acked_until_ms: row.get(17)?,
         resolved_by: row.get(18)?,
         resolved_ms: row.get(19)?,
+        sender: row.get(20)?,
     })
 }
 

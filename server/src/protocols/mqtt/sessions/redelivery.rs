@@ -16,7 +16,7 @@ use crate::engine::Hint;
 use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
 use crate::rt;
 use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
-use hubbub_shared::names::HUB_SENDER;
+use hubbub_shared::names::RELAY_SENDER;
 use hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS;
 use hubbub_store::repository::mqtt::redeliveries;
 use hubbub_store::repository::queue::Job;
@@ -231,7 +231,7 @@ impl Mqtt {
         let batch = MessageBatch {
             channel,
             origin: &hub.origin,
-            from: HUB_SENDER,
+            from: RELAY_SENDER,
             at: &at,
             // A redelivery is not part of any history, so it has no sequence number. Transient
             // messages have none either, but lack the attempts header.

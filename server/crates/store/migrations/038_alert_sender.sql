@@ -1,0 +1,2 @@
+-- The sender of the message whose content the alert stores.
+ALTER TABLE alert ADD COLUMN sender TEXT NOT NULL DEFAULT '';
