@@ -6,7 +6,8 @@
 
 use super::OPERATOR_NAME;
 use super::records::Account;
-use hubbub_hub::ANONYMOUS_PREFIX;
+use super::visibility::HIDDEN_NAME;
+use hubbub_hub::{ANONYMOUS_PREFIX, Principal};
 use hubbub_shared::names::fold_case;
 use std::collections::{BTreeSet, HashMap};
 use unicode_normalization::UnicodeNormalization;
@@ -88,9 +89,19 @@ impl ReservedNames {
     }
 }
 
+/// Returns `true` if `name` looks like a label that the hub shows in place of an account's name.
+pub(crate) fn resembles_label(name: &str) -> bool {
+    let labels = [
+        &Principal::Operator.to_string(),
+        &Principal::Anonymous.to_string(),
+        HIDDEN_NAME,
+    ];
+    labels.map(skeleton).contains(&skeleton(name))
+}
+
 /// Returns a form in which names that look alike are equal: the skeleton of Unicode Technical
 /// Standard #39, section 4, without case, accents, punctuation and spaces.
-fn skeleton(name: &str) -> String {
+pub(crate) fn skeleton(name: &str) -> String {
     let compatible: String = name.nfkc().collect();
     let lower: String = unicode_security::skeleton(&compatible)
         .flat_map(char::to_lowercase)

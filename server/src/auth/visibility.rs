@@ -13,7 +13,7 @@ use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
 use std::sync::Arc;
 
 /// Stands for a person whom the caller may not look up. No client or account can have this name.
-const HIDDEN_NAME: &str = "(hidden)";
+pub(super) const HIDDEN_NAME: &str = "(hidden)";
 
 /// A filter for the list rows that one caller may see. The default hides nothing.
 #[derive(Clone, Default)]

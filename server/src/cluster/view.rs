@@ -288,6 +288,15 @@ impl ClusterView {
         })
     }
 
+    /// Returns the names of the linked servers.
+    pub(crate) fn peer_names(&self) -> Vec<String> {
+        self.peers
+            .all()
+            .iter()
+            .map(|peer| peer.name.to_string())
+            .collect()
+    }
+
     /// Returns the other servers that have a client named `name`. Servers without a link are
     /// returned only if no linked server has such a client.
     pub fn locate_client(&self, name: &str) -> Vec<ClientLocation> {

@@ -121,6 +121,9 @@ fn names_of_other_people_and_of_servers_are_reserved() {
         ("Big\u{200d} B\u{43e}ss", "name-taken"),
         ("Gone", "name-taken"),
         ("Operator", "name-taken"),
+        ("the operator", "name-taken"),
+        ("(hidden)", "name-taken"),
+        ("A1pha", "name-taken"),
         ("Big Boss \u{200d} \u{200d} x", "bad-name"),
         ("Big Boss\u{2800}x", "bad-name"),
         ("\u{200d}$hub", "bad-name"),
@@ -129,11 +132,18 @@ fn names_of_other_people_and_of_servers_are_reserved() {
         let reply = eve.call_json(json!({"op": "profile", "display_name": name}));
         assert_eq!(reply.code(), code, "{name}");
     }
-    for name in ["Big_B0ss", "rnark", "Alpha", "0perator"] {
+    for name in ["Big_B0ss", "rnark", "Alpha", "0perator", "the_operator"] {
         assert_eq!(eve.call(&format!("name {name}")).code(), "name-taken");
     }
     let token = operator.call("invite create").json()["token"].clone();
-    for (name, display_name) in [("bigboss", ""), ("rnark", ""), ("zoe", "Big Boss")] {
+    for (name, display_name) in [
+        ("bigboss", ""),
+        ("rnark", ""),
+        ("zoe", "Big Boss"),
+        ("alpha", ""),
+        ("the-operator", ""),
+        ("zoe", "(hidden)"),
+    ] {
         let reply = hub.client(Encoding::Json).call_json(json!({
             "op": "signup", "token": token, "password": PASSWORD,
             "name": name, "display_name": display_name,

@@ -8,7 +8,7 @@ use super::context::{
     Call, Caller, Outcome, Result, Server, gather_list, scatter_gather, validate_short_text,
 };
 
-use crate::auth::Visibility;
+use crate::auth::{Visibility, resembles_label, skeleton};
 use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use crate::cluster::rpc::{self, Kick, PeerRequest};
 use crate::cluster::view::into_remote_servers;
@@ -108,15 +108,29 @@ impl Server {
         Ok(())
     }
 
-    /// Fails with `name-taken` if `name` is that of a server, or looks like the display name of
+    /// Fails with `name-taken` if `name` looks like that of a server, or like a label such as
+    /// `the operator`.
+    pub(super) fn check_not_system_name(&self, name: &str) -> Result<()> {
+        let wanted = skeleton(name);
+        let peers = self.cluster.peer_names();
+        if resembles_label(name)
+            || skeleton(&self.hub.name) == wanted
+            || peers.iter().any(|peer| skeleton(peer) == wanted)
+        {
+            let message = format!(
+                "{} is reserved for the hub or a server; choose another name",
+                quote(name)
+            );
+            return Err(ProtocolError::new(Code::NameTaken, message));
+        }
+        Ok(())
+    }
+
+    /// Fails with `name-taken` if `name` is a system name, or looks like the display name of
     /// another account. This applies only when a name is chosen, so that nobody can take a
     /// connection's name away by changing their profile.
     fn check_not_impersonating(&self, client: &Client, name: &str) -> Result<()> {
-        if name.eq_ignore_ascii_case(&self.hub.name) || self.cluster.target_by_name(name).is_some()
-        {
-            let message = format!("{name} is the name of a server; choose another name");
-            return Err(ProtocolError::new(Code::NameTaken, message));
-        }
+        self.check_not_system_name(name)?;
         let own = client.account();
         self.access
             .cache()

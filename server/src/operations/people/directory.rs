@@ -71,6 +71,9 @@ pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
     };
     admit_change(&call)?;
     let display_name = display_name::parse(&text)?;
+    if let Some(display_name) = &display_name {
+        call.server.check_not_system_name(display_name)?;
+    }
 
     let shown = name.clone();
     commit_then(

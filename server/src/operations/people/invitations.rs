@@ -146,6 +146,10 @@ pub(crate) fn signup(call: Call<'_>) -> Result<Outcome> {
         name,
         now_ms,
     };
+    server.check_not_system_name(signup.name.as_str())?;
+    if let Some(display_name) = &signup.display_name {
+        server.check_not_system_name(display_name)?;
+    }
     // Do not hash the password of an attempt that is bound to fail.
     signup.plan(&server.access, "")?;
 
