@@ -85,7 +85,7 @@ pub struct CreateReply {
     /// Whether the channel existed before the command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub existed: bool,
-    /// Explains why the channel may retain less than was requested.
+    /// Explains why the channel may retain less than was requested, or from whom it was taken over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

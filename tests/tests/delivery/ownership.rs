@@ -22,7 +22,9 @@ fn admin_takes_channel_over_by_setting_retention() {
     let (mut f, mut eve) = start();
     eve.call("create audit keep=1d").ok();
     assert_owned_by_eve(&mut f, "create audit");
-    f.run("create audit keep=1d");
+    let reply = f.run("create audit keep=1d");
+    assert_eq!(reply["warning"], "you have taken it over from eve");
+    f.hub.wait_for_log("taken over from eve");
     eve.call("create leads keep=1d").ok();
     f.run("private create leads eve");
     assert!(f.run("channels leads").to_string().contains("forever"));

@@ -224,7 +224,7 @@ fn member_is_warned_that_disk_limit_overrides_retention() {
     for _ in 0..2 {
         assert!(text(&eve.call(create).json()["warning"]).contains("disk limit"));
     }
-    assert!(f.run(create)["warning"].is_null());
+    assert!(!text(&f.run(create)["warning"]).contains("disk limit"));
     assert!(eve.call(create).json()["warning"].is_null());
 }
 

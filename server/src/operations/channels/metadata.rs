@@ -80,6 +80,7 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             must_exist: false,
         };
         let is_in_memory = ctx.server.hub.channels.find(&name).is_some();
+        let is_admin = ChannelPrivileges::of(ctx.server, ctx.caller, &name).is_admin();
         let requested = retention.flatten();
         let is_change = requested != ctx.server.hub.channels.retention(&name);
         let committed = ctx
@@ -90,13 +91,24 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             let is_limited = requested.is_some()
                 && ctx.server.tenant_of(ctx.caller).is_limited()
                 && (is_change || previous.metadata.disk_share.is_some());
+            let warning = match non_admin_owner(&previous.metadata) {
+                Some(owner) if is_admin => Some(format!("you have taken it over from {owner}")),
+                _ => is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
+            };
             Ok(Outcome::Reply(Reply::Create(CreateReply {
                 channel: name,
                 existed: previous.is_used() || is_in_memory,
-                warning: is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
+                warning,
             })))
         })
     })
+}
+
+/// Returns the name of a channel's owner, unless it has none or an admin has created it.
+fn non_admin_owner(metadata: &Metadata) -> Option<&str> {
+    let creator = Tenant::parse(metadata.tenant.as_deref()?)?;
+    let name = channel_owner_name(metadata.owner.as_deref()?).unwrap_or("an anonymous client");
+    creator.is_limited().then_some(name)
 }
 
 pub(crate) fn topic(call: Call<'_>) -> Result<Outcome> {
@@ -210,22 +222,25 @@ impl Server {
             channels.open_for_publish(name, 0, || tenant, now)?;
         }
 
+        let privileges = caller.map_or(ChannelPrivileges::OPERATOR, |caller| {
+            ChannelPrivileges::of(self, caller, name)
+        });
+        let is_admin = privileges.is_admin();
         let audit_entry = caller.map(Caller::actor).zip(update.retention);
         let audit = move |previous: &StoredChannel| {
             if let Some((actor, requested)) = audit_entry {
                 let keep = requested.map_or_else(|| "none".to_owned(), retention::format);
-                actor.log(
-                    &format!("channel/{}", previous.name),
-                    &format!("retention {keep}"),
-                );
+                let object = format!("channel/{}", previous.name);
+                actor.log(&object, &format!("retention {keep}"));
+                if is_admin && let Some(owner) = non_admin_owner(&previous.metadata) {
+                    actor.log(&object, &format!("taken over from {owner}"));
+                }
             }
         };
 
         let plan = UpdatePlan {
             update,
-            privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| {
-                ChannelPrivileges::of(self, caller, name)
-            }),
+            privileges,
             author: caller.map_or_else(|| HUB_SENDER.to_owned(), |caller| caller.actor().name),
             now_ms: now.unix_ms,
             tenant,
@@ -336,16 +351,14 @@ impl UpdatePlan {
         if update.must_exist && !self.is_in_memory && !stored.is_used() {
             return Err(no_such_channel(&stored.name));
         }
-        let creator = stored.metadata.tenant.as_deref().and_then(Tenant::parse);
-        if let Some(owner) = &stored.metadata.owner
-            && creator.is_some_and(Tenant::is_limited)
+        if let Some(owner) = non_admin_owner(&stored.metadata)
             && privileges.is_admin()
             && !update.must_exist
             && update.retention.is_none()
         {
             return Err(already_owned(
                 &stored.name,
-                channel_owner_name(owner).unwrap_or("an anonymous client"),
+                owner,
                 "to take it over, use create with a retention, such as keep=30d or keep=none",
             ));
         }
