@@ -9,6 +9,7 @@ on_every_store!(
     durable_channels_of_non_admins_count_toward_disk_limit,
     channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
     edit_cannot_outgrow_history,
+    flood_of_public_channels_spares_private_channel_of_their_owner,
     reopened_alert_names_sender_of_its_text,
 );
 
@@ -156,6 +157,10 @@ fn durable_channels_of_non_admins_count_toward_disk_limit(storage: &Storage) {
         publish(&format!("small.{n}"), 20_000);
     }
 
+    wait::until("the eviction of the large messages", || {
+        let large = storage.sql("SELECT channel FROM history WHERE length(message) > 100000");
+        (large.len() <= 2).then_some(())
+    });
     let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
     let remaining = wait::until("the eviction", || {
         Some(storage.sql(select)).filter(|channels| channels.len() <= 6)
@@ -240,4 +245,26 @@ fn reopened_alert_names_sender_of_its_text(storage: &Storage) {
     });
     assert_eq!(reopened["data"], "notice");
     assert_eq!(reopened["from"], "eve");
+}
+
+fn flood_of_public_channels_spares_private_channel_of_their_owner(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub().args(["--history-disk-bytes=100000"]));
+    let mut bob = f.account("bob", "role=member");
+    let mut eve = f.account("eve", "role=member");
+    bob.call("private create diary").ok();
+    f.publish("diary", &"x".repeat(30_000), json!({}));
+
+    // Each of these is smaller than the private channel.
+    let flood = "x".repeat(20_000);
+    for n in 0..8 {
+        let owner = if n < 5 { &mut bob } else { &mut eve };
+        owner.call(&format!("create public.{n} keep=forever")).ok();
+        eve.call(&format!("publish public.{n} {flood}")).ok();
+    }
+
+    let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
+    let remaining = wait::until("the eviction", || {
+        Some(storage.sql(select)).filter(|channels| channels.len() <= 4)
+    });
+    assert_eq!(remaining[0], "diary");
 }

@@ -76,6 +76,7 @@ impl Expiry {
 /// The disk space is divided into *shares* by max-min fairness: one for all non-durable channels,
 /// and one for each [`disk_share`](super::channels::Metadata::disk_share). The largest share loses
 /// messages first, so a tenant cannot evict the durable messages of one that stores less.
+/// Within a share, private channels lose messages last, because others can flood the public ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Budget {
     /// The maximum disk usage of messages, in bytes.
@@ -329,11 +330,23 @@ impl Cleaner {
             FROM channel
             WHERE CASE WHEN kept THEN disk_share ELSE '' END = $3
                 AND name IS NOT NULL AND messages > 0
+                AND ($4 OR NOT kept OR name NOT IN (SELECT name FROM private_channel))
             ORDER BY size DESC, last_place LIMIT $2";
-        let channels = sql.query(
-            select_channels,
-            &[&MESSAGE_OVERHEAD_BYTES, &MAX_SWEEP_CHANNELS, &share],
-        )?;
+        let mut select = |include_private: bool| {
+            sql.query(
+                select_channels,
+                &[
+                    &MESSAGE_OVERHEAD_BYTES,
+                    &MAX_SWEEP_CHANNELS,
+                    &share,
+                    &include_private,
+                ],
+            )
+        };
+        let mut channels = select(false)?;
+        if channels.is_empty() {
+            channels = select(true)?;
+        }
         let (count, size) = level_largest(&channels, self.excess_bytes)?;
         self.target_size = size;
         for row in &channels[..count] {
@@ -341,7 +354,7 @@ impl Cleaner {
         }
 
         // Schedule another sweep if the selected channels may not free enough.
-        if share_count > 1 || count == MAX_SWEEP_CHANNELS {
+        if share_count > 1 || count == MAX_SWEEP_CHANNELS || size == 0 {
             self.sweep = Some(budget);
         }
         Ok(())
