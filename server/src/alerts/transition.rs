@@ -5,7 +5,7 @@ use super::monitor;
 use crate::auth::digest;
 use crate::delivery::job;
 use hubbub_hub::Item;
-use hubbub_hub::quota::Tenant;
+use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::Headers;
@@ -245,35 +245,45 @@ fn open(
     let is_new = alert.open_count == 0;
     let is_expired = is_ack_expired(alert, pager.now_ms);
     let has_new_member = members.is_some_and(|members| update_members(alert, members));
-    // Nobody may suppress a page by opening its alert in advance, either with a hop count that
-    // stops it here or at a later hub, or under the key of a heartbeat monitor.
+    // The hub's own message about an expired acknowledgment is not another report of the problem.
+    let is_report = !is_expired || message.tenant.is_some();
+    alert.open_count += u64::from(is_report);
+
+    // Nobody may suppress a page by opening its alert in advance, and then acknowledging it or
+    // giving it a hop count that stops it here or at a later hub.
+    let has_new_reporter = is_report && add_reporter(alert, message.tenant);
     let hops = job::hops(headers);
     let stored_hops = job::hops(&Headers::trusted(alert.headers.as_deref()));
-    let was_preempted = message.tenant.is_none() && alert.tenant != HUB_TENANT;
-    let is_reopened = is_expired
+    let mut is_reopened = is_expired
         || hops < stored_hops
-        || (has_new_member || was_preempted) && alert.state() == AlertState::Acked;
+        || (has_new_member || has_new_reporter) && alert.state() == AlertState::Acked;
 
     let priority = headers
         .get("priority")
         .and_then(|text| parse_priority(&text));
     let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
-    headers.set("priority", &priority.to_string());
     let is_more_urgent = priority > alert.priority;
-    // A copy that returns through a routing loop must not stop the escalation of the original.
-    if is_new || hops <= stored_hops {
+    // Neither another reporter nor a copy that returns through a routing loop may stop an escalation.
+    let is_copy = !is_new && hops > stored_hops;
+    if is_more_urgent || !is_copy && alert.reporters.len() == 1 {
+        alert.priority = priority;
+    }
+    headers.set("priority", &alert.priority.to_string());
+    let has_new_text = !is_new && !is_copy && alert.payload != stored_text(message.item.payload);
+    if !is_copy {
         store_content(alert, message.item.payload, headers);
         message.sender.clone_into(&mut alert.sender);
-        alert.priority = priority;
-    } else {
-        alert.priority = alert.priority.max(priority);
     }
-    // The hub's own message about an expired acknowledgment is not another report of the problem.
-    alert.open_count += u64::from(!is_expired || message.tenant.is_some());
 
     if is_reopened {
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
+    } else if has_new_reporter && has_new_text {
+        // Repeat the pages that were due, without postponing the later ones.
+        let since_ms = alert.paging_since_ms;
+        pager.start_round(alert)?;
+        alert.paging_since_ms = since_ms;
+        is_reopened = true;
     }
     if is_new || is_reopened {
         alert.message_id = message.id.to_string();
@@ -338,6 +348,22 @@ fn resolve(
     alerts::trim_resolved(pager.sql, &alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
 }
 
+/// Records who has reported an alert. Returns `true` for their first report.
+///
+/// Trusted clients count as one reporter. So do anonymous clients, which bounds the list.
+fn add_reporter(alert: &mut Alert, tenant: Option<Tenant>) -> bool {
+    let reporter = match tenant {
+        None => HUB_TENANT.to_owned(),
+        Some(tenant) if tenant.tier == Tier::Account => tenant.to_string(),
+        Some(tenant) => Tenant { id: 0, ..tenant }.to_string(),
+    };
+    let is_first = !alert.reporters.contains(&reporter);
+    if is_first {
+        alert.reporters.push(reporter);
+    }
+    is_first
+}
+
 /// Stores the members of an alert group. Returns `true` if any of them is new.
 fn update_members(alert: &mut Alert, members: &str) -> bool {
     let members = &members[..members.floor_char_boundary(MAX_MEMBERS_BYTES)];
@@ -347,18 +373,26 @@ fn update_members(alert: &mut Alert, members: &str) -> bool {
     has_new
 }
 
-/// Stores what the alert's notifications display.
-fn store_content(alert: &mut Alert, payload: Payload<'_>, headers: &Headers<'_>) {
-    let is_whole_json = payload.kind() == PayloadKind::Json && payload.len() <= MAX_STORED_BYTES;
-    let text = if is_whole_json {
+fn is_stored_as_json(payload: Payload<'_>) -> bool {
+    payload.kind() == PayloadKind::Json && payload.len() <= MAX_STORED_BYTES
+}
+
+/// Returns the form in which an alert and its notifications store the payload of a message.
+pub(crate) fn stored_text(payload: Payload<'_>) -> String {
+    let text = if is_stored_as_json(payload) {
         payload.to_str()
     } else {
         payload.to_text()
     };
-    alert.payload = job::truncate(Payload::Text(&text), MAX_STORED_BYTES)
+    job::truncate(Payload::Text(&text), MAX_STORED_BYTES)
         .to_str()
-        .into_owned();
-    alert.is_json = is_whole_json;
+        .into_owned()
+}
+
+/// Stores what the alert's notifications display.
+fn store_content(alert: &mut Alert, payload: Payload<'_>, headers: &Headers<'_>) {
+    alert.payload = stored_text(payload);
+    alert.is_json = is_stored_as_json(payload);
 
     let is_small = headers.byte_len() <= MAX_STORED_BYTES;
     let mut stored = Headers::default();

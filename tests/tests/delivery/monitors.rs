@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, NOTHING, Webhook, advance_time, summary};
 use hubbub_tests::environment::receiver::Response;
-use hubbub_tests::{Storage, on_every_store};
+use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
@@ -114,4 +114,11 @@ fn monitor_cannot_be_acknowledged_in_advance(storage: &Storage) {
     let hook = f.webhook("backup", "hook", "after=0s");
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));
     expect(&mut f, &hook, "alert.opened The job failed: disk full");
+
+    f.run("alert ack backup heartbeat");
+    f.publish("backup", "still full", json!({"heartbeat": "fail"}));
+    let alert = wait::until("the second failure", || {
+        Some(f.alert("backup", "heartbeat")).filter(|alert| alert["count"] == 3)
+    });
+    assert_eq!(alert["state"], "acked");
 }

@@ -5,6 +5,7 @@ use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
+    one_reporter_cannot_suppress_the_pages_of_another,
     only_route_of_another_writer_assigns_alert,
     durable_channels_of_non_admins_count_toward_disk_limit,
     channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
@@ -267,4 +268,25 @@ fn flood_of_public_channels_spares_private_channel_of_their_owner(storage: &Stor
         Some(storage.sql(select)).filter(|channels| channels.len() <= 4)
     });
     assert_eq!(remaining[0], "diary");
+}
+
+fn one_reporter_cannot_suppress_the_pages_of_another(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut eve = f.account("eve", "role=member");
+    let hook = f.webhook("ops", "hook", "after=0s");
+    eve.call("alert open ops key=a decoy").ok();
+    assert_eq!(f.sent(&hook), ["alert.opened decoy"]);
+    f.run("alert open ops key=a priority=5 fire");
+    assert_eq!(f.sent(&hook), ["alert.opened fire"]);
+    eve.call("alert open ops key=a priority=1 fire").ok();
+    assert_eq!(f.alert("ops", "a")["priority"], 5);
+
+    // Only the first report ends an acknowledgment.
+    eve.call("alert open db key=a fire").ok();
+    for state in ["open", "acked"] {
+        eve.call("alert ack db a").ok();
+        eve.call("alert open db key=a fire").ok();
+        f.run("alert open db key=a fire");
+        assert_eq!(f.alert("db", "a")["state"], state);
+    }
 }

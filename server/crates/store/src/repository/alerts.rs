@@ -41,6 +41,8 @@ pub struct Alert {
     pub members: String,
     /// The number of `open` messages.
     pub open_count: u64,
+    /// Identifies the distinct senders of the `open` messages, each with one word.
+    pub reporters: Vec<String>,
     /// The number of times that paging has restarted, after an acknowledgment or a silence.
     pub round: i64,
     /// The time from which this round's escalations and repeats are measured. `None` while a
@@ -103,7 +105,7 @@ macro_rules! select {
         concat!(
             "SELECT id, channel, key, tenant, opened_by, opened_ms, message_id, payload, is_json,
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
-                acked_until_ms, resolved_by, resolved_ms, sender
+                acked_until_ms, resolved_by, resolved_ms, sender, reporters
             FROM alert WHERE ",
             $condition
         )
@@ -227,7 +229,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET message_id = $2, payload = $3, is_json = $4, headers = $5,
             priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
-            resolved_ms = $15, sender = $16
+            resolved_ms = $15, sender = $16, reporters = $17
         WHERE id = $1";
     sql.execute(
         update,
@@ -248,6 +250,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.resolved_by,
             &alert.resolved_ms,
             &alert.sender,
+            &alert.reporters.join(" "),
         ],
     )
     .map(drop)
@@ -434,6 +437,7 @@ fn ids(rows: &[Row]) -> Result<Vec<AlertId>, Error> {
 }
 
 fn decode(row: &Row) -> Result<Alert, Error> {
+    let reporters: &str = row.get(21)?;
     Ok(Alert {
         id: row.get(0)?,
         channel: row.get(1)?,
@@ -455,6 +459,7 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         acked_until_ms: row.get(17)?,
         resolved_by: row.get(18)?,
         resolved_ms: row.get(19)?,
+        reporters: reporters.split_whitespace().map(str::to_owned).collect(),
         sender: row.get(20)?,
     })
 }
