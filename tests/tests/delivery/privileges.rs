@@ -5,6 +5,7 @@ use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
+    channel_owner_cannot_remove_the_alerts_of_others,
     one_reporter_cannot_suppress_the_pages_of_another,
     only_route_of_another_writer_assigns_alert,
     durable_channels_of_non_admins_count_toward_disk_limit,
@@ -289,4 +290,20 @@ fn one_reporter_cannot_suppress_the_pages_of_another(storage: &Storage) {
         f.run("alert open db key=a fire");
         assert_eq!(f.alert("db", "a")["state"], state);
     }
+}
+
+fn channel_owner_cannot_remove_the_alerts_of_others(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut eve = f.account("eve", "role=member");
+    eve.call("create ops").ok();
+    eve.call("alert open ops key=own smoke").ok();
+    eve.call("alert open ops key=shared decoy").ok();
+    for key in ["shared", "other"] {
+        f.run(&format!("alert open ops key={key} fire"));
+        assert_eq!(eve.call("private create ops").code(), "not-allowed");
+        assert_eq!(eve.call("delete ops").code(), "not-allowed");
+        f.run(&format!("alert resolve ops {key}"));
+    }
+    eve.call("private create ops").ok();
+    eve.call("delete ops").ok();
 }

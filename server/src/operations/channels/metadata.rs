@@ -25,6 +25,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
+use hubbub_store::repository::alerts;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::repository::monitors;
 use hubbub_store::repository::usage;
@@ -160,6 +161,7 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
     let privileges = ChannelPrivileges::of(server, caller, &name);
     let is_in_memory = server.hub.channels.find(&name).is_some();
+    let tenant = server.tenant_of(caller);
 
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
         let name = &stored.name;
@@ -177,9 +179,14 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
             );
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
+        if !privileges.is_trusted && alerts::has_other_reporters(sql, name, &tenant.to_string())? {
+            let message =
+                format!("{name} has unresolved alerts from others, so only an admin can delete it");
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
         Ok(Ok(ChannelChange::Delete))
     };
-    let (engine, tenant) = (server.engine()?.clone(), server.tenant_of(caller));
+    let engine = server.engine()?.clone();
     let cascade = Cascade {
         channel: name.clone(),
         source: Source::Channel,

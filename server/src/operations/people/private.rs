@@ -10,6 +10,7 @@ use crate::operations::auth::ownership::{
 };
 use crate::operations::channels::metadata::ChannelUpdate;
 use crate::operations::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
+use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Retention, SubscriberSet};
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
@@ -23,7 +24,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::people::MembersReply;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::repository::{channels, conversations, history, monitors};
+use hubbub_store::repository::{alerts, channels, conversations, history, monitors};
 use hubbub_store::{Error, HlcRange, Reader};
 use std::collections::BTreeSet;
 
@@ -43,6 +44,8 @@ struct StoredUse {
     is_owner: bool,
     /// The owner of the channel's heartbeat monitor, as JSON.
     monitor_owner: Option<String>,
+    /// Whether anybody but the caller has reported an unresolved alert.
+    has_other_alerts: bool,
     /// Whether a non-admin has chosen the channel's retention.
     has_user_retention: bool,
     /// Whether the channel has settings, messages or jobs.
@@ -128,15 +131,16 @@ fn create(ctx: RequestContext<'_>, mut request: Request) -> Result<Outcome> {
 
     check_unused_then(ctx, request.channel.clone(), move |ctx, is_unused| {
         let privileges = ChannelPrivileges::of(ctx.server, ctx.caller, &request.channel);
-        let (queried, tenant) = (request.clone(), ctx.server.tenant_of(ctx.caller).id);
+        let queried = request.clone();
+        let tenant = ctx.server.tenant_of(ctx.caller);
         let access = ctx.server.access.clone();
         let login = ctx.caller.login.clone();
-        let read = engine.store.query(tenant, move |sql| {
+        let read = engine.store.query(tenant.id, move |sql| {
             let channel = channels::get(sql, &queried.channel)?;
             if let Err(error) = check_takeover(sql, &access, login.as_deref(), &channel)? {
                 return Ok(Err(error));
             }
-            queried.stored_use(sql, &privileges).map(Ok)
+            queried.stored_use(sql, &privileges, tenant).map(Ok)
         });
         spawn_then(ctx, read, move |ctx, stored| {
             commit_creation(ctx, request, is_unused, stored??)
@@ -157,7 +161,7 @@ fn commit_creation(
         && !stored.has_data
         && stored.other_followers.is_empty()
         && !request.has_other_subscribers(server);
-    // Privacy would hide the monitor's alerts from wildcard routes.
+    // Privacy would hide other people's alerts from wildcard routes.
     let caller = ctx.caller.principal().without_credential().to_json();
     let has_other_monitor = stored
         .monitor_owner
@@ -165,7 +169,10 @@ fn commit_creation(
         .is_some_and(|owner| *owner != caller);
     let is_admin = server.access.is_admin(ctx.caller.login.as_deref());
     let may_claim = is_admin
-        || (stored.is_owner || is_free) && !has_other_monitor && !request.is_configured(server);
+        || (stored.is_owner || is_free)
+            && !has_other_monitor
+            && !stored.has_other_alerts
+            && !request.is_configured(server);
     let (planned, others) = (request.clone(), stored.other_followers.clone());
     let plan = move |context: AclContext<'_>| planned.create(context, may_claim, &others);
     let make_private = commit_future(&ctx, Box::new(plan))?;
@@ -405,6 +412,7 @@ impl Request {
         &self,
         sql: &mut dyn Reader,
         privileges: &ChannelPrivileges,
+        tenant: Tenant,
     ) -> std::result::Result<StoredUse, Error> {
         let channel = &self.channel;
         let stored = channels::get(sql, channel)?;
@@ -413,6 +421,7 @@ impl Request {
         Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
             monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
+            has_other_alerts: alerts::has_other_reporters(sql, channel, &tenant.to_string())?,
             has_user_retention: stored.metadata.disk_share.is_some(),
             // `is_used` overlooks messages that are still in SQLite's staging table.
             has_data: stored.is_used()

@@ -182,6 +182,13 @@ pub fn unresolved_in(sql: &mut dyn Sql, channel: &str, limit: usize) -> Result<V
     rows.iter().map(decode).collect()
 }
 
+/// Returns `true` if anybody but `tenant` has reported one of a channel's unresolved alerts.
+pub fn has_other_reporters(sql: &mut dyn Sql, channel: &str, tenant: &str) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM alert
+        WHERE channel = $1 AND resolved_ms IS NULL AND (tenant <> $2 OR reporters LIKE '% %'))";
+    sql.query_one(select, &[&channel, &tenant])?.get(0)
+}
+
 /// Returns the id, the channel and the acknowledgment's author of each acknowledged alert.
 pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>, Error> {
     let select = "SELECT id, channel, acked_by FROM alert
