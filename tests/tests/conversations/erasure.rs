@@ -7,6 +7,7 @@ use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::{Value, json};
 
 on_every_store!(
+    deleting_a_report_keeps_the_text_of_a_later_one,
     deletion_reaches_the_messages_of_an_alert,
     deleting_an_alert_keeps_what_others_wrote,
     edits_and_channel_deletions_reach_copies,
@@ -27,7 +28,7 @@ fn deletion_reaches_the_messages_of_an_alert(storage: &Storage) {
         format!("redact {channel} {id}")
     };
 
-    let open = json!({"alert": "open", "sequence": "k", "title": SECRET});
+    let open = json!({"alert": "open", "sequence": "k", "title": SECRET, "alert-members": SECRET});
     let mut commands = Vec::from(
         ["snoozed", "titled", "paged"].map(|channel| send(channel, SECRET, open.clone())),
     );
@@ -197,4 +198,19 @@ fn assert_gone(storage: &Storage) {
         };
         (!is_stored).then_some(())
     });
+}
+
+fn deleting_a_report_keeps_the_text_of_a_later_one(storage: &Storage) {
+    let mut team = Team::start(storage, 1);
+    let mut ann = team.add("ann");
+    let receiver = Receiver::start();
+    receiver.respond("hook", Response::Status(503));
+    team.run(&format!("route add ops {}", receiver.url("hook")));
+    ann.call(&format!("alert open ops key=k {SECRET}")).ok();
+    team.run("alert open ops key=k fire");
+
+    let id = text(&team.run("history ops")["messages"][0]["id"]);
+    ann.call(&format!("redact ops {id}")).ok();
+    assert_eq!(team.run("alerts ops")["alerts"][0]["text"], "fire");
+    assert_gone(storage);
 }

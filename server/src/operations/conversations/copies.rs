@@ -2,7 +2,7 @@
 //! a monitor, the retained MQTT message and an attachment.
 
 use crate::alerts::monitor;
-use crate::alerts::transition::DELETED_TEXT;
+use crate::alerts::transition::{DELETED_TEXT, stored_text};
 use crate::delivery::job::{Delivery, alert_job_key, message_job_key, truncate};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self, AlertState};
@@ -136,7 +136,7 @@ impl Original<'_> {
     }
 
     /// If the message has opened an alert or repeated it, removes the text from the alert and from
-    /// its queued notifications. The alert stays in its state.
+    /// its queued notifications. The alert keeps its state, and the text of any other report.
     pub(super) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
         let headers = Headers::trusted(self.item.headers);
         let is_opening = AlertState::from_headers(self.item.headers) == Some(AlertState::Open);
@@ -149,9 +149,14 @@ impl Original<'_> {
             return Ok(());
         };
 
-        let headers = without_content(alert.headers.as_deref());
-        alert.headers = headers.as_json().map(str::to_owned);
-        (alert.payload, alert.is_json) = (DELETED_TEXT.to_owned(), false);
+        let text = stored_text(self.item.payload);
+        if alert.payload == text {
+            let headers = without_content(alert.headers.as_deref());
+            alert.headers = headers.as_json().map(str::to_owned);
+            (alert.payload, alert.is_json) = (DELETED_TEXT.to_owned(), false);
+        }
+        // Stored messages lack the members, so any report may have supplied them.
+        alert.members.clear();
         alerts::update(sql, &alert)?;
 
         let reasons = [
@@ -161,7 +166,9 @@ impl Original<'_> {
         ];
         let keys = reasons.map(|reason| alert_job_key(id, reason));
         for job in queue::find_by_keys(sql, self.channel, &keys)? {
-            clear_content(sql, &job)?;
+            if job.payload == text.as_bytes() {
+                clear_content(sql, &job)?;
+            }
         }
         Ok(())
     }
