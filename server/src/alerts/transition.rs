@@ -4,8 +4,8 @@ use super::escalation::Pager;
 use super::monitor;
 use crate::auth::digest;
 use crate::delivery::job;
-use hubbub_hub::Item;
 use hubbub_hub::quota::{Tenant, Tier};
+use hubbub_hub::{Item, Principal};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Payload, PayloadKind};
 use hubbub_shared::message::Headers;
@@ -45,6 +45,8 @@ pub(crate) struct AlertMessage<'a> {
     pub sender: &'a str,
     /// The name that the alert records as the author of the change.
     pub author: &'a str,
+    /// The author's principal, or `None` for the hub itself.
+    pub principal: Option<&'a Principal>,
     /// The publisher's tenant, or `None` if the hub itself is the publisher.
     pub tenant: Option<Tenant>,
     pub state: AlertState,
@@ -309,11 +311,15 @@ fn acknowledge(
     headers: &Headers<'_>,
 ) -> Result<bool, Error> {
     let was_open = alert.state() == AlertState::Open;
-    if was_open {
-        (alert.acked_by, alert.acked_ms) = (Some(message.author.to_owned()), Some(pager.now_ms));
-    }
-    if let Some(time) = ack_duration(headers) {
+    let duration = ack_duration(headers);
+    if was_open || duration.is_some() {
         alert.acked_by = Some(message.author.to_owned());
+        alert.acked_principal = message.principal.map(Principal::to_json);
+    }
+    if was_open {
+        alert.acked_ms = Some(pager.now_ms);
+    }
+    if let Some(time) = duration {
         alert.acked_until_ms = Some(pager.now_ms + time.as_millis() as i64);
     }
     alerts::update(pager.sql, alert)?;

@@ -70,6 +70,8 @@ pub(crate) struct Actor {
     pub id: String,
     /// The name that lists show as the author of the change.
     pub name: String,
+    /// The principal whose permissions allow the change.
+    pub principal: Principal,
     /// The client's address. Deferred work, such as a scheduled message, has none.
     pub addr: Option<IpAddr>,
 }
@@ -85,6 +87,7 @@ impl Actor {
         Actor {
             id: id.to_owned(),
             name,
+            principal: principal.clone(),
             addr,
         }
     }

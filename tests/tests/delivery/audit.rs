@@ -5,6 +5,7 @@ use hubbub_tests::{Hub, Storage, hub, on_every_store, wait};
 use serde_json::{Value, json};
 
 on_every_store!(
+    acknowledgments_end_with_a_revocation_but_not_with_a_logout,
     silences_and_acknowledgments_end_with_their_authors_access,
     admins_are_told_what_a_departure_affects,
 );
@@ -164,4 +165,35 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
         report.contains("from ops to person:bob has ended"),
         "{report}"
     );
+}
+
+fn acknowledgments_end_with_a_revocation_but_not_with_a_logout(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    f.run("account add eve role=member");
+    f.run("allow everyone ops read-write");
+    for key in ["own", "stolen", "anonymous"] {
+        f.run(&format!("alert open ops key={key} {key}"));
+    }
+    let own = f.token("eve");
+    let stolen = f.token("eve");
+    let mut eve = f.login(&own);
+    eve.call("alert ack ops own").ok();
+    f.login(&stolen).call("alert ack ops stolen").ok();
+    f.hub
+        .http("POST /ops/anonymous", &["Alert: acked"], "x")
+        .ok();
+    let hook = f.webhook("ops", "hook", "");
+
+    eve.send(&format!("token delete {own}"));
+    f.hub.wait_for_log("revoked for eve");
+    assert!(f.alert("ops", "own")["acked_until"].is_null());
+    assert_eq!(f.alert("ops", "own")["state"], "acked");
+    for (key, revocation) in [
+        ("stolen", &*format!("token delete {stolen}")),
+        ("anonymous", "allow everyone ops default"),
+        ("own", "account delete eve"),
+    ] {
+        f.run(revocation);
+        assert_eq!(summary(&f.next(&hook)), format!("alert.opened {key}"));
+    }
 }

@@ -49,6 +49,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/037_channel_revision.sql"),
     include_str!("../migrations/038_alert_sender.sql"),
     include_str!("../migrations/039_alert_reporters.sql"),
+    include_str!("../migrations/040_ack_principal.sql"),
     // Append here.
 ];
 

@@ -117,6 +117,13 @@ impl Comparison<'_> {
                 .is_admin(Some(&self.before.login(owner.clone())))
     }
 
+    /// Returns `true` if the end of a principal's credential would be routine: its holder makes the
+    /// change, as in a logout, or it is an inactive token that is being pruned.
+    fn is_retired(&self, principal: &Principal) -> bool {
+        let is_pruned = |id: &str| self.changes.pruned_tokens.contains(id);
+        principal == self.author || principal.token().is_some_and(is_pruned)
+    }
+
     /// Ends the silences and acknowledgments whose author loses the permission for them.
     fn resume_paging(
         &self,
@@ -136,19 +143,16 @@ impl Comparison<'_> {
             }
         }
 
-        for (id, channel, name) in alerts::acknowledged(sql)? {
-            let principal = self
-                .before
-                .cache()
-                .account(&name)
-                .map(Account::password_principal);
-            let Some(principal) = principal.as_ref().map(Principal::without_credential) else {
-                continue;
+        for (id, channel, principal) in alerts::acknowledged(sql)? {
+            let principal: Principal = serde_json::from_str(&principal).unwrap_or_default();
+            let loses = |permission| {
+                self.loses(&principal.without_credential(), &[permission], &channel)
+                    || !self.is_retired(&principal)
+                        && self.loses(&principal, &[permission], &channel)
             };
-            let loses = |permission| self.loses(&principal, &[permission], &channel);
             if loses(Permission::Read) || loses(Permission::Write) {
                 alerts::expire_acknowledgment(sql, id)?;
-                let change = format!("reopened, because {name} lost access");
+                let change = format!("reopened, because {principal} lost access");
                 entries.push((format!("alert/{channel}/{id}"), change));
                 resumed.extend(Pattern::parse(&channel));
             }

@@ -87,9 +87,8 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         return reply_done("");
     }
 
-    let tenant = ctx
-        .server
-        .tenant(Some(&link.actor?), ctx.caller.client()?.ip());
+    let login = link.actor?;
+    let tenant = ctx.server.tenant(Some(&login), ctx.caller.client()?.ip());
     ctx.server.quotas.charge(tenant, 1, 0, ctx.turn.now.instant);
     let change = Change {
         tenant,
@@ -100,6 +99,7 @@ pub fn acknowledge_link(ctx: RequestContext<'_>, link: LinkedAlert) -> Result<Ou
         by: Actor {
             id: link.recipient.clone(),
             name: link.recipient,
+            principal: login.principal,
             ..ctx.caller.actor()
         },
     };

@@ -211,6 +211,7 @@ impl Effects {
                     .actor
                     .as_ref()
                     .map_or(record.from, |actor| &actor.name),
+                principal: author.actor.as_ref().map(|actor| &actor.principal),
                 tenant: author.tenant,
                 state,
                 item: &record.item,

@@ -12,7 +12,8 @@ use crate::logging::audit::Actor;
 use crate::store::WriteOp;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
-    AcceptedBatch, Channel, DeliveryScope, Hub, Item, Now, Publisher, Timestamp, TurnContext,
+    AcceptedBatch, Channel, DeliveryScope, Hub, Item, Now, Principal, Publisher, Timestamp,
+    TurnContext,
 };
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
@@ -101,6 +102,7 @@ impl WriteOp for PublishIncoming {
                 let actor = Actor {
                     id: "$database".to_owned(),
                     name: from.to_string(),
+                    principal: Principal::Operator,
                     addr: None,
                 };
                 AlertAuthor::publisher(Tenant::default(), Some(actor))

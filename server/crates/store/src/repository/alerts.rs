@@ -49,6 +49,8 @@ pub struct Alert {
     /// silence has covered the whole round.
     pub paging_since_ms: Option<i64>,
     pub acked_by: Option<String>,
+    /// The principal behind the latest acknowledgment, as JSON.
+    pub acked_principal: Option<String>,
     pub acked_ms: Option<i64>,
     /// When the acknowledgment expires.
     pub acked_until_ms: Option<i64>,
@@ -105,7 +107,7 @@ macro_rules! select {
         concat!(
             "SELECT id, channel, key, tenant, opened_by, opened_ms, message_id, payload, is_json,
                 headers, priority, members, open_count, round, paging_since_ms, acked_by, acked_ms,
-                acked_until_ms, resolved_by, resolved_ms, sender, reporters
+                acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal
             FROM alert WHERE ",
             $condition
         )
@@ -189,10 +191,10 @@ pub fn has_other_reporters(sql: &mut dyn Sql, channel: &str, tenant: &str) -> Re
     sql.query_one(select, &[&channel, &tenant])?.get(0)
 }
 
-/// Returns the id, the channel and the acknowledgment's author of each acknowledged alert.
+/// Returns the id, the channel and the acknowledgment's principal of each acknowledged alert.
 pub fn acknowledged(sql: &mut dyn Sql) -> Result<Vec<(AlertId, String, String)>, Error> {
-    let select = "SELECT id, channel, acked_by FROM alert
-        WHERE resolved_ms IS NULL AND acked_by IS NOT NULL";
+    let select = "SELECT id, channel, acked_principal FROM alert
+        WHERE resolved_ms IS NULL AND acked_ms IS NOT NULL AND acked_principal IS NOT NULL";
     let decode = |row: &Row| Ok((row.get(0)?, row.get(1)?, row.get(2)?));
     sql.query(select, &[])?.iter().map(decode).collect()
 }
@@ -236,7 +238,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert SET message_id = $2, payload = $3, is_json = $4, headers = $5,
             priority = $6, members = $7, open_count = $8, round = $9, paging_since_ms = $10,
             acked_by = $11, acked_ms = $12, acked_until_ms = $13, resolved_by = $14,
-            resolved_ms = $15, sender = $16, reporters = $17
+            resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18
         WHERE id = $1";
     sql.execute(
         update,
@@ -258,6 +260,7 @@ pub fn update(sql: &mut dyn Sql, alert: &Alert) -> Result<(), Error> {
             &alert.resolved_ms,
             &alert.sender,
             &alert.reporters.join(" "),
+            &alert.acked_principal,
         ],
     )
     .map(drop)
@@ -462,6 +465,7 @@ fn decode(row: &Row) -> Result<Alert, Error> {
         round: row.get(13)?,
         paging_since_ms: row.get(14)?,
         acked_by: row.get(15)?,
+        acked_principal: row.get(22)?,
         acked_ms: row.get(16)?,
         acked_until_ms: row.get(17)?,
         resolved_by: row.get(18)?,
