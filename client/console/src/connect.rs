@@ -5,11 +5,12 @@
 
 use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
-use crate::output::{Output, OutputFormat};
+use crate::output::{Output, OutputFormat, print_warning};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers};
 use clap::Args;
 use etcetera::base_strategy::{BaseStrategy, Xdg};
+use hubbub_client::reply::Done;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
@@ -448,8 +449,9 @@ impl Globals {
         message: &str,
     ) -> Result<(), Failure> {
         let client = self.connect_as_admin().await?;
-        self.run_command_on(client, op, args, |_: &Value, out| {
-            out.text(&format!("{}\n", escape_text(message)))
+        self.run_command_on(client, op, args, |reply: &Done, out| {
+            out.text(&format!("{}\n", escape_text(message)))?;
+            print_warning(out, reply.warning.as_deref())
         })
         .await
     }

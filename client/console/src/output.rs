@@ -131,6 +131,15 @@ pub fn print_notice(message: &str) {
     let _ = io::stderr().write_all(&line);
 }
 
+/// Prints the warning of a reply, if any, to standard error, after what was written to `out`.
+pub fn print_warning(out: &mut Output, warning: Option<&str>) -> Result<(), Failure> {
+    out.flush()?;
+    if let Some(warning) = warning {
+        print_notice(&format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
 /// Prints an error to standard error, prefixing each line with `hubbub:`.
 pub fn print_error(message: &str) {
     let style = Style::detect(&io::stderr());

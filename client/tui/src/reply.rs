@@ -2,7 +2,6 @@
 
 use crate::parser::HubCommand;
 use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
-use hubbub_client::people::RuleReply;
 use hubbub_client::reply::SearchReply;
 use hubbub_client::reply::{Done, HelpReply, HistoryReply, PublishedReply, Reply};
 use hubbub_console::ansi::{plain_text, strip_colors};
@@ -40,12 +39,7 @@ pub(crate) fn push_reply(
 
 /// Appends an `ok` line for a command that was handled locally.
 pub(crate) fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
-    text::push_ok(
-        &Reply::Done(Done {
-            summary: summary.into(),
-        }),
-        out,
-    );
+    text::push_ok(&Reply::Done(Done::new(summary.into())), out);
 }
 
 /// Replaces the parts of `reply` that only programs can use: the channel names of direct
@@ -87,7 +81,12 @@ fn make_readable(reply: &mut Reply) {
 
 fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json::Error> {
     let raw = raw.get();
-    let done = |summary: String| Ok(Reply::Done(Done { summary }));
+    let done = |summary: String| {
+        let warning = serde_json::from_str(raw)
+            .ok()
+            .and_then(|done: Done| done.warning);
+        Ok(Reply::Done(Done { summary, warning }))
+    };
     Ok(match command.op {
         Op::Help => Reply::Help(without_json_only(serde_json::from_str(raw)?)),
         Op::Name => Reply::Name(serde_json::from_str(raw)?),
@@ -128,10 +127,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
                 name => format!("created the account {name}; log in with /login {name}"),
             });
         }
-        Op::Allow | Op::Deny => Reply::Rule(RuleReply {
-            summary: format!("{}: done", command.name),
-            ..serde_json::from_str(raw)?
-        }),
+        Op::Allow | Op::Deny => return done(format!("{}: done", command.name)),
         Op::Import => Reply::Import(serde_json::from_str(raw)?),
         Op::Schedule => Reply::Schedule(serde_json::from_str(raw)?),
         Op::Schedules => Reply::Schedules(serde_json::from_str(raw)?),

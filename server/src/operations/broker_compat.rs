@@ -187,12 +187,7 @@ impl Server {
                 id: None,
                 turn,
             };
-            let _ = reply_after_sync(
-                ctx,
-                Reply::Done(Done {
-                    summary: String::new(),
-                }),
-            );
+            let _ = reply_after_sync(ctx, Reply::Done(Done::new(String::new())));
         }
     }
 

@@ -124,7 +124,7 @@ pub(super) fn serve(call: Call<'_>) -> Result<Outcome> {
         .services
         .offer(call.caller.client()?, &service, description.trim(), None)?;
     let text = format!("serving {}", validate_channel_name(&service)?);
-    reply_after_sync(call.into_context(), Reply::Done(Done { summary: text }))
+    reply_after_sync(call.into_context(), Reply::Done(Done::new(text)))
 }
 
 pub(super) fn unserve(call: Call<'_>) -> Result<Outcome> {

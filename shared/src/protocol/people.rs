@@ -97,15 +97,3 @@ pub struct MembersReply {
     /// The members of a private channel, or the accounts that follow a public one, sorted by name.
     pub members: Vec<String>,
 }
-
-/// The reply to `allow` and `deny`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RuleReply {
-    /// The confirmation sent to text clients.
-    #[serde(skip)]
-    pub summary: String,
-    /// Explains why the rule does not deny what it appears to deny.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
-}

@@ -14,9 +14,7 @@ use crate::protocol::delivery::{
 };
 use crate::protocol::event::{Message, StoredDirect};
 use crate::protocol::limits::Limits;
-use crate::protocol::people::{
-    InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply, RuleReply,
-};
+use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -46,7 +44,6 @@ pub enum Reply {
     Invites(InvitesReply),
     Qr(QrReply),
     Members(MembersReply),
-    Rule(RuleReply),
     Create(CreateReply),
     Import(ImportReply),
     Schedule(ScheduleReply),
@@ -90,13 +87,26 @@ pub struct CreateReply {
     pub warning: Option<String>,
 }
 
-/// An empty object, returned by commands that have no result.
-#[derive(Debug, Serialize)]
+/// The reply to commands that have no result. It is an empty object unless there is a warning.
+#[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Done {
     /// The confirmation sent to text clients, such as `deleted ops`.
     #[serde(skip)]
     pub summary: String,
+    /// Describes effects of the command that the caller may not expect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+impl Done {
+    /// Creates a reply without a warning.
+    pub fn new(summary: String) -> Done {
+        Done {
+            summary,
+            warning: None,
+        }
+    }
 }
 
 /// The description of a command.

@@ -279,7 +279,6 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
             ..deserialize(ok)
         }),
         "qr" => Reply::Qr(deserialize(ok)),
-        "allow" | "deny" => Reply::Rule(deserialize(ok)),
         "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),
         "import" => Reply::Import(deserialize(ok)),
         "schedule" => Reply::Schedule(deserialize(ok)),
@@ -307,11 +306,10 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
         "reverse" | "welcome" => Reply::Text(deserialize(ok)),
         "ping" => Reply::Pong(deserialize(ok)),
         "stats" => Reply::Stats(Box::new(deserialize(ok))),
+        _ if ok["warning"].is_string() => Reply::Done(deserialize(ok)),
         _ => {
             assert_eq!(ok, &json!({}), "unexpected reply shape for {op:?}");
-            Reply::Done(reply::Done {
-                summary: String::new(),
-            })
+            Reply::Done(reply::Done::new(String::new()))
         }
     };
 

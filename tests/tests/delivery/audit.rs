@@ -139,6 +139,7 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
         &format!("route add person:bob {}", f.receiver.url("pager")),
         &format!("route add ops {}", f.receiver.url("chat")),
         "heartbeat add backup",
+        "token create bob",
         "allow everyone status read",
         "ban 192.0.2.9",
     ] {
@@ -146,15 +147,17 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
     }
     let on_call = f.run("route add ops person:bob after=0s")["route"]["id"].as_u64();
 
-    f.run("account change ann role=user");
+    let warning = text(&f.run("account change ann role=user")["warning"]);
     let report = summary(&f.next(&phone));
     for part in [
         "ban/192.0.2.9 rule/everyone/status",
         "belongs to the former admin ann",
         "from ops to person:bob sends nothing",
         "monitor/backup rejects pings",
+        "from ann to bob",
     ] {
         assert!(report.contains(part), "{report}");
+        assert!(warning.contains(part), "{warning}");
     }
     assert_eq!(f.route(on_call.unwrap()).unwrap()["state"], "failing");
 
@@ -196,4 +199,16 @@ fn acknowledgments_end_with_a_revocation_but_not_with_a_logout(storage: &Storage
         f.run(revocation);
         assert_eq!(summary(&f.next(&hook)), format!("alert.opened {key}"));
     }
+}
+
+#[test]
+fn password_change_reports_the_lifted_silences() {
+    let mut f = with_json_log();
+    f.run("account add bob role=member old-password");
+    let mut bob = f.login("bob old-password");
+    bob.call("silence ops 1h").ok();
+    assert_eq!(
+        bob.call("password new-password").json()["warning"],
+        "silence/ops was lifted, because bob set it with a revoked password or token"
+    );
 }

@@ -42,19 +42,26 @@ impl<'a> AclContext<'a> {
 /// client whose access was just revoked.
 pub(crate) fn commit(
     ctx: RequestContext<'_>,
-    reply: Reply,
+    mut reply: Reply,
     plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
 ) -> Result<Outcome> {
-    commit_then(ctx, plan, |_, result| {
-        result.map(|()| Outcome::Reply(reply))
+    commit_then(ctx, plan, move |_, result| {
+        let warning = result?;
+        if let Reply::Done(done) = &mut reply {
+            done.warning = warning;
+        }
+        Ok(Outcome::Reply(reply))
     })
 }
 
-/// Like [`commit`], with a function that builds the reply.
+/// Like [`commit`], with a function that builds the reply from the warning for the caller, if any.
 pub(crate) fn commit_then(
     ctx: RequestContext<'_>,
     plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
-    finish: impl FnOnce(RequestContext<'_>, Result<()>) -> Result<Outcome> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, Result<Option<String>>) -> Result<Outcome>
+    + Send
+    + Sync
+    + 'static,
 ) -> Result<Outcome> {
     let change = commit_future(&ctx, Box::new(plan))?;
     spawn_then(ctx, change, finish)
@@ -67,7 +74,7 @@ type Plan = Box<dyn Fn(AclContext<'_>) -> Result<Changes> + Send>;
 pub(crate) fn commit_future(
     ctx: &RequestContext<'_>,
     plan: Plan,
-) -> Result<impl Future<Output = Result<()>> + Send + use<>> {
+) -> Result<impl Future<Output = Result<Option<String>>> + Send + use<>> {
     let (engine, client) = (ctx.server.engine()?.clone(), ctx.caller.client()?.clone());
     let (acl, access) = (ctx.server.acl.clone(), ctx.server.access.clone());
     let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);
@@ -113,7 +120,7 @@ pub(crate) fn commit_future(
             routes.propagate(&engine).await;
         }
         routes.wake(consequences.wakeups);
-        Ok(())
+        Ok(consequences.warning)
     })
 }
 

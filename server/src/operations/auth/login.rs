@@ -252,7 +252,7 @@ pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
             || "you are an operator".to_owned(),
             |name| format!("you are {name}"),
         );
-        Reply::Done(Done { summary: text })
+        Reply::Done(Done::new(text))
     };
     let Some(mut pending) = pending else {
         return Ok(Outcome::Reply(reply(&client)));

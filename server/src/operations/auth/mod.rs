@@ -36,7 +36,6 @@ use hubbub_shared::protocol::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MAX_TOKENS,
     MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
 };
-use hubbub_shared::protocol::people::RuleReply;
 use hubbub_shared::protocol::reply::{
     AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
 };
@@ -49,7 +48,7 @@ use std::sync::Arc;
 const MAX_PASSWORD_BYTES: usize = 1_000;
 
 pub(super) fn text_reply(text: String) -> Reply {
-    Reply::Done(Done { summary: text })
+    Reply::Done(Done::new(text))
 }
 
 /// Returns a context for rejecting a command early, based on the cache. The command's transaction
@@ -475,7 +474,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         if is_limited && result.is_err() {
             ctx.server.token_quota.refund(&namespace, 1);
         }
-        result.map(|()| Outcome::Reply(reply))
+        result.map(|_| Outcome::Reply(reply))
     })
 }
 
@@ -574,14 +573,15 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     let committed = commit_future(&ctx, Box::new(plan))?;
     let (acl, login) = (ctx.server.access.clone(), ctx.caller.login.clone());
     let warning = async move {
-        committed.await?;
+        let consequences = committed.await?;
         // The check may evaluate the rules of every account.
         let check =
             move || rule_warning::check(&acl, login.as_deref(), &grantee, &subject, access?);
-        Ok(rt::unblock(check).await)
+        let warnings = rt::unblock(check).await.into_iter().chain(consequences);
+        Ok(warnings.reduce(|first, second| format!("{first}; {second}")))
     };
     spawn_then(ctx, warning, |_, warning: Result<_>| {
-        Ok(Outcome::Reply(Reply::Rule(RuleReply {
+        Ok(Outcome::Reply(Reply::Done(Done {
             summary,
             warning: warning?,
         })))

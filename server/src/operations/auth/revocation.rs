@@ -26,6 +26,8 @@ const MAX_LISTED: usize = 20;
 pub(super) struct Consequences {
     /// The affected silences, alerts, routes and monitors, as objects and changes for the audit log.
     pub audit_entries: Vec<(String, String)>,
+    /// What the author of the change is told. Non-admins learn only about their own silences.
+    pub warning: Option<String>,
     pub wakeups: Wakeups,
 }
 
@@ -44,6 +46,7 @@ pub(super) fn write(
     }
 
     let mut report = describe_departures(sql, &cache, changes)?;
+    report.extend(describe_revoked_tokens(&cache, changes));
     let old_table = routes.current_table(sql)?;
     let version = acl::write(sql, &cache, changes)?;
     acl::write_authors(sql, changes, author)?;
@@ -56,7 +59,7 @@ pub(super) fn write(
         author,
         now_ms: repository::now_ms(sql)?,
     };
-    comparison.resume_paging(sql, &table, &mut consequences)?;
+    let resumed = comparison.resume_paging(sql, &table, &mut consequences)?;
     let mut impaired = comparison.impaired_routes(&old_table, &table);
     impaired.extend(comparison.impaired_monitors(sql)?);
     if !impaired.is_empty() {
@@ -78,6 +81,12 @@ pub(super) fn write(
         let wakeups = &mut consequences.wakeups;
         enqueue_report(sql, &table, &admins, &report.join("; "), None, wakeups)?;
     }
+
+    let mut warnings = abbreviate(resumed);
+    if comparison.is_by_admin() {
+        warnings.extend(report);
+    }
+    consequences.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     Ok((version, consequences))
 }
 
@@ -98,6 +107,11 @@ impl Comparison<'_> {
             cache.apply(cache.version(), self.changes.clone());
             self.before.with_cache(cache)
         })
+    }
+
+    fn is_by_admin(&self) -> bool {
+        let login = self.before.login(self.author.clone());
+        self.before.is_admin(Some(&login))
     }
 
     /// Returns `true` if a principal had all `permissions` on a channel, and no longer has.
@@ -124,21 +138,36 @@ impl Comparison<'_> {
         principal == self.author || principal.token().is_some_and(is_pruned)
     }
 
-    /// Ends the silences and acknowledgments whose author loses the permission for them.
+    /// Ends the silences and acknowledgments whose author loses the permission for them. Returns
+    /// descriptions of those that the author of the change may know about.
     fn resume_paging(
         &self,
         sql: &mut dyn Sql,
         table: &RouteTable,
         consequences: &mut Consequences,
-    ) -> Result<(), Error> {
-        let entries = &mut consequences.audit_entries;
+    ) -> Result<Vec<String>, Error> {
+        let is_by_admin = self.is_by_admin();
+        let mut descriptions = Vec::new();
+        let mut record = |object: String, change: String, is_own: bool| {
+            if is_by_admin || is_own {
+                descriptions.push(format!("{object} was {change}"));
+            }
+            consequences.audit_entries.push((object, change));
+        };
+
         let mut resumed = Vec::new();
         for (pattern, silence) in table.silences(self.now_ms) {
             let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
             if self.loses(&principal, SILENCE_PERMISSIONS, pattern.as_str()) {
                 silences::delete(sql, &silence.pattern)?;
-                let change = format!("lifted, because {principal} lost access");
-                entries.push((format!("silence/{pattern}"), change));
+                let account = Principal::without_credential(&principal);
+                let change = if self.loses(&account, SILENCE_PERMISSIONS, pattern.as_str()) {
+                    format!("lifted, because {principal} lost access")
+                } else {
+                    format!("lifted, because {principal} set it with a revoked password or token")
+                };
+                let is_own = account.account() == self.author.account();
+                record(format!("silence/{pattern}"), change, is_own);
                 resumed.push(pattern.clone());
             }
         }
@@ -153,7 +182,11 @@ impl Comparison<'_> {
             if loses(Permission::Read) || loses(Permission::Write) {
                 alerts::expire_acknowledgment(sql, id)?;
                 let change = format!("reopened, because {principal} lost access");
-                entries.push((format!("alert/{channel}/{id}"), change));
+                record(
+                    format!("alert/{channel}/{id}"),
+                    change,
+                    /* is_own */ false,
+                );
                 resumed.extend(Pattern::parse(&channel));
             }
         }
@@ -162,7 +195,7 @@ impl Comparison<'_> {
             alerts::expedite_timers(sql, &resumed)?;
             consequences.wakeups.add_queue(alerts::TIMER_QUEUE);
         }
-        Ok(())
+        Ok(descriptions)
     }
 
     /// Returns audit entries for the routes that worked, and now stop or lose their admin.
@@ -263,6 +296,22 @@ fn describe_departures(
         }
     }
     Ok(report)
+}
+
+/// Describes the tokens that are revoked by a change to the account that issued them to another.
+fn describe_revoked_tokens(cache: &AclCache, changes: &Changes) -> Option<String> {
+    let mut revoked = Vec::new();
+    for name in changes.accounts.keys() {
+        for (id, token) in cache.related_tokens(name) {
+            if !token.account.eq_ignore_ascii_case(name)
+                && matches!(changes.tokens.get(id), Some(None))
+            {
+                revoked.push(format!("{id} from {name} to {}", token.account));
+            }
+        }
+    }
+    let revoked = abbreviate(revoked).join(", ");
+    (!revoked.is_empty()).then(|| format!("tokens issued to others were revoked: {revoked}"))
 }
 
 /// Replaces the entries beyond [`MAX_LISTED`] with their number.

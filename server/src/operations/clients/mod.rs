@@ -395,9 +395,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         if !was_connected {
             return Err(not_connected(&name));
         }
-        Ok(Reply::Done(Done {
-            summary: format!("kicked {name}"),
-        }))
+        Ok(Reply::Done(Done::new(format!("kicked {name}"))))
     };
     scatter_gather(
         call.into_context(),
@@ -451,9 +449,7 @@ pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
     let uses_text_protocol = call.caller.uses_text_protocol();
     let reply = |text: String| {
         if text.is_empty() && uses_text_protocol {
-            return Reply::Done(Done {
-                summary: "no welcome message is set".to_owned(),
-            });
+            return Reply::Done(Done::new("no welcome message is set".to_owned()));
         }
         Reply::Text(TextReply { text })
     };

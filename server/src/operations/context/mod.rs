@@ -522,9 +522,7 @@ pub type Result<T> = std::result::Result<T, ProtocolError>;
 
 /// Returns a reply without data. Clients of the text protocol receive `text`.
 pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
-    Ok(Outcome::Reply(Reply::Done(Done {
-        summary: text.into(),
-    })))
+    Ok(Outcome::Reply(Reply::Done(Done::new(text.into()))))
 }
 
 /// Runs `work` now. If it returns `None`, the command is suspended, and `work` runs again in later

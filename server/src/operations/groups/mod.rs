@@ -139,9 +139,7 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
             PendingCommand::new(client),
         );
         let (id, delivery) = (call.command.id.map(str::to_owned), delivery.to_string());
-        let reply = Reply::Done(Done {
-            summary: format!("{action} {delivery}"),
-        });
+        let reply = Reply::Done(Done::new(format!("{action} {delivery}")));
         Box::new(move |result, turn| {
             match result {
                 Ok(true) => hub.send(&client, &Outgoing::Ok(id.as_deref(), &reply), 0, turn),

@@ -96,7 +96,7 @@ pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
                 ..Changes::default()
             })
         },
-        move |ctx, result| result.and_then(|()| show(ctx.server, ctx.caller, &shown)),
+        move |ctx, result| result.and_then(|_| show(ctx.server, ctx.caller, &shown)),
     )
 }
 

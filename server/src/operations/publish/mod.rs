@@ -400,9 +400,7 @@ impl Server {
                 };
                 dedup.record_remote(&channel, &keys, &receipt, gathered.turn.now.instant);
             }
-            Ok(Reply::Done(Done {
-                summary: String::new(),
-            }))
+            Ok(Reply::Done(Done::new(String::new())))
         });
         outcome.is_ok()
     }

@@ -199,9 +199,7 @@ impl Session {
         let action = match command.spec.op {
             Op::Hello => self.handle_hello(command, server, turn),
             Op::Quiet => self.set_quiet(command),
-            Op::Close => Ok(Action::Close(Reply::Done(Done {
-                summary: "bye".to_owned(),
-            }))),
+            Op::Close => Ok(Action::Close(Reply::Done(Done::new("bye".to_owned())))),
             _ => operations::run(Call {
                 server,
                 caller: &mut self.caller,

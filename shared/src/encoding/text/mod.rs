@@ -575,7 +575,6 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Invites(list) => people::invites(list, &mut rows),
         Reply::Qr(code) => people::qr(code, &mut rows),
         Reply::Members(list) => people::members(list, &mut rows),
-        Reply::Rule(reply) => people::rule(reply, &mut rows),
         Reply::Retry(retry) => format!(
             "retried {}",
             pluralize(retry.retried as usize, "dead letter")
@@ -745,7 +744,12 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 None => summary,
             }
         }
-        Reply::Done(done) => done.summary.clone(),
+        Reply::Done(done) => {
+            if let Some(warning) = &done.warning {
+                rows.row(&format!("warning: {warning}"));
+            }
+            done.summary.clone()
+        }
     };
 
     out.extend_from_slice(b"ok");

@@ -1,9 +1,7 @@
 //! The text form of the replies about people, invitations and private channels.
 
 use super::rows::{RowWriter, pluralize, with_omission_notes};
-use crate::protocol::people::{
-    InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply, RuleReply,
-};
+use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
 
 pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
     for person in &list.people {
@@ -58,11 +56,4 @@ pub(super) fn members(list: &MembersReply, rows: &mut RowWriter<'_>) -> String {
     let kind = if list.private { "private" } else { "public" };
     let count = pluralize(list.members.len(), "member");
     format!("{} is {kind} and has {count}", list.channel)
-}
-
-pub(super) fn rule(reply: &RuleReply, rows: &mut RowWriter<'_>) -> String {
-    if let Some(warning) = &reply.warning {
-        rows.row(&format!("warning: {warning}"));
-    }
-    reply.summary.clone()
 }

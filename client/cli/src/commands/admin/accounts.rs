@@ -3,11 +3,10 @@
 use crate::commands::admin::access;
 use crate::commands::messaging::schedules::format_timestamp;
 use clap::{Args, Subcommand};
-use hubbub_client::people::RuleReply;
-use hubbub_client::reply::{AccessReply, TokenReply};
+use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice};
+use hubbub_console::output::{Output, print_notice, print_warning};
 use hubbub_console::{credentials, prompt};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::access::{Access, describe_change};
@@ -266,6 +265,9 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
             "password changed; your other sessions were logged out, and the tokens and \
              scheduled messages created from them were deleted\n",
         )?;
+        if let Ok(Done { warning, .. }) = serde_json::from_str(reply.get()) {
+            print_warning(&mut out, warning.as_deref())?;
+        }
     }
     out.flush()
 }
@@ -405,28 +407,7 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
         ("subject", Some(subject)),
         ("access", Some(access)),
     ]);
-    change_rule(globals, "allow", params, &message).await
-}
-
-/// Sends `allow` or `deny`, and prints `message` on success. The hub's warning, if any, goes to
-/// standard error.
-async fn change_rule(
-    globals: &Globals,
-    op: &str,
-    params: Map<String, Value>,
-    message: &str,
-) -> Result<(), Failure> {
-    let client = globals.connect_as_admin().await?;
-    globals
-        .run_command_on(client, op, params, |reply: &RuleReply, out| {
-            out.text(&format!("{}\n", escape_text(message)))?;
-            out.flush()?;
-            if let Some(warning) = &reply.warning {
-                print_notice(&format!("warning: {warning}"));
-            }
-            Ok(())
-        })
-        .await
+    globals.run_admin_command("allow", params, &message).await
 }
 
 /// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
@@ -458,7 +439,7 @@ pub(crate) struct DenyArgs {
 pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation_message(&args.who, &args.subject, Some(Access::None));
     let params = command_params([("who", Some(args.who)), ("subject", Some(args.subject))]);
-    change_rule(globals, "deny", params, &message).await
+    globals.run_admin_command("deny", params, &message).await
 }
 
 /// Disconnect a client

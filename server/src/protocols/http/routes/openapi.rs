@@ -180,7 +180,6 @@ impl Builder {
             Op::Invite => self.any_of::<people::InviteReply, reply::Done>(),
             Op::Invites => self.schema::<people::InvitesReply>(),
             Op::Qr => self.schema::<people::QrReply>(),
-            Op::Allow | Op::Deny => self.schema::<people::RuleReply>(),
             Op::Create => self.schema::<reply::CreateReply>(),
             Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
             Op::Groups => self.schema::<reply::GroupsReply>(),
