@@ -212,3 +212,17 @@ fn password_change_reports_the_lifted_silences() {
         "silence/ops was lifted, because bob set it with a revoked password or token"
     );
 }
+
+#[test]
+fn end_of_a_failing_route_is_reported() {
+    let mut f = with_json_log();
+    f.run("account add bob role=member");
+    let mut zed = f.account("zed", "role=member");
+    zed.call("route add ops.> person:bob after=10m").ok();
+
+    let change = "from ops.> to person:bob has ended";
+    assert!(text(&f.run("account delete zed")["warning"]).contains(change));
+    assert_eq!(logged_author(&f.hub, "route/", change), "$operator");
+    let error = text(&f.run("routes")["routes"][0]["last_error"]);
+    assert!(error.starts_with("its owner was deleted"), "{error}");
+}

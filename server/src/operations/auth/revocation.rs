@@ -198,12 +198,13 @@ impl Comparison<'_> {
         Ok(descriptions)
     }
 
-    /// Returns audit entries for the routes that worked, and now stop or lose their admin.
+    /// Returns audit entries for the routes that end, or that worked and now stop or lose their admin.
     fn impaired_routes(&self, old: &RouteTable, new: &RouteTable) -> Vec<(String, String)> {
         let problem = |route: &Route| {
             let Some(current) = new.get(route.id).filter(|new| !new.definition.is_ended) else {
                 return Some("has ended".to_owned());
             };
+            old.check_route(route, self.before, self.now_ms).ok()?;
             if let Err(reason) = new.check_route(current, self.after(), self.now_ms) {
                 return Some(format!("sends nothing, because {reason}"));
             }
@@ -219,7 +220,6 @@ impl Comparison<'_> {
                 && !is_preference(route)
                 && !self.is_own_change(&route.owner.principal)
                 && let Some(problem) = problem(route)
-                && old.check_route(route, self.before, self.now_ms).is_ok()
             {
                 let target = route.endpoint.masked();
                 let change = format!("from {} to {target} {problem}", route.source);

@@ -188,7 +188,9 @@ fn describe(
         let mut status = stored.status;
         // A route without permission or a target makes no attempts, so it has no stored error.
         let now_ms = Now::read().unix_ms;
-        if let Err(reason) = table.check_route(route, access, now_ms) {
+        if !stored.definition.is_ended
+            && let Err(reason) = table.check_route(route, access, now_ms)
+        {
             (status.is_failing, status.error, status.error_ms) = (true, Some(reason), Some(now_ms));
         }
 
