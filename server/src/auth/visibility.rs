@@ -125,7 +125,8 @@ impl Visibility {
         }
     }
 
-    fn redact_names<'a>(&self, names: impl IntoIterator<Item = &'a mut String>) {
+    /// Replaces the names of the people whom the caller may not look up.
+    pub(crate) fn redact_names<'a>(&self, names: impl IntoIterator<Item = &'a mut String>) {
         let Some(access) = &self.access else { return };
         if self.includes(SubjectKind::Person, ">") {
             return;

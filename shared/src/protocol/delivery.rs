@@ -301,6 +301,9 @@ pub struct SilenceInfo {
 pub struct SilencesReply {
     /// The silences in effect. For `silence`, only the one that the command set.
     pub silences: Vec<SilenceInfo>,
+    /// For `silence`, names the author of the replaced silence, unless that is the caller.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,

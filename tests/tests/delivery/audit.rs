@@ -226,3 +226,24 @@ fn end_of_a_failing_route_is_reported() {
     let error = text(&f.run("routes")["routes"][0]["last_error"]);
     assert!(error.starts_with("its owner was deleted"), "{error}");
 }
+
+#[test]
+fn replacing_a_silence_names_its_author() {
+    let mut f = with_json_log();
+    let mut ann = f.account("ann", "role=admin");
+    for (name, options, time, shown) in [
+        ("bob", "role=member", "1m", "ann"),
+        ("carol", "role=member", "off", "ann"),
+        ("script", "can=read-write=script", "1m", "(hidden)"),
+    ] {
+        ann.call(&format!("silence {name} 2h")).ok();
+        let reply = f
+            .account(name, options)
+            .call(&format!("silence {name} {time}"));
+        let warning = text(&reply.json()["warning"]);
+        assert!(warning.contains(&format!("{shown} had set")), "{warning}");
+    }
+    wait::until("three audit events", || {
+        (f.hub.log().matches("ann had set").count() == 3).then_some(())
+    });
+}

@@ -1,11 +1,10 @@
 //! The `silence` and `silences` commands.
 
 use super::{arguments, lists};
+use crate::auth::Visibility;
 use crate::engine::Hint;
 use crate::operations::auth::revocation::SILENCE_PERMISSIONS;
-use crate::operations::context::{
-    Call, Outcome, Result, reply_done, spawn_then, validate_short_text,
-};
+use crate::operations::context::{Call, Outcome, Result, spawn_then, validate_short_text};
 use crate::store::acl;
 use hubbub_hub::quota::{Tenant, exceeded};
 use hubbub_shared::names::{Pattern, overlap};
@@ -13,7 +12,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::repository::{self, alerts, lock_hub};
 use hubbub_store::{Error, Sql};
@@ -57,6 +56,7 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
     let name = template.pattern.clone();
     let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
     let access = server.access.clone();
+    let visibility = Visibility::new(&access, caller.login.clone());
     let write = engine.store.transact(move |sql| {
         lock_hub(sql)?;
         // A revocation that has committed in the meantime could not lift this silence.
@@ -68,6 +68,9 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
 
+        let replaced = silences::current(sql)?
+            .into_iter()
+            .find(|old| old.pattern == template.pattern && old.author != template.author);
         let result = match seconds {
             Some(seconds) => set(sql, &template, seconds, tenant)?.map(Some),
             None => lift(sql, &pattern)?.map(|()| None),
@@ -76,31 +79,38 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
             // The silence may now end earlier than the timers of its alerts expect.
             alerts::expedite_timers(sql, std::slice::from_ref(&pattern))?;
         }
-        Ok(result)
+        Ok(result.map(|silence| (silence, replaced)))
     });
 
     let committed = async move {
-        let silence = write.await??;
-        let change = match &silence {
+        let (silence, mut replaced) = write.await??;
+        let mut change = match &silence {
             Some(silence) => format!("set until {}", lists::time(silence.until_ms)),
             None => "lifted".to_owned(),
         };
+        if let Some(replaced) = &mut replaced {
+            change = format!("{change}; {}", describe_replaced(replaced));
+            visibility.redact_names([&mut replaced.author]);
+        }
         actor.log(&object, &change);
         cache.propagate(&engine).await;
         engine
             .hints
             .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
-        Ok(silence)
+        Ok((silence, replaced.as_ref().map(describe_replaced)))
     };
     spawn_then(
         call.into_context(),
         committed,
-        move |_, silence: Result<_>| {
-            let Some(silence) = silence? else {
-                return reply_done(format!("lifted the silence of {name}"));
+        move |_, result: Result<_>| {
+            let (silence, warning) = result?;
+            let Some(silence) = silence else {
+                let summary = format!("lifted the silence of {name}");
+                return Ok(Outcome::Reply(Reply::Done(Done { summary, warning })));
             };
             Ok(Outcome::Reply(Reply::Silences(SilencesReply {
                 silences: vec![describe(&silence)],
+                warning,
                 truncated: false,
             })))
         },
@@ -123,6 +133,7 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     let truncated = lists::truncate(&mut silences, lists::max_bytes(call.caller)?);
     Ok(Outcome::Reply(Reply::Silences(SilencesReply {
         silences,
+        warning: None,
         truncated,
     })))
 }
@@ -180,4 +191,12 @@ fn describe(silence: &Silence) -> SilenceInfo {
         since: lists::time(silence.since_ms),
         until: lists::time(silence.until_ms),
     }
+}
+
+fn describe_replaced(silence: &Silence) -> String {
+    let until = lists::time(silence.until_ms);
+    format!(
+        "this ends the silence that {} had set until {until}",
+        silence.author
+    )
 }

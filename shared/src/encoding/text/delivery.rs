@@ -198,6 +198,9 @@ fn delivery_row(delivery: &DeliveryInfo) -> String {
 }
 
 pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String {
+    if let Some(warning) = &list.warning {
+        rows.row(&format!("warning: {warning}"));
+    }
     for silence in &list.silences {
         rows.row(&format!(
             "{} until={} by={}{}",

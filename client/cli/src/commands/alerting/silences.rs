@@ -6,11 +6,13 @@ use crate::commands::messaging::schedules::format_timestamp;
 use crate::text_args::free_text;
 use clap::Args;
 use hubbub_client::delivery::SilencesReply;
+use hubbub_client::reply::Done;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::output::print_warning;
 use hubbub_console::table::{Align, Table};
 use hubbub_console::units::parse_delay;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Stop the routes of a channel or pattern for a time
 #[derive(Debug, Args)]
@@ -46,8 +48,9 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
     if args.time == "off" {
         let confirmation = format!("ended the silence of {}", args.pattern);
         return globals
-            .run_command_on(client, "silence", params, |_: &Value, out| {
-                print_line(out, &confirmation)
+            .run_command_on(client, "silence", params, |reply: &Done, out| {
+                print_line(out, &confirmation)?;
+                print_warning(out, reply.warning.as_deref())
             })
             .await;
     }
@@ -59,7 +62,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
                 let line = format!("silenced {}; this silence ends {until}", silence.channel);
                 print_line(out, &line)?;
             }
-            Ok(())
+            print_warning(out, reply.warning.as_deref())
         })
         .await
 }
