@@ -597,3 +597,21 @@ fn logout_during_a_ban_says_that_the_token_remains() {
     let output = ann(&["logout"], "");
     assert!(output.stderr.contains("could not revoke"), "{output:?}");
 }
+
+#[test]
+fn member_role_is_granted_and_its_loss_reported() {
+    let hub = team_hub();
+    let run = |args: &[&str]| run_as_operator(&hub, args, "");
+    run(&["account", "add", "dan", "--member", "--no-password"]).ok();
+    run(&["account", "change", "bob", "--member"]).ok();
+    assert_eq!(run(&["account", "list"]).ok().matches("member").count(), 2);
+
+    let mut bob = hub.client(Encoding::Json);
+    bob.call(&format!("login bob {PASSWORD}")).ok();
+    bob.call("silence ops 1h").ok();
+    let demoted = run(&["account", "change", "bob", "--user"]);
+    assert!(
+        demoted.stderr.contains("silence/ops was lifted"),
+        "{demoted:?}"
+    );
+}

@@ -80,6 +80,9 @@ pub(crate) struct AddArgs {
     /// Make the account an admin
     #[arg(long)]
     admin: bool,
+    /// Make the account a member, who can use all channels that no rule denies
+    #[arg(long, conflicts_with = "admin")]
+    member: bool,
     /// Create the account without a password, for token logins only
     #[arg(long)]
     no_password: bool,
@@ -96,8 +99,11 @@ pub(crate) struct ChangeArgs {
     /// Make the account an admin
     #[arg(long)]
     admin: bool,
-    /// Make the account a regular user, subject to access rules
+    /// Make the account a member, who can use all channels that no rule denies
     #[arg(long, conflicts_with = "admin")]
+    member: bool,
+    /// Make the account a regular user, subject to access rules
+    #[arg(long, conflicts_with_all = ["admin", "member"])]
     user: bool,
     /// Prompt for a new password
     #[arg(long)]
@@ -164,10 +170,15 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     } else {
         Some(prompt::read_new_password(&prompt_suffix)?)
     };
+    let role = if args.admin {
+        Some("admin")
+    } else {
+        args.member.then_some("member")
+    };
     let params = command_params([
         ("action", Some("add".into())),
         ("name", Some(args.account.clone())),
-        ("role", args.admin.then(|| "admin".into())),
+        ("role", role.map(str::to_owned)),
         // `can` lists the permissions to grant.
         ("can", join_rules(&args.can)),
         ("password", password),
@@ -179,7 +190,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         })
         .await?;
 
-    if !args.admin && args.can.is_empty() {
+    if role.is_none() && args.can.is_empty() {
         print_notice(&format!(
             "{0} has only the permissions granted to everyone; to grant more: hubbub allow {0} \
              '>' read-write",
@@ -190,9 +201,9 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
 }
 
 async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
-    if !(args.admin || args.user || args.password) && args.can.is_empty() {
+    if !(args.admin || args.member || args.user || args.password) && args.can.is_empty() {
         return Err(Failure::usage(
-            "nothing to change: pass --admin, --user, --password or --can",
+            "nothing to change: pass --admin, --member, --user, --password or --can",
         ));
     }
 
@@ -204,6 +215,8 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     };
     let role = if args.admin {
         Some("admin")
+    } else if args.member {
+        Some("member")
     } else {
         args.user.then_some("user")
     };
