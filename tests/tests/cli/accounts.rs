@@ -615,3 +615,15 @@ fn member_role_is_granted_and_its_loss_reported() {
         "{demoted:?}"
     );
 }
+
+#[test]
+fn text_stats_omit_withheld_counters() {
+    let hub = team_hub();
+    let mut bob = hub.client(Encoding::Text);
+    bob.call(&format!("login bob {PASSWORD}")).ok();
+    let stats = bob.call("stats").rows().concat();
+    assert!(
+        stats.contains("only admins") && !stats.contains("bytes_in"),
+        "{stats}"
+    );
+}

@@ -723,6 +723,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Stats(stats) => {
             if let Ok(serde_json::Value::Object(map)) = serde_json::to_value(stats) {
                 for (key, value) in map {
+                    if stats.redacted && (key == "redacted" || value == 0) {
+                        continue;
+                    }
                     rows.row(&format!(
                         "{key}: {}",
                         value
@@ -730,6 +733,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                             .map_or_else(|| value.to_string(), str::to_owned)
                     ));
                 }
+            }
+            if stats.redacted {
+                rows.row("only admins can see the traffic counters");
             }
             "stats".into()
         }
