@@ -30,6 +30,12 @@ pub struct SavedLogin {
 /// Saved logins by server address.
 type Logins = BTreeMap<String, SavedLogin>;
 
+/// Returns the key of a server's login. `http://HOST:PORT` and `HOST:PORT` share one, because they
+/// name the same unencrypted listener.
+fn key(server: &str) -> &str {
+    server.strip_prefix("http://").unwrap_or(server)
+}
+
 /// Returns the first login saved for any of the comma-separated `servers`.
 pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
     let Some(dir) = config_dir() else {
@@ -38,7 +44,7 @@ pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
     let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
     Ok(servers
         .split(',')
-        .find_map(|server| logins.get(server))
+        .find_map(|server| logins.get(key(server)))
         .cloned())
 }
 
@@ -94,9 +100,9 @@ fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<(
     let mut logins = read(dir)?;
     for server in servers.split(',') {
         if let Some(login) = login {
-            logins.insert(server.to_owned(), login.clone());
+            logins.insert(key(server).to_owned(), login.clone());
         } else {
-            logins.remove(server);
+            logins.remove(key(server));
         }
     }
     replace_synced(&dir.join(LOGINS_FILE), &serde_json::to_vec_pretty(&logins)?)

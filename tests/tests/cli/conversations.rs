@@ -97,10 +97,7 @@ fn invited_person_signs_up_and_converses() {
     assert!(signup.ok().ends_with(" as zoe\n"), "{signup:?}");
     run(1, &["signup", link], "").failed(EXIT_REJECTED);
 
-    // The login belongs to the link's address, which is not the one that `run` passes.
-    let saved = std::fs::read_to_string(homes[1].path().join("config/hubbub/logins.json")).unwrap();
-    let token = saved.split('"').find(|s| s.starts_with("tk_")).unwrap();
-    let zoe = |args: &[&str]| zoe(&[&["--token", token], args].concat());
+    // The login also applies to the link's address without `http://`, which `run` passes.
     zoe(&["profile", "Zoë", "Müller"]);
     assert!(ann(&["people", "@zoe"]).ends_with(" Zoë Müller\n"));
 
