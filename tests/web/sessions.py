@@ -203,6 +203,7 @@ def every_end_of_a_login_clears_all_tabs(page, _):
         stored = second.evaluate("JSON.stringify([localStorage, sessionStorage])")
         assert not any(word in stored for word in ("carol", "layoffs", "tk_")), (end, stored)
         context.close()
+        print("ok", end.__name__)
 
 
 expect.set_options(timeout=30_000)
