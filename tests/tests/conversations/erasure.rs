@@ -148,7 +148,7 @@ fn deletions_leave_nothing_in_the_database(storage: &Storage) {
     }
     let authorization = format!("Authorization: Bearer {}", team.token("ann"));
     let headers = [&*authorization, "Filename: key.txt"];
-    let upload = team.servers[0].http("PUT /ops", &headers, &SECRET.repeat(2_000));
+    let upload = team.servers[0].http("PUT /ops", &headers, SECRET.repeat(2_000));
     ann.call(&format!("redact ops {}", text(&upload.ok()["id"])))
         .ok();
     assert_gone(storage);
