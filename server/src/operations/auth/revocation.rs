@@ -26,7 +26,8 @@ const MAX_LISTED: usize = 20;
 pub(super) struct Consequences {
     /// The affected silences, alerts, routes and monitors, as objects and changes for the audit log.
     pub audit_entries: Vec<(String, String)>,
-    /// What the author of the change is told. Non-admins learn only about their own silences.
+    /// What the author of the change is told. Non-admins learn only about their own silences and
+    /// acknowledgments.
     pub warning: Option<String>,
     pub wakeups: Wakeups,
 }
@@ -148,8 +149,8 @@ impl Comparison<'_> {
     ) -> Result<Vec<String>, Error> {
         let is_by_admin = self.is_by_admin();
         let mut descriptions = Vec::new();
-        let mut record = |object: String, change: String, is_own: bool| {
-            if is_by_admin || is_own {
+        let mut record = |object: String, change: String, owner: &Principal| {
+            if is_by_admin || owner.account() == self.author.account() {
                 descriptions.push(format!("{object} was {change}"));
             }
             consequences.audit_entries.push((object, change));
@@ -166,8 +167,7 @@ impl Comparison<'_> {
                 } else {
                     format!("lifted, because {principal} set it with a revoked password or token")
                 };
-                let is_own = account.account() == self.author.account();
-                record(format!("silence/{pattern}"), change, is_own);
+                record(format!("silence/{pattern}"), change, &principal);
                 resumed.push(pattern.clone());
             }
         }
@@ -182,11 +182,7 @@ impl Comparison<'_> {
             if loses(Permission::Read) || loses(Permission::Write) {
                 alerts::expire_acknowledgment(sql, id)?;
                 let change = format!("reopened, because {principal} lost access");
-                record(
-                    format!("alert/{channel}/{id}"),
-                    change,
-                    /* is_own */ false,
-                );
+                record(format!("alert/{channel}/{id}"), change, &principal);
                 resumed.extend(Pattern::parse(&channel));
             }
         }
