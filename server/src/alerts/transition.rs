@@ -265,13 +265,17 @@ fn open(
         .and_then(|text| parse_priority(&text));
     let priority = priority.unwrap_or(DEFAULT_ALERT_PRIORITY);
     let is_more_urgent = priority > alert.priority;
+    let is_news = has_new_reporter && !is_new && alert.payload != stored_text(message.item.payload);
     // Neither another reporter nor a copy that returns through a routing loop may stop an escalation.
-    let is_copy = !is_new && hops > stored_hops;
+    let is_copy = !is_new && !is_news && hops > stored_hops;
     if is_more_urgent || !is_copy && alert.reporters.len() == 1 {
         alert.priority = priority;
     }
     headers.set("priority", &alert.priority.to_string());
-    let has_new_text = !is_new && !is_copy && alert.payload != stored_text(message.item.payload);
+    if is_news && hops > stored_hops {
+        // A higher count could stop the alert's later pages.
+        headers.set(header::HOPS, &stored_hops.to_string());
+    }
     if !is_copy {
         store_content(alert, message.item.payload, headers);
         message.sender.clone_into(&mut alert.sender);
@@ -280,7 +284,7 @@ fn open(
     if is_reopened {
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
-    } else if has_new_reporter && has_new_text {
+    } else if is_news {
         // Repeat the pages that were due, without postponing the later ones.
         let since_ms = alert.paging_since_ms;
         pager.start_round(alert)?;

@@ -307,3 +307,22 @@ fn channel_owner_cannot_remove_the_alerts_of_others(storage: &Storage) {
     eve.call("private create ops").ok();
     eve.call("delete ops").ok();
 }
+
+#[test]
+fn decoy_does_not_suppress_an_alert_from_another_hub() {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let hook = f.webhook("ops", "hook", "");
+    let mut eve = f.account("eve", "role=member");
+    eve.call("alert open ops key=a decoy").ok();
+    assert_eq!(f.sent(&hook), ["alert.opened decoy"]);
+
+    let login = format!("Authorization: Bearer {}", f.token("root"));
+    f.hub
+        .http(
+            "POST /ops/a",
+            &[&login, "Alert: open", "Hubbub-Hops: 1"],
+            "fire",
+        )
+        .ok();
+    assert_eq!(f.sent(&hook), ["alert.opened fire"]);
+}
