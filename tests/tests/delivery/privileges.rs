@@ -326,3 +326,16 @@ fn decoy_does_not_suppress_an_alert_from_another_hub() {
         .ok();
     assert_eq!(f.sent(&hook), ["alert.opened fire"]);
 }
+
+#[test]
+fn deleting_a_report_keeps_the_same_report_of_another_account() {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let mut eve = f.account("eve", "role=member");
+    eve.call("alert open ops key=a fire").ok();
+    eve.call("alert ack ops a").ok();
+    f.run("alert open ops key=a fire");
+
+    let id = text(&f.run("history ops")["messages"][0]["id"]);
+    eve.call(&format!("redact ops {id}")).ok();
+    assert_eq!(f.run("history ops")["messages"][2]["data"], "fire");
+}

@@ -230,7 +230,7 @@ impl Amendment {
         }
         original.clear_monitor(sql)?;
 
-        if !has_cascaded && let Some(content) = AlertContent::of(&original.item) {
+        if !has_cascaded && let Some(content) = AlertContent::of(&original.item, old.from) {
             return Ok(Ok(Some(content)));
         }
         amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;

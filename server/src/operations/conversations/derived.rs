@@ -48,6 +48,8 @@ pub(crate) struct AlertContent {
     key: String,
     /// The id of the occurrence. For a ping, the first message that repeats it supplies this.
     alert_id: Option<String>,
+    /// The name under which the hub repeats the text. It is known once `alert_id` is.
+    sender: String,
     text: String,
     title: String,
 }
@@ -118,7 +120,7 @@ impl Cascade {
         let item = old.item();
         let original = Original { channel, id, item };
 
-        match self.source.action(&self.channel, &original) {
+        match self.source.action(&self.channel, &original, old.from) {
             None => Ok(()),
             Some(Action::Delete) => {
                 let headers = tombstone_headers(id, &old, &self.by);
@@ -146,7 +148,12 @@ impl Cascade {
 impl Source {
     /// Returns what happens to `message`, or `None` unless it is derived from this source in
     /// `channel`.
-    fn action(&mut self, channel: &str, message: &Original<'_>) -> Option<Action<'_>> {
+    fn action(
+        &mut self,
+        channel: &str,
+        message: &Original<'_>,
+        sender: &str,
+    ) -> Option<Action<'_>> {
         let headers = Headers::trusted(message.item.headers);
         let source_id = Failure::source_in(channel, message.channel, &headers);
         if source_id.is_none() && message.channel != channel {
@@ -156,20 +163,21 @@ impl Source {
             Source::Message(id, _) if source_id != Some(*id) => None,
             Source::Message(_, Some(payload)) => Some(Action::Edit(payload.get())),
             Source::Message(_, None) | Source::Channel => Some(Action::Delete),
-            Source::Alert(_, content) => content.action(&message.item, source_id.is_some()),
+            Source::Alert(_, content) => content.action(&message.item, sender, source_id.is_some()),
         }
     }
 }
 
 impl AlertContent {
     /// Returns the content of a message that opens an alert or reports a failure to a monitor.
-    pub(super) fn of(item: &Item<'_>) -> Option<AlertContent> {
+    pub(super) fn of(item: &Item<'_>, sender: &str) -> Option<AlertContent> {
         let headers = Headers::trusted(item.headers);
         if AlertState::from_headers(item.headers) == Some(AlertState::Open) {
             let text = item.payload.to_text();
             return Some(AlertContent {
                 key: headers.get(alert::KEY)?.into(),
                 alert_id: Some(headers.get(alert::ID)?.into()),
+                sender: sender.to_owned(),
                 text: text[..text.floor_char_boundary(transition::MAX_STORED_BYTES)].to_owned(),
                 title: headers.get("title").unwrap_or_default().into(),
             });
@@ -177,12 +185,18 @@ impl AlertContent {
         Some(AlertContent {
             key: alert::HEARTBEAT_KEY.to_owned(),
             alert_id: None,
+            sender: String::new(),
             text: monitor::failure_alert_text(&monitor::reported_failure(item)?),
             title: String::new(),
         })
     }
 
-    fn action(&mut self, item: &Item<'_>, is_dead_letter: bool) -> Option<Action<'static>> {
+    fn action(
+        &mut self,
+        item: &Item<'_>,
+        sender: &str,
+        is_dead_letter: bool,
+    ) -> Option<Action<'static>> {
         let headers = Headers::trusted(item.headers);
         let text = item.payload.to_text();
         let Some(state) = AlertState::from_headers(item.headers) else {
@@ -195,12 +209,18 @@ impl AlertContent {
         }
 
         if state == AlertState::Open {
-            // The hub sends a duplicate only for a monitor. Any other is its publisher's own text.
-            let is_own = headers.get(alert::DUPLICATE).is_some() && self.alert_id.is_some();
+            // The hub sends a duplicate only for a monitor. Any other is its publisher's own text,
+            // as is the same text from another sender.
+            let is_from_other = sender != self.sender && !is_dead_letter;
+            let is_own = self.alert_id.is_some()
+                && (is_from_other || headers.get(alert::DUPLICATE).is_some());
             if is_own || text != self.text {
                 return None;
             }
-            self.alert_id = Some(alert_id.into());
+            if self.alert_id.is_none() {
+                self.alert_id = Some(alert_id.into());
+                sender.clone_into(&mut self.sender);
+            }
             return Some(Action::Delete);
         }
         if text.starts_with(transition::change_prefix(state))
