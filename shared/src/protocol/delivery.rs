@@ -164,7 +164,7 @@ pub struct AlertInfo {
     pub opened_by: String,
     /// When the alert was opened (RFC 3339).
     pub opened_at: String,
-    /// Who acknowledged the alert, as in `opened_by`, or the address that an e-mail was sent to.
+    /// The author of the acknowledgment, as in `opened_by`, or the address that an e-mail was sent to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acked_by: Option<String>,
     /// When the alert was acknowledged (RFC 3339).
@@ -173,7 +173,7 @@ pub struct AlertInfo {
     /// When the acknowledgment expires and the alert reopens (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acked_until: Option<String>,
-    /// Who resolved the alert, as in `opened_by`.
+    /// The author of the resolution, as in `opened_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved_by: Option<String>,
     /// When the alert was resolved (RFC 3339).
@@ -285,7 +285,7 @@ pub struct AlertsReply {
 pub struct SilenceInfo {
     /// The channel or pattern.
     pub channel: String,
-    /// Who set the silence: an account, `the operator`, or the name of an anonymous client.
+    /// The author of the silence: an account, `the operator`, or the name of an anonymous client.
     pub by: String,
     /// The reason; empty if none was given.
     pub reason: String,

@@ -1,4 +1,4 @@
-//! What happens to an account's changes when it is deleted or loses a permission.
+//! Revokes or reports an account's changes when it is deleted or loses a permission.
 //!
 //! The transaction that changes access control compares the permissions before and after. Whatever
 //! holds pages back ends with its author's permission. Whatever stops working, or outlives its
@@ -26,7 +26,7 @@ const MAX_LISTED: usize = 20;
 pub(super) struct Consequences {
     /// The affected silences, alerts, routes and monitors, as objects and changes for the audit log.
     pub audit_entries: Vec<(String, String)>,
-    /// What the author of the change is told. Non-admins learn only about their own silences and
+    /// The warning for the author of the change. Non-admins learn only about their own silences and
     /// acknowledgments.
     pub warning: Option<String>,
     pub wakeups: Wakeups,

@@ -31,7 +31,7 @@ pub(crate) struct Cascade {
     pub by: ClientName,
 }
 
-/// What was edited or deleted.
+/// The edited or deleted content.
 #[derive(Clone)]
 pub(crate) enum Source {
     /// All messages of the channel.
@@ -54,7 +54,7 @@ pub(crate) struct AlertContent {
     title: String,
 }
 
-/// What happens to a derived message.
+/// The change to a derived message.
 enum Action<'a> {
     Delete,
     Edit(Payload<'a>),
