@@ -103,6 +103,15 @@ def operator_logs_out(page, _):
     expect(page.locator(".navigation a.muted")).to_have_text("dev")
 
 
+def kick_keeps_the_login_and_drafts(page, other):
+    page.locator("textarea").fill("unsent")
+    command("kick", name="ann", reason="take a break")
+    for tab in (page, other):
+        expect(tab.locator(".banner")).to_contain_text("take a break")
+        expect_delivery(tab)
+    expect(page.locator("textarea")).to_have_value("unsent")
+
+
 def password_change_revokes_only_other_sessions(page, other):
     submit(page.locator("textarea"), "/password")
     page.get_by_label("Current password").fill("correct-horse")
@@ -216,6 +225,7 @@ with sync_playwright() as playwright:
         anonymous_access_works_without_accounts,
         first_account_forces_anonymous_users_to_log_in,
         operator_logs_out,
+        kick_keeps_the_login_and_drafts,
         password_change_revokes_only_other_sessions,
         token_created_with_password_survives_logout,
         queue_is_sent_only_by_its_author,

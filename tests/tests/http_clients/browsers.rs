@@ -111,7 +111,7 @@ fn web_client_handles_login_and_revocation() {
         return;
     };
     chromium.args([url(&hub, ""), hub.token()]);
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 12);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 13);
 }
 
 #[test]

@@ -35,7 +35,7 @@ export class SessionController {
   #hooks;
   /** Tells the other tabs that a login has ended. */
   #tabs = new BroadcastChannel("session");
-  /** Why the previous session of this tab has ended. */
+  /** Why the previous login or connection of this tab has ended. */
   #endReason = takeEndReason();
   /** Whether the hub has yet to accept the credentials that the user has entered. */
   #isLoggingIn = false;
@@ -126,9 +126,13 @@ export class SessionController {
   handleEvent(event) {
     const store = this.#store;
     if (event.event === "closing" && event.code === "not-allowed") {
-      if (this.#hasLogin) this.#end(event.message);
-      store.credentials = {};
-      store.savedSession.name = undefined;
+      if (this.#hasLogin) {
+        // A kick has the same code as a revocation. The next `hello` tells them apart.
+        this.#endReason = event.message;
+      } else {
+        store.credentials = {};
+        store.savedSession.name = undefined;
+      }
       store.setError(event.message);
     } else if (event.event === "notice" && event.channel) {
       // A subscription was revoked, perhaps because the hub's first account was created. A new
