@@ -99,7 +99,9 @@ def admin_creates_invitation(page):
     rules.get_by_label("Account").first.fill("ann")
     rules.get_by_label("Subject").fill("payroll")
     page.keyboard.press("Enter")
-    expect(rules.locator(".warning")).to_contain_text("ann is an admin")
+    expect(page.locator("#warning")).to_contain_text("ann is an admin")
+    page.get_by_role("button", name="Dismiss").click()
+    expect(page.locator("#warning")).to_be_hidden()
 
     page.goto(links[0])
     expect(page.get_by_role("heading", name="You are already logged in")).to_be_visible()

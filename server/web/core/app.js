@@ -85,6 +85,7 @@ export function createApp(isScrolledToEnd) {
       delivery.handleEvent(event);
       store.notify();
     },
+    onWarning: (text) => store.emit("warning", text),
     onStatusChange: () => store.notify(),
   });
 

@@ -18,6 +18,7 @@
  *   throws, the connection closes and is not retried.
  * @property {() => void} onReady Runs after a successful handshake.
  * @property {(event: HubEvent, size: number) => void} onEvent `size` is in characters.
+ * @property {(text: string) => void} onWarning Runs if a reply to `request` has a warning.
  * @property {() => void} onStatusChange
  */
 /**
@@ -141,10 +142,15 @@ export class Connection {
    * Sends a command and resolves to its result. Rejects with a {@link ProtocolError}.
    * @type {Request}
    */
-  request = (op, args) => this.#castResult(op, this.requestUntyped(op, args ?? {}));
+  request = async (op, args) => {
+    const result = await this.#castResult(op, this.requestUntyped(op, args ?? {}));
+    const { warning } = /** @type {{ warning?: string }} */ (result ?? {});
+    if (warning) this.#handlers.onWarning(warning);
+    return result;
+  };
 
   /**
-   * Like {@link request}, for a command that the user entered.
+   * Like {@link request}, for a command that the user entered. The caller shows any warning.
    * @param {string} op
    * @param {object} args
    */

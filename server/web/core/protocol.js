@@ -184,7 +184,7 @@
  * @property {string} [last_error_at]
  */
 /**
- * @typedef {{ route: RouteInfo, created: boolean, secret?: string, warning?: string }} RouteReply
+ * @typedef {{ route: RouteInfo, created: boolean, secret?: string }} RouteReply
  */
 /** @typedef {{ target: string, accepted: boolean, response: string }} RouteTestResult */
 /**
@@ -282,7 +282,7 @@
  * @property {Command<
  *   { state?: "resolved", alert_id?: number }, { alerts: AlertInfo[], truncated?: boolean }
  * >} alerts
- * @property {Command<Partial<Rule>, { warning?: string }>} allow
+ * @property {Command<Partial<Rule>>} allow
  * @property {Command<{ schedule_id: string }>} cancel
  * @property {Command<NoArgs, { channels: ChannelInfo[], truncated?: boolean }>} channels
  * @property {Command<{ state?: "closed", limit?: number }, { clients: ClientInfo[] }>} clients

@@ -78,6 +78,7 @@ import { clearStorage, loadTabToken, saveSnapshot } from "./storage.js";
  * @property {[message: DeepReadonly<Message>]} message Another client sent a message to `current`.
  * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message calls for a
  *   notification, at its conversation's notification level.
+ * @property {[text: string]} warning A command from a form or button succeeded with a warning.
  * @property {[text: string]} announce Text for screen readers.
  * @property {[error: string]} showLogin
  * @property {[]} hideLogin

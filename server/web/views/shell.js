@@ -32,6 +32,7 @@ import { Switcher } from "./switcher.js";
 const HIDDEN_RENDER_DELAY_MS = 500;
 /** Shorter outages are not displayed. */
 const OFFLINE_GRACE_MS = 300;
+const MAX_WARNING_LENGTH = 10_000;
 
 export class Shell {
   #state;
@@ -70,6 +71,9 @@ export class Shell {
 
     on("change", () => this.#scheduleRender());
     on("route", () => this.#showPage());
+    on("warning", (text) => this.#showWarning(text));
+    on("accountChanged", () => this.#showWarning(""));
+    $("#warning button").onclick = () => this.#showWarning("");
     $("#mute").onclick = () => actions.sync.toggleMute();
     $("#join").onclick = () => actions.navigation.open(state.current.key);
     $("#rename").onclick = () => this.settings.open();
@@ -100,6 +104,12 @@ export class Shell {
     $(".app").classList.toggle("show-sidebar", page === "sidebar");
     $("#conversation").hidden = !showsConversation(page);
     $("#dashboard").hidden = page !== "dashboard";
+  }
+
+  /** @param {string} text The hub's warning, or "" to hide the bar. */
+  #showWarning(text) {
+    $("#warning").hidden = !text;
+    $("#warning p").textContent = `Warning: ${singleLine(text, MAX_WARNING_LENGTH)}`;
   }
 
   #scheduleRender() {

@@ -186,12 +186,9 @@ export class DashboardController {
     await this.#execute("invite", { label: id, action: "delete" });
   }
 
-  /**
-   * Saves a rule. Returns the hub's warning if the rule does not have the effect that it suggests.
-   * @param {Partial<Rule>} rule
-   */
+  /** @param {Partial<Rule>} rule */
   async setRule(rule) {
-    return (await this.#execute("allow", rule)).warning;
+    await this.#execute("allow", rule);
   }
 
   /** @param {Readonly<Rule>} rule */

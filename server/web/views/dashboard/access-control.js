@@ -226,10 +226,7 @@ export function rulesSection({ state, actions: { dashboard } }) {
     openEditForm(formContainer, {
       fields: RULE_FIELDS,
       initial,
-      async submit(values) {
-        const warning = await dashboard.setRule(values);
-        return warning && el("p", { class: "warning" }, `Saved, with a warning: ${warning}`);
-      },
+      submit: (values) => dashboard.setRule(values),
     });
 
   /** @param {Readonly<Rule>} rule */

@@ -57,15 +57,14 @@ const fieldsFor = (account) => [
  * Renders what the user needs to know about a new route, if anything.
  * @param {RouteReply} reply
  */
-function renderCreated({ created, secret, warning }) {
-  if (created && !secret && !warning) return null;
+function renderCreated({ created, secret }) {
+  if (created && !secret) return null;
   return el(
     "div",
     { class: "result" },
     el("p", {}, created ? "The route was added." : "The conditions of the route were replaced."),
     secret && el("p", {}, "Copy its signing secret now. It is shown only once."),
     secret && renderCopyable(secret),
-    warning && el("p", { class: "warning" }, singleLine(warning, MAX_TEXT_LENGTH)),
   );
 }
 
