@@ -77,7 +77,7 @@ export function serversSection({ state, actions }) {
     columns: [
       { heading: "Name" },
       { heading: `Load since ${formatTime(Date.now())}` },
-      ...["Load", "Connections", "Channels", "Uptime"].map(numericColumn),
+      ...["Load", "Clients", "Channels", "Uptime"].map(numericColumn),
       ACTION_COLUMN,
     ],
     rows: ({ servers }) => servers.map(row),
