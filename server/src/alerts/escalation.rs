@@ -199,7 +199,8 @@ impl Pager<'_> {
                 self.enqueue(alert, &new_page(alert, &path, step), id, None)?;
             }
             if let Some(person) = path.first.assignee(&alert.channel, self.access) {
-                alerts::assign(self.sql, alert.id, person)?;
+                let assigner = path.first.owner.principal.to_json();
+                alerts::assign(self.sql, alert.id, person, &assigner)?;
             }
         }
         Ok(next.into_iter().min())

@@ -10,7 +10,7 @@ use hubbub_shared::protocol::delivery::RouteConditions;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::alerts::{self, AlertId};
 use hubbub_store::repository::routes::{Definition, RouteId, StoredRoute};
-use hubbub_store::{Error, Sql};
+use hubbub_store::{Error, Sql, repository};
 use std::fmt;
 
 /// The priority that ignores quiet hours.
@@ -290,7 +290,8 @@ impl Route {
     }
 }
 
-/// Checks that `login` may write to an alert's channel, or that the alert is assigned to its account.
+/// Checks that `login` may write to an alert's channel, or that somebody who still may has assigned
+/// the alert to its account.
 pub(crate) fn authorize_ack(
     sql: &mut dyn Sql,
     access: &AccessControl,
@@ -307,9 +308,15 @@ pub(crate) fn authorize_ack(
     );
     if allowed.is_err()
         && let Some(account) = login.and_then(Login::account)
-        && alerts::is_assigned(sql, alert, &fold_case(account))?
     {
-        return Ok(Ok(()));
+        let now_ms = repository::now_ms(sql)?;
+        for assigner in alerts::assigners(sql, alert, &fold_case(account))? {
+            if let Ok(assigner) = serde_json::from_str(&assigner)
+                && access.still_allows(&assigner, &[Permission::Write], channel, now_ms)
+            {
+                return Ok(Ok(()));
+            }
+        }
     }
     Ok(allowed)
 }

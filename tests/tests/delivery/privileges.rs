@@ -5,6 +5,7 @@ use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
+    assignment_ends_when_its_last_assigner_is_banned,
     channel_owner_cannot_remove_the_alerts_of_others,
     one_reporter_cannot_suppress_the_pages_of_another,
     only_route_of_another_writer_assigns_alert,
@@ -338,4 +339,25 @@ fn deleting_a_report_keeps_the_same_report_of_another_account() {
     let id = text(&f.run("history ops")["messages"][0]["id"]);
     eve.call(&format!("redact ops {id}")).ok();
     assert_eq!(f.run("history ops")["messages"][2]["data"], "fire");
+}
+
+fn assignment_ends_when_its_last_assigner_is_banned(storage: &Storage) {
+    let mut f = Fixture::with_accounts(storage.hub());
+    let mut reader = f.account("reader", "can=read=ops");
+    let phone = f.webhook("person:reader", "phone", "");
+    for (name, source) in [("ann", "ops"), ("bob", "*")] {
+        let mut member = f.account(name, "role=member");
+        member
+            .call(&format!("route add {source} person:reader"))
+            .ok();
+    }
+    for key in ["a", "b"] {
+        f.run(&format!("alert open ops key={key} fire"));
+        assert_eq!(f.sent(&phone), ["alert.opened fire"]);
+    }
+
+    f.run("ban ann");
+    reader.call("alert ack ops a").ok();
+    f.run("ban bob");
+    assert_eq!(reader.call("alert ack ops b").code(), "not-allowed");
 }

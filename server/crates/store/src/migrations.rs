@@ -50,6 +50,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/038_alert_sender.sql"),
     include_str!("../migrations/039_alert_reporters.sql"),
     include_str!("../migrations/040_ack_principal.sql"),
+    include_str!("../migrations/041_alert_assigners.sql"),
     // Append here.
 ];
 

@@ -327,7 +327,7 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, 'queued', now_ms(), now_ms())
         ON CONFLICT (alert, round, step, fingerprint) DO UPDATE
         SET route = excluded.route, via = excluded.via, person = excluded.person, state = 'queued',
-            error = NULL, is_assigned = false, updated_ms = now_ms()
+            error = NULL, assigners = '', updated_ms = now_ms()
         WHERE alert_delivery.state = 'canceled' AND alert_delivery.error IS NOT NULL
             OR alert_delivery.state IN ('canceled', 'failed') AND NOT (
                 EXISTS (SELECT 1 FROM route WHERE queue = alert_delivery.route)
@@ -351,18 +351,29 @@ pub fn add_delivery(sql: &mut dyn Sql, delivery: &NewDelivery) -> Result<Option<
 }
 
 /// Assigns an alert to a person who has a notification about it, which lets them acknowledge it.
-/// `person` is a case-folded account name. The assignment outlives the route that caused it.
-pub fn assign(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<(), Error> {
-    let update = "UPDATE alert_delivery SET is_assigned = true
-        WHERE alert = $1 AND person = $2 AND NOT is_assigned";
-    sql.execute(update, &[&alert, &person]).map(drop)
+/// `person` is a case-folded account name, and `assigner` is a principal as JSON. The assignment
+/// outlives the route that caused it.
+pub fn assign(
+    sql: &mut dyn Sql,
+    alert: AlertId,
+    person: &str,
+    assigner: &str,
+) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET assigners = assigners || CAST($3 AS TEXT)
+        WHERE alert = $1 AND person = $2 AND strpos(assigners, $3) = 0";
+    let line = format!("{assigner}\n");
+    sql.execute(update, &[&alert, &person, &line]).map(drop)
 }
 
-/// Returns `true` if an alert was [assigned](assign) to a person, and may have reached them.
-pub fn is_assigned(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM alert_delivery
-        WHERE alert = $1 AND person = $2 AND is_assigned AND (state <> 'canceled' OR attempts > 0))";
-    sql.query_one(select, &[&alert, &person])?.get(0)
+/// Returns the principals that have [assigned](assign) an alert to a person whom it may have reached.
+pub fn assigners(sql: &mut dyn Sql, alert: AlertId, person: &str) -> Result<Vec<String>, Error> {
+    let select = "SELECT DISTINCT assigners FROM alert_delivery
+        WHERE alert = $1 AND person = $2 AND (state <> 'canceled' OR attempts > 0)";
+    let mut assigners = Vec::new();
+    for row in sql.query(select, &[&alert, &person])? {
+        assigners.extend(row.get::<&str>(0)?.lines().map(str::to_owned));
+    }
+    Ok(assigners)
 }
 
 /// Records the progress of a notification. Every state but `Canceled` counts as an attempt.
