@@ -341,8 +341,12 @@ fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
         at_ms,
         created_ms,
         from,
-        ..
+        sender,
     } = schedule.value;
+    let from = match sender {
+        Sender::Principal(principal @ Principal::Account(..)) => principal.to_string(),
+        _ => from,
+    };
     Some(ScheduleInfo {
         id,
         key,

@@ -493,7 +493,7 @@ pub struct ScheduleInfo {
     pub at: String,
     /// The destination channel.
     pub channel: String,
-    /// The publisher's name.
+    /// The publisher's account, or its name if it has none.
     pub from: String,
     /// The payload: any JSON value.
     pub data: Box<RawValue>,

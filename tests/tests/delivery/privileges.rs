@@ -361,3 +361,12 @@ fn assignment_ends_when_its_last_assigner_is_banned(storage: &Storage) {
     f.run("ban bob");
     assert_eq!(reader.call("alert ack ops b").code(), "not-allowed");
 }
+
+#[test]
+fn schedule_is_listed_under_its_account() {
+    let mut f = Fixture::with_accounts(hub::builder());
+    let mut eve = f.account("eve", "role=member");
+    eve.call("name deploy-bot").ok();
+    eve.call("schedule ops 1h later").ok();
+    assert_eq!(f.run("schedules")["schedules"][0]["from"], "eve");
+}
