@@ -246,7 +246,9 @@ fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Sto
     hub.operator().call("create jobs.deleted").ok();
     join(hub, stored, "$share/g/stored").disconnect();
     let member = join(hub, Connect::default(), JOBS);
-    for topic in ["stored", "jobs/a", "jobs/deleted"] {
+    let mut operator = hub.operator();
+    operator.call("publish jobs.a x").ok();
+    for topic in ["stored", "stored", "jobs/b", "jobs/deleted"] {
         writer.publish(topic, "x", NO_RETAIN);
     }
     member.disconnect();
@@ -256,7 +258,16 @@ fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Sto
         ..stored
     }
     .connect(hub);
-    wait_for_postponed_redeliveries(storage, 3);
+    wait_for_postponed_redeliveries(storage, 5);
+    let mut amend = |verb: &str, channel: &str, text: &str| {
+        let history = operator.call(&format!("history {channel}"));
+        let id = history.json()["messages"][0]["id"].as_str().unwrap();
+        operator.call(&format!("{verb} {channel} {id} {text}")).ok();
+    };
+    amend("redact", "stored", "");
+    amend("redact", "jobs.b", "");
+    amend("edit", "jobs.a", "edited");
+    assert_eq!(storage.sql("SELECT count(*) FROM job"), ["3"]);
     let quota_usage = || storage.sql("SELECT bytes FROM mqtt_usage");
     assert_eq!(quota_usage(), storage.sql("SELECT sum(bytes) FROM job"));
 
@@ -264,7 +275,7 @@ fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Sto
     let mut members = ["$share/g/stored", JOBS].map(|filter| join(hub, Connect::default(), filter));
     assert_eq!(
         members.each_mut().map(receive_unacked),
-        ["stored x", "jobs/a x"]
+        ["stored x", "jobs/a edited"]
     );
     wait::until("the quota to be released", || {
         quota_usage().is_empty().then_some(())
@@ -307,7 +318,7 @@ fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
         .publish("jobs/a", "x", NO_RETAIN);
     storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job
-        WHEN new.key IS NOT NULL AND new.channel IS NOT NULL
+        WHEN new.queue IN (SELECT id FROM mqtt_session)
         BEGIN SELECT raise(ABORT, 'injected'); END",
     );
     member.disconnect();
@@ -361,4 +372,34 @@ fn message_is_redelivered_after_permissions_of_members_change() {
         Connect { id, ..bob }.connect(&hub);
         assert_eq!(receive_unacked(&mut other), unacked);
     }
+}
+
+#[test]
+fn deletion_reaches_message_that_moved_to_offline_member() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
+    let offline = Connect {
+        id: "offline",
+        expiry_s: 255,
+        ..Connect::default()
+    };
+    let mut member = join(&hub, Connect::default(), JOBS);
+    Connect::default()
+        .connect(&hub)
+        .publish("jobs/a", "x", NO_RETAIN);
+    receive_unacked(&mut member);
+    join(&hub, offline, JOBS).disconnect();
+    wait::until("the member to be offline", || {
+        let select = "SELECT count(*) FROM mqtt_session WHERE holder IS NULL";
+        (storage.sql(select) == ["1"]).then_some(())
+    });
+    member.disconnect();
+    wait::until("the message to move", || {
+        (storage.sql("SELECT queued FROM mqtt_session") == ["1"]).then_some(())
+    });
+
+    let history = hub.operator().call("history jobs.a");
+    let id = history.json()["messages"][0]["id"].as_str().unwrap();
+    hub.operator().call(&format!("redact jobs.a {id}")).ok();
+    assert_eq!(storage.sql("SELECT count(channel) FROM job"), ["0"]);
 }

@@ -4,6 +4,7 @@ use crate::protocols::mqtt::codec::message::Delivery;
 use crate::protocols::mqtt::filter::TopicFilter;
 use crate::protocols::mqtt::queue::{EntryId, QueueEntry, SharedGroup};
 use hubbub_hub::Principal;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_store::repository::mqtt::sessions::Subscription;
 use hubbub_store::repository::queue::{Job, NewJob};
@@ -198,6 +199,15 @@ impl<'a> EncodedJob<'a> {
 /// Returns the key of an entry's job. The `redact` command finds the job by the message ID.
 pub(crate) fn job_key((message, subscription): EntryId) -> String {
     format!("{message}/{subscription}")
+}
+
+/// Returns the ID of a job's message, if it has one. See [`job_key`].
+pub(crate) fn message_id(job: &Job) -> Option<MessageId> {
+    let (message, _) = job.key.as_deref()?.split_once('/')?;
+    message
+        .parse()
+        .ok()
+        .filter(|id| *id != MessageId::default())
 }
 
 /// Decodes a job. Returns `None` if it is invalid.

@@ -176,12 +176,12 @@ impl Mqtt {
         // moved to a group with a new name.
         let items = [message.item()];
         let outcome = self
-            .deliver_to_group(&channel, &items, &group.name, turn)
+            .deliver_to_group(job, &channel, &items, &group.name, turn)
             .or_else(|| {
                 let name = self
                     .current_group_name(&group, principal, &channel)
                     .filter(|name| **name != *group.name)?;
-                self.deliver_to_group(&channel, &items, &name, turn)
+                self.deliver_to_group(job, &channel, &items, &name, turn)
             });
         match outcome {
             Some(outcome) => outcome,
@@ -221,6 +221,7 @@ impl Mqtt {
     /// `None` if the group has no members.
     fn deliver_to_group(
         &self,
+        job: &Job,
         channel: &str,
         items: &[Item<'_>; 1],
         group: &str,
@@ -246,7 +247,8 @@ impl Mqtt {
             Ok(false) => {
                 let batch = AcceptedBatch {
                     channel,
-                    first_id,
+                    // Edits and deletions find the queued copy by its original ID.
+                    first_id: record::message_id(job).unwrap_or(first_id),
                     items,
                     publisher: None,
                     receipt: None,

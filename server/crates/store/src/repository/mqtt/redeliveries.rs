@@ -3,7 +3,8 @@
 //!
 //! Its jobs count toward the same quota as those in [`super::session_queue`] until they are
 //! completed with [`ack`]. Each job has the metadata of the original session job, plus a
-//! `principal` field from the session.
+//! `principal` field from the session. Its key is the original one with a suffix, because several
+//! sessions can have the same key.
 
 use super::session_queue::{Occupancy, charge};
 use super::sessions::SessionId;
@@ -11,6 +12,7 @@ use crate::repository::lock_hub;
 use crate::repository::queue::{self, Lease, NewJob, Usage};
 use crate::{Error, Sql};
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 
 /// The name of the queue.
 pub const QUEUE: &str = "mqtt/redeliveries";
@@ -44,10 +46,12 @@ pub fn add(
         .iter()
         .map(|job| job.metadata.replacen('{', &prefix, 1))
         .collect();
+    let add_suffix = |key| format!("{key}/{:x}", RandomState::new().hash_one(key));
+    let keys: Vec<_> = jobs.iter().map(|job| job.key.map(add_suffix)).collect();
     let mut accepted = Vec::new();
-    for (job, metadata) in jobs.iter().zip(&metadata) {
+    for ((job, metadata), key) in jobs.iter().zip(&metadata).zip(&keys) {
         let job = NewJob {
-            key: None,
+            key: key.as_deref(),
             owner: Some(owner),
             metadata,
             ..*job
@@ -95,8 +99,8 @@ pub(crate) fn move_from_session(
     owner: &str,
     principal: &str,
 ) -> Result<i64, Error> {
-    let update = "UPDATE job SET queue = $2, key = NULL, due_ms = now_ms(), owner = $3,
-            metadata = CAST($4 AS TEXT) || substr(metadata, 2)
+    let update = "UPDATE job SET queue = $2, key = key || '/' || id, due_ms = now_ms(),
+            owner = $3, metadata = CAST($4 AS TEXT) || substr(metadata, 2)
         WHERE queue = $1 AND metadata LIKE $5 RETURNING bytes";
     let id = queue::open(sql, QUEUE)?;
     let moved = sql.query(
@@ -110,6 +114,33 @@ pub(crate) fn move_from_session(
         ],
     )?;
     moved.iter().map(|row| row.get::<i64>(0)).sum()
+}
+
+/// Replaces the payload of a channel's jobs whose keys start with `key_prefix`, or deletes them if
+/// `payload` is `None`.
+pub(super) fn amend_message(
+    sql: &mut dyn Sql,
+    channel: &str,
+    key_prefix: &str,
+    payload: Option<&[u8]>,
+) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let select = "SELECT id, owner, bytes, CAST(length(payload) AS BIGINT) FROM job
+        WHERE channel = $1 AND strpos(key, $2) = 1
+            AND queue = (SELECT id FROM queue WHERE name = $3)";
+    for row in sql.query(select, &[&channel, &key_prefix, &QUEUE])? {
+        let job: i64 = row.get(0)?;
+        if let Some(payload) = payload {
+            let growth = payload.len() as i64 - row.get::<i64>(3)?;
+            let update = "UPDATE job SET payload = $2, bytes = bytes + $3 WHERE id = $1";
+            sql.execute(update, &[&job, &payload, &growth])?;
+            charge(sql, row.get(1)?, growth)?;
+        } else {
+            sql.execute("DELETE FROM job WHERE id = $1", &[&job])?;
+            charge(sql, row.get(1)?, -row.get::<i64>(2)?)?;
+        }
+    }
+    Ok(())
 }
 
 /// Releases the quota of the jobs that are about to be deleted with a channel.

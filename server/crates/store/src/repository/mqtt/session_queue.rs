@@ -157,8 +157,8 @@ pub fn write(
     Ok(missing)
 }
 
-/// Removes a message of `channel` from the queues of all sessions. The keys of its jobs start with
-/// `key_prefix`.
+/// Removes a message of `channel` from the queues of all sessions and from the redelivery queue. The
+/// keys of its jobs start with `key_prefix`.
 pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Result<(), Error> {
     let select = "SELECT queue, job.key FROM job JOIN mqtt_session ON mqtt_session.id = job.queue
         WHERE channel = $1 AND strpos(job.key, $2) = 1";
@@ -167,7 +167,8 @@ pub fn remove_message(sql: &mut dyn Sql, channel: &str, key_prefix: &str) -> Res
         let removed = &mut writes.entry(row.get(0)?).or_default().remove;
         removed.push(row.get(1)?);
     }
-    write(sql, &writes, |_, _, _| false).map(drop)
+    write(sql, &writes, |_, _, _| false)?;
+    redeliveries::amend_message(sql, channel, key_prefix, None)
 }
 
 /// Replaces the payload of the jobs that [`remove_message`] would remove. Requires [`lock_hub`].
@@ -185,7 +186,7 @@ pub fn edit_message(
         let owner = sql.query_one("SELECT owner FROM mqtt_session WHERE id = $1", &[&session])?;
         recount(sql, session, owner.get(0)?)?;
     }
-    Ok(())
+    redeliveries::amend_message(sql, channel, key_prefix, Some(payload))
 }
 
 /// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
