@@ -3,6 +3,7 @@
 use crate::fixture::{Team, publish, text, texts};
 use hubbub_tests::client::brokers::{self, Connect};
 use hubbub_tests::environment::receiver::{Receiver, Response};
+use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::{Value, json};
 
@@ -213,4 +214,24 @@ fn deleting_a_report_keeps_the_text_of_a_later_one(storage: &Storage) {
     ann.call(&format!("redact ops {id}")).ok();
     assert_eq!(team.run("alerts ops")["alerts"][0]["text"], "fire");
     assert_gone(storage);
+}
+
+#[test]
+fn interrupted_channel_deletion_can_be_repeated() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut team = Team::start(&storage, 1);
+    let receiver = Receiver::start();
+    let dead_letters = add_failing_route(&mut team, &receiver, "out.*");
+    let mut ann = team.add("ann");
+    ann.call("create out.a").ok();
+    publish(&mut ann, "out.a", SECRET);
+    wait_for_history(&mut team, &dead_letters, 1);
+
+    storage.sql(
+        "CREATE TRIGGER outage BEFORE INSERT ON amendment BEGIN SELECT RAISE(ABORT, 'outage'); END",
+    );
+    assert_eq!(ann.call("delete out.a").code(), "storage");
+    storage.sql("DROP TRIGGER outage");
+    ann.call("delete out.a").ok();
+    assert_gone(&storage);
 }

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 /// A caller's privileges on one channel, captured so that a transaction can compare them with the
 /// stored owner.
+#[derive(Clone)]
 pub(crate) struct ChannelPrivileges {
     /// The value that is stored as the owner of the caller's channels, or `None` for an admin.
     pub identity: Option<String>,

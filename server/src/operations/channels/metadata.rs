@@ -194,9 +194,22 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
     };
     let actor = caller.actor();
     let sync = server.channel_sync.clone();
+    let dry_run = {
+        let plan = plan.clone();
+        let name = name.clone();
+        engine.store.query(tenant.id, move |sql| {
+            let stored = channels::get(sql, &name)?;
+            plan(sql, &stored)
+        })
+    };
     let committed = async move {
+        // The dead letters go first, so that the command can be repeated after a crash.
+        dry_run.await??;
+        cascade.clone().run(&engine, tenant.id).await?;
+
         let previous = sync.commit(engine.clone(), tenant.id, name, plan).await?;
         actor.log(&format!("channel/{}", previous.name), "deleted");
+        // More of the channel's jobs may have failed meanwhile.
         cascade.run(&engine, tenant.id).await.map(|()| previous)
     };
     spawn_then(ctx, committed, |_, previous| {
