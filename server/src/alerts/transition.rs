@@ -256,9 +256,10 @@ fn open(
     let has_new_reporter = is_report && add_reporter(alert, message.tenant);
     let hops = job::hops(headers);
     let stored_hops = job::hops(&Headers::trusted(alert.headers.as_deref()));
+    let has_fewer_hops = hops < stored_hops;
     let mut is_reopened = is_expired
-        || hops < stored_hops
-        || (has_new_member || has_new_reporter) && alert.state() == AlertState::Acked;
+        || (has_new_member || has_new_reporter || has_fewer_hops)
+            && alert.state() == AlertState::Acked;
 
     let priority = headers
         .get("priority")
@@ -284,7 +285,7 @@ fn open(
     if is_reopened {
         (alert.acked_by, alert.acked_ms, alert.acked_until_ms) = (None, None, None);
         pager.start_round(alert)?;
-    } else if is_news {
+    } else if is_news || has_fewer_hops {
         // Repeat the pages that were due, without postponing the later ones.
         let since_ms = alert.paging_since_ms;
         pager.start_round(alert)?;

@@ -1,6 +1,7 @@
 //! Nobody can grant themselves a right, or escape a limit by making the hub write for them.
 
 use crate::fixture::{Fixture, text};
+use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store, wait};
 use serde_json::json;
 
@@ -369,4 +370,16 @@ fn schedule_is_listed_under_its_account() {
     eve.call("name deploy-bot").ok();
     eve.call("schedule ops 1h later").ok();
     assert_eq!(f.run("schedules")["schedules"][0]["from"], "eve");
+}
+
+#[test]
+fn lower_hop_count_does_not_postpone_an_escalation() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut f = Fixture::start(storage.hub());
+    f.hub
+        .http("POST /ops/a", &["Alert: open", "Hubbub-Hops: 1"], "fire")
+        .ok();
+    storage.sql("UPDATE alert SET paging_since_ms = 1");
+    f.run("alert open ops key=a fire");
+    assert_eq!(storage.sql("SELECT paging_since_ms FROM alert"), ["1"]);
 }
