@@ -11,6 +11,7 @@
 //! the server queries the cluster through [`ClusterView`].
 
 pub(crate) mod balancer;
+pub mod config;
 pub mod crypto;
 pub(crate) mod discovery;
 pub mod driver;

@@ -4,7 +4,7 @@
 //! gossip, and for TCP, which carries all other traffic. If a default port is in use, the next free
 //! one is chosen.
 
-use crate::config::{ClusterConfig, JoinAddr, MaybeDefault};
+use crate::cluster::config::{ClusterConfig, JoinAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -73,15 +73,15 @@ fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
 /// Binds the configured address. If its port is a default and is in use, falls back to the next
 /// free port. Also returns the ports that were skipped.
 pub(crate) fn bind_with_fallback<T>(
-    configured: &MaybeDefault<SocketAddr>,
+    mut addr: SocketAddr,
+    is_default: bool,
     bind: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<(T, Vec<u16>)> {
     let mut in_use = Vec::new();
-    let mut addr = configured.value;
     loop {
         match bind(addr) {
             Ok(bound) => return Ok((bound, in_use)),
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse || !configured.is_default => {
+            Err(error) if error.kind() != io::ErrorKind::AddrInUse || !is_default => {
                 return Err(error);
             }
             Err(error) => {
@@ -196,19 +196,16 @@ mod tests {
                 }
             }
         };
-        let choice = |is_default| MaybeDefault {
-            value: addr("127.0.0.1:7411"),
-            is_default,
-        };
         assert_eq!(
-            bind_with_fallback(&choice(true), fake_bind(&[])).unwrap(),
+            bind_with_fallback(addr("127.0.0.1:7411"), true, fake_bind(&[])).unwrap(),
             (7411, vec![])
         );
         assert_eq!(
-            bind_with_fallback(&choice(true), fake_bind(&[7411, 7413])).unwrap(),
+            bind_with_fallback(addr("127.0.0.1:7411"), true, fake_bind(&[7411, 7413])).unwrap(),
             (7415, vec![7411, 7413])
         );
-        let explicit = bind_with_fallback(&choice(false), fake_bind(&[7411])).unwrap_err();
+        let explicit =
+            bind_with_fallback(addr("127.0.0.1:7411"), false, fake_bind(&[7411])).unwrap_err();
         assert_eq!(explicit.kind(), io::ErrorKind::AddrInUse);
 
         let tries = std::cell::Cell::new(0);
@@ -216,11 +213,11 @@ mod tests {
             tries.set(tries.get() + 1);
             Err(io::ErrorKind::AddrInUse.into())
         };
-        assert!(bind_with_fallback(&choice(true), always_in_use).is_err());
+        assert!(bind_with_fallback(addr("127.0.0.1:7411"), true, always_in_use).is_err());
         assert_eq!(tries.get(), MAX_PORT_ATTEMPTS);
         let unavailable = |_| -> io::Result<()> { Err(io::ErrorKind::AddrNotAvailable.into()) };
         assert_eq!(
-            bind_with_fallback(&choice(true), unavailable)
+            bind_with_fallback(addr("127.0.0.1:7411"), true, unavailable)
                 .unwrap_err()
                 .kind(),
             io::ErrorKind::AddrNotAvailable,

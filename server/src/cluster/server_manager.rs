@@ -1,12 +1,12 @@
 //! The [`ServerManager`], which starts and stops peer discovery and gossip.
 
+use crate::cluster::config::ClusterConfig;
 use crate::cluster::crypto::KeyRing;
 use crate::cluster::discovery::registry::{self, PeerRegistry};
 use crate::cluster::discovery::{self, runtime_dir::RuntimeDir};
 use crate::cluster::driver::{Driver, DriverConfig};
 use crate::cluster::peer_port::{PeerPort, advertised_addr};
 use crate::cluster::{ClusterView, Member};
-use crate::config::ClusterConfig;
 use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::Store;

@@ -7,7 +7,7 @@ use super::membership::member::{Load, Member, origin};
 use super::membership::{State, Traffic};
 use super::peers::Peers;
 use crate::auth::AccessControl;
-use crate::config::DEFAULT_PEER_TIMEOUT;
+use crate::cluster::config::DEFAULT_PEER_TIMEOUT;
 use crate::net::tls::TlsAcceptor;
 use crate::services::{GatherTargets, RemoteServer, Services};
 use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};

@@ -1,9 +1,9 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
 use super::{MaybeDefault, Resolver, format_path, is_external, values};
+use crate::cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
 use crate::config::values::ParseResult;
 use hubbub_shared::names::quote;
-use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,8 +14,6 @@ use std::path::{Path, PathBuf};
 pub const DEFAULT_PEER_PORT: u16 = 7412;
 /// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "hubbub";
-/// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
-const MIN_SECRET_CHARS: usize = 16;
 /// The maximum number of secrets in a file. The limit is low because decryption tries the secrets
 /// one after another. Rotating a secret needs only three.
 const MAX_SECRETS: usize = 16;
@@ -24,84 +22,6 @@ const MAX_JOIN_ADDRS: usize = 64;
 /// Length limits of a host name and of each of its labels (RFC 1035 §2.3.4).
 const MAX_HOST_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
-
-/// The cluster to join and how to discover its servers.
-#[derive(Debug, Clone)]
-pub struct ClusterConfig {
-    pub name: String,
-    /// Seed addresses, from `--join`.
-    pub join: Vec<JoinAddr>,
-    /// The shared secrets. Encryption uses the first, and decryption tries all of them.
-    pub secrets: Vec<Secret>,
-    /// Whether multicast discovery is enabled.
-    pub lan: bool,
-    /// The runtime directory, through which servers on this machine discover each other.
-    pub run_dir: PathBuf,
-}
-
-/// The address of a server to contact in order to join the cluster (a seed). If the host is a name,
-/// it is resolved on each use.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct JoinAddr {
-    /// A host name, or an IP address without brackets.
-    pub host: String,
-    /// The peer port.
-    pub port: u16,
-}
-
-impl JoinAddr {
-    /// Returns the socket address, or `None` if the host is a name.
-    pub fn socket_addr(&self) -> Option<SocketAddr> {
-        self.host
-            .parse()
-            .ok()
-            .map(|ip: IpAddr| SocketAddr::new(ip, self.port))
-    }
-
-    /// Returns `true` if the host may be another machine.
-    pub(super) fn is_remote(&self) -> bool {
-        self.socket_addr()
-            .map_or_else(|| !self.host.eq_ignore_ascii_case("localhost"), is_external)
-    }
-}
-
-impl fmt::Display for JoinAddr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.socket_addr() {
-            Some(addr) => write!(f, "{addr}"),
-            None => write!(f, "{}:{}", self.host, self.port),
-        }
-    }
-}
-
-/// A cluster secret, redacted in `Debug` output.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    /// Returns the plaintext, for key derivation.
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-
-    fn parse(text: &str) -> ParseResult<Secret> {
-        let text = text.trim();
-        let length = text.chars().count();
-        if length < MIN_SECRET_CHARS {
-            return Err(format!(
-                "a secret of {length} characters is too weak; use at least {MIN_SECRET_CHARS}, \
-                 for example from `openssl rand -hex 32`"
-            ));
-        }
-        Ok(Secret(text.into()))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("(set)")
-    }
-}
 
 impl Resolver {
     /// Resolves only the cluster name, which `status` and `shutdown` also need.

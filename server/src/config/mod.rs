@@ -10,28 +10,27 @@ mod mail;
 mod options;
 mod paths;
 mod ports;
-pub(crate) mod retention;
 mod sources;
 mod store;
 mod tls;
 mod values;
 mod web;
 
-pub use cluster::{ClusterConfig, DEFAULT_CLUSTER, DEFAULT_PEER_PORT, JoinAddr, Secret};
+pub use cluster::{DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
 pub use options::{CHECK_DATABASE, OPTIONS, command, example};
 pub use paths::{PID_FILE, ServerSelector, load_selector};
 pub use sources::Source;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
-pub use web::WebConfig;
-pub(crate) use web::parse_channels;
 
+use crate::cluster::config::{ClusterConfig, DEFAULT_PEER_TIMEOUT};
 use crate::logging::LogFormat;
+use crate::protocols::http::WebConfig;
 use hubbub_shared::sort;
 
 use clap::ArgMatches;
-use hubbub_hub::Retention;
 use hubbub_hub::quota::TenantLimits;
+use hubbub_hub::{Retention, retention};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::limits::{Limits, MAX_DURATION};
 use log::LevelFilter;
@@ -42,10 +41,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use values::{ParseResult, bytes, count, duration, format_bytes, format_duration, one_of, seconds};
-
-/// The default of `--peer-timeout`. It is about a hundred times a typical round trip between
-/// machines.
-pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// File descriptors reserved for listeners, the log, files and the runtime.
 pub const RESERVED_FDS: u64 = 64;

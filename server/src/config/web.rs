@@ -3,45 +3,11 @@
 
 use super::Resolver;
 use super::values::{self, ParseResult};
-use hubbub_shared::names::{Pattern, is_system_channel, quote};
-use hubbub_shared::protocol::limits::MAX_INVITATION_CHANNELS;
+use crate::operations::parse_channels;
+use crate::protocols::http::WebConfig;
+use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-/// Settings for HTTP clients and browsers.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct WebConfig {
-    /// The hub's public URL, without a trailing slash.
-    pub base_url: Option<String>,
-    /// The channels and patterns that an invited account starts with.
-    pub default_channels: Vec<String>,
-    /// The origins allowed to make cross-origin requests. `*` allows all.
-    pub allow_origin: Vec<String>,
-    /// The networks whose `X-Forwarded-For` header is trusted.
-    pub trusted_proxies: Vec<IpNet>,
-    /// The maximum combined size of all attachments. Zero disables attachments.
-    pub max_attachment_bytes: usize,
-}
-
-impl WebConfig {
-    /// Returns the host of the base URL: a name, or an IP address without brackets.
-    pub fn host(&self) -> Option<&str> {
-        let (_, authority) = self.base_url.as_deref()?.split_once("://")?;
-        match authority.strip_prefix('[') {
-            Some(ipv6) => ipv6.split(']').next(),
-            None => authority.split(':').next(),
-        }
-    }
-
-    /// Returns `true` if the base URL names a non-loopback host. The hub is then assumed to be
-    /// reachable from other machines, even if it listens on loopback.
-    pub fn is_public(&self) -> bool {
-        self.host().is_some_and(|name| {
-            let addr = name.parse::<IpAddr>();
-            name != "localhost" && !addr.is_ok_and(|addr| addr.is_loopback())
-        })
-    }
-}
 
 impl Resolver {
     /// Resolves an option that lists IP addresses and networks.
@@ -106,31 +72,6 @@ impl Resolver {
     }
 }
 
-/// Parses the comma-separated channels and patterns that a new account starts with.
-pub(crate) fn parse_channels(text: &str) -> ParseResult<Vec<String>> {
-    let mut channels = Vec::new();
-    for item in split_list(text) {
-        let channel = Pattern::parse(item)
-            .map_err(|error| error.message)?
-            .to_string();
-        if is_system_channel(&channel) {
-            return Err(format!(
-                "{}: expected a channel such as general",
-                quote(item)
-            ));
-        }
-        if !channels.contains(&channel) {
-            channels.push(channel);
-        }
-        if channels.len() > MAX_INVITATION_CHANNELS {
-            return Err(format!(
-                "expected at most {MAX_INVITATION_CHANNELS} channels"
-            ));
-        }
-    }
-    Ok(channels)
-}
-
 pub(super) fn format_list(list: &[impl ToString]) -> String {
     match list {
         [] => "none".to_owned(),
@@ -181,24 +122,6 @@ fn parse_origin(text: &str) -> ParseResult<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn host_omits_port_and_brackets() {
-        for (url, host) in [
-            ("https://a.org:8443", "a.org"),
-            ("http://[::1]", "::1"),
-            ("http://[::1]:80", "::1"),
-        ] {
-            assert_eq!(
-                WebConfig {
-                    base_url: Some(url.into()),
-                    ..WebConfig::default()
-                }
-                .host(),
-                Some(host)
-            );
-        }
-    }
 
     #[test]
     fn origin_requires_scheme_and_rejects_path() {

@@ -37,6 +37,7 @@ pub use delivery::pings::publish_ping;
 pub(crate) use delivery::timers::TimerMessage;
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
+pub(crate) use people::invitations::parse_channels;
 pub use publish::durable::PublishAck;
 pub use publish::effects::EffectContext;
 pub use publish::incoming::PublishIncoming;

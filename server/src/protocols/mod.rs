@@ -3,18 +3,18 @@
 //! Each protocol translates between its wire format and the functions in [`crate::operations`].
 //! Protocols never import each other.
 
-pub(crate) mod http;
+pub mod http;
 pub(crate) mod legacy;
 pub(crate) mod mqtt;
 pub mod native;
 pub(crate) mod nats;
 pub(crate) mod ntfy;
 
-use crate::config::WebConfig;
 use crate::engine::attachments::Attachments;
 use crate::net::listener::{Port, ProtocolDetector, ProtocolFactory};
 use crate::net::writer::Writer;
 use crate::operations::Server;
+use crate::protocols::http::WebConfig;
 use crate::rt;
 use futures::future::BoxFuture;
 use http::{HttpConnection, HttpContext};

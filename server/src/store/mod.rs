@@ -289,15 +289,6 @@ impl Store {
         self.hub.may_expire(hubbub_hub::Now::read())
     }
 
-    /// Pauses expiry, as if the wall clock had jumped.
-    #[cfg(test)]
-    pub fn simulate_clock_jump(&self) {
-        self.hub.may_expire(hubbub_hub::Now {
-            unix_ms: 0,
-            ..hubbub_hub::Now::read()
-        });
-    }
-
     /// Returns the total size of the queued writes, in bytes.
     pub fn queued_bytes(&self) -> usize {
         self.shared.queue.lock().bytes

@@ -17,6 +17,7 @@ mod history;
 mod message;
 pub mod outbox;
 pub mod quota;
+pub mod retention;
 mod routing;
 mod sys_event;
 pub mod time;

@@ -108,8 +108,9 @@ pub(crate) fn start(
         listener.proxy_protocol = proxy_protocol.clone();
         Ok(listener)
     };
-    let (mut listener, busy_ports) = bind_with_fallback(&config.listen, listen)
-        .with_context(|| format!("cannot listen on {}", config.listen.value))?;
+    let (mut listener, busy_ports) =
+        bind_with_fallback(config.listen.value, config.listen.is_default, listen)
+            .with_context(|| format!("cannot listen on {}", config.listen.value))?;
     let client_addr = listener
         .local_addr()
         .context("cannot get the listener's address")?;
@@ -138,13 +139,17 @@ pub(crate) fn start(
         extra_listeners.push((protocol, extra));
     }
 
-    let (peer_port, busy_ports) = bind_with_fallback(&config.peer_listen, PeerPort::bind)
-        .with_context(|| {
-            format!(
-                "cannot listen for other servers on {}",
-                config.peer_listen.value
-            )
-        })?;
+    let (peer_port, busy_ports) = bind_with_fallback(
+        config.peer_listen.value,
+        config.peer_listen.is_default,
+        PeerPort::bind,
+    )
+    .with_context(|| {
+        format!(
+            "cannot listen for other servers on {}",
+            config.peer_listen.value
+        )
+    })?;
     log_fallback_port("other servers", peer_port.addr, &busy_ports, &running);
 
     let mut legacy_addrs = BTreeMap::new();

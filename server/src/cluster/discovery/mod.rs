@@ -13,7 +13,7 @@ use self::runtime_dir::RuntimeDir;
 use super::crypto::SEAL_OVERHEAD;
 use super::driver::Driver;
 use super::peer_port::on_loopback;
-use crate::config::ClusterConfig;
+use crate::cluster::config::ClusterConfig;
 use crate::rt::{self, DatagramSocket};
 use hubbub_shared::run_file::RunFile;
 use std::io;

@@ -5,10 +5,10 @@
 
 use super::cache_scan::{CacheScan, PAGE_CHANNELS};
 use crate::auth::{AUTHORIZATION_COST, Visibility};
-use crate::config::retention;
 use crate::services::{
     GatheredResponses, Lookup, Page, RetentionWindow, Services, database_read_error, message_bytes,
 };
+use hubbub_hub::retention;
 use hubbub_hub::{Channel, Client, Hub, Record, Since, SubscriberSet, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;

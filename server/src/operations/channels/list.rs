@@ -3,7 +3,6 @@
 
 use crate::auth::Visibility;
 use crate::cluster::rpc::{PeerRequest, lists};
-use crate::config::retention;
 use crate::operations::context::{
     Call, Outcome, RequestContext, Result, merge_lists, run_incrementally, spawn_then,
 };
@@ -11,6 +10,7 @@ use crate::rt;
 use crate::services::DATABASE_SOURCE;
 use crate::store::Store;
 use futures::future::try_join;
+use hubbub_hub::retention;
 use hubbub_hub::{Retention, Timestamp};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;

@@ -3,7 +3,6 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
-use crate::config::retention;
 use crate::engine::channel_sync::ChannelChange;
 use crate::operations::auth::ownership::{
     ChannelPrivileges, already_owned, check_takeover, check_unused_then,
@@ -17,6 +16,7 @@ use crate::store::acl::channel_owner_name;
 use crate::store::to_stored_retention;
 use futures::TryFutureExt;
 use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
+use hubbub_hub::retention;
 use hubbub_hub::{Hub, Now, Retention, Timestamp};
 use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};

@@ -16,8 +16,11 @@ use crate::operations::context::{
 };
 use crate::rt;
 use hubbub_hub::Timestamp;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::names::is_system_channel;
 use hubbub_shared::names::{ClientName, fold_case, quote};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_INVITATION_CHANNELS;
 use hubbub_shared::protocol::limits::{DEFAULT_INVITATION_TTL, MAX_INVITATIONS, MAX_QR_BYTES};
 use hubbub_shared::protocol::people::{InviteInfo, InviteReply, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
@@ -56,7 +59,7 @@ fn create(call: Call<'_>) -> Result<Outcome> {
     let (command, defaults) = (call.command, &call.server.invitation_defaults);
     let now_ms = call.turn.now.unix_ms;
     let channels = match command.text("channels")? {
-        Some(list) => crate::config::parse_channels(&list).map_err(ProtocolError::bad_argument)?,
+        Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
         None => defaults.channels.clone(),
     };
     let account = call.caller.principal().account();
@@ -257,4 +260,30 @@ fn describe(id: &str, invitation: &Invitation) -> InviteInfo {
         created_by: issuer.map(|issuer| issuer.name.to_string()),
         expires_at: Timestamp::from_unix_ms(invitation.expires_ms).to_string(),
     }
+}
+
+/// Parses the comma-separated channels and patterns that a new account starts with.
+pub(crate) fn parse_channels(text: &str) -> std::result::Result<Vec<String>, String> {
+    let mut channels = Vec::new();
+    let items = text.split(',').map(str::trim);
+    for item in items.filter(|item| !matches!(*item, "" | "none")) {
+        let channel = Pattern::parse(item)
+            .map_err(|error| error.message)?
+            .to_string();
+        if is_system_channel(&channel) {
+            return Err(format!(
+                "{}: expected a channel such as general",
+                quote(item)
+            ));
+        }
+        if !channels.contains(&channel) {
+            channels.push(channel);
+        }
+        if channels.len() > MAX_INVITATION_CHANNELS {
+            return Err(format!(
+                "expected at most {MAX_INVITATION_CHANNELS} channels"
+            ));
+        }
+    }
+    Ok(channels)
 }

@@ -5,6 +5,7 @@
 //! Handlers read command replies and streamed response bodies from that pipe.
 
 mod body;
+mod config;
 mod connection;
 mod detect;
 mod endpoint;
@@ -16,6 +17,7 @@ mod session;
 mod transport;
 mod web;
 
+pub use config::WebConfig;
 pub(crate) use connection::HttpConnection;
 pub(crate) use detect::{detect, detect_and_reject};
 pub(crate) use session::HttpContext;

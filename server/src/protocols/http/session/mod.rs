@@ -13,12 +13,12 @@ use super::response::{self, Response};
 use super::routes::metrics::Metrics;
 use super::transport::Activity;
 
-use crate::config::WebConfig;
 use crate::engine::attachments::Attachments;
 use crate::net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use crate::net::listener::ProtocolFactory;
 use crate::net::writer::Writer;
 use crate::operations::{Caller, CommandSlot, Outcome, PendingLogin, Server};
+use crate::protocols::http::WebConfig;
 use crate::rt;
 use hubbub_hub::{ANONYMOUS_PREFIX, Client, FlowControl, Now, PendingCommand, Pipe, TurnContext};
 use hubbub_shared::names::ClientName;

@@ -4,7 +4,7 @@
 //! Unauthenticated requests must therefore come from an allowed origin or from a non-browser
 //! client.
 
-use crate::config::WebConfig;
+use crate::protocols::http::WebConfig;
 use crate::protocols::http::endpoint::Endpoint;
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;

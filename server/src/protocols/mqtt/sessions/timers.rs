@@ -151,7 +151,7 @@ mod tests {
         );
         rt::spawn(engine::run_store_callbacks(
             store.clone(),
-            Writer::start(hub),
+            Writer::start(hub.clone()),
         ));
         let engine = Engine {
             store: store.clone(),
@@ -187,7 +187,11 @@ mod tests {
                 expected: Some(overdue.await.unwrap()),
                 ..resume
             };
-            store.simulate_clock_jump();
+            // A jump of the wall clock pauses expiry.
+            hub.may_expire(hubbub_hub::Now {
+                unix_ms: 0,
+                ..hubbub_hub::Now::read()
+            });
 
             let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));
             let expiries = engine.queue(sessions::EXPIRIES);

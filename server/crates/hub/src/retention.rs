@@ -3,15 +3,15 @@
 //! A retention is a duration or `forever`, optionally followed by a size limit: `30d`, `30d/1GiB`.
 //! A rule assigns a retention to the channels that match a pattern: `alerts.>=30d`.
 
+use crate::Retention;
 use bytesize::ByteSize;
-use hubbub_hub::Retention;
 use hubbub_shared::duration;
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::limits::Limits;
 use std::time::Duration;
 
 /// Parses a retention such as `30d`, `forever` or `30d/1GiB`.
-pub(crate) fn parse(text: &str) -> Result<Retention, String> {
+pub fn parse(text: &str) -> Result<Retention, String> {
     let invalid = || {
         format!(
             "{}: expected a duration such as 30d or forever, with an optional size limit as in \
@@ -41,7 +41,7 @@ pub(crate) fn parse(text: &str) -> Result<Retention, String> {
 }
 
 /// Parses comma-separated rules such as `alerts.>=30d,audit=forever/1GiB`.
-pub(crate) fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
+pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
     let parse_rule = |rule: &str| {
         // Split at the last `=`, because channel names may contain one.
         let (pattern, time) = rule.rsplit_once('=').ok_or_else(|| {
@@ -63,7 +63,7 @@ pub(crate) fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, Strin
 }
 
 /// Formats a retention in the syntax that [`parse`] accepts.
-pub(crate) fn format(Retention { seconds, bytes }: Retention) -> String {
+pub fn format(Retention { seconds, bytes }: Retention) -> String {
     let time = seconds.map_or("forever".into(), |s| {
         humantime::format_duration(Duration::from_secs(s)).to_string()
     });
@@ -75,7 +75,7 @@ pub(crate) fn format(Retention { seconds, bytes }: Retention) -> String {
 
 /// Formats the retention of non-durable channels. Unlike other retentions, it includes a limit on
 /// the number of messages.
-pub(crate) fn format_default(limits: &Limits) -> String {
+pub fn format_default(limits: &Limits) -> String {
     let retention = Retention {
         seconds: Some(limits.history_age_s as u64),
         bytes: Some(limits.history_bytes as u64),
@@ -84,7 +84,7 @@ pub(crate) fn format_default(limits: &Limits) -> String {
 }
 
 /// Formats rules in the syntax that [`parse_rules`] accepts.
-pub(crate) fn format_rules(rules: &[(Pattern, Retention)]) -> String {
+pub fn format_rules(rules: &[(Pattern, Retention)]) -> String {
     if rules.is_empty() {
         return "none".into();
     }

@@ -1,0 +1,62 @@
+//! The settings of the HTTP server.
+
+use ipnet::IpNet;
+use std::net::IpAddr;
+
+/// Settings for HTTP clients and browsers.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct WebConfig {
+    /// The hub's public URL, without a trailing slash.
+    pub base_url: Option<String>,
+    /// The channels and patterns that an invited account starts with.
+    pub default_channels: Vec<String>,
+    /// The origins allowed to make cross-origin requests. `*` allows all.
+    pub allow_origin: Vec<String>,
+    /// The networks whose `X-Forwarded-For` header is trusted.
+    pub trusted_proxies: Vec<IpNet>,
+    /// The maximum combined size of all attachments. Zero disables attachments.
+    pub max_attachment_bytes: usize,
+}
+
+impl WebConfig {
+    /// Returns the host of the base URL: a name, or an IP address without brackets.
+    pub fn host(&self) -> Option<&str> {
+        let (_, authority) = self.base_url.as_deref()?.split_once("://")?;
+        match authority.strip_prefix('[') {
+            Some(ipv6) => ipv6.split(']').next(),
+            None => authority.split(':').next(),
+        }
+    }
+
+    /// Returns `true` if the base URL names a non-loopback host. The hub is then assumed to be
+    /// reachable from other machines, even if it listens on loopback.
+    pub fn is_public(&self) -> bool {
+        self.host().is_some_and(|name| {
+            let addr = name.parse::<IpAddr>();
+            name != "localhost" && !addr.is_ok_and(|addr| addr.is_loopback())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_omits_port_and_brackets() {
+        for (url, host) in [
+            ("https://a.org:8443", "a.org"),
+            ("http://[::1]", "::1"),
+            ("http://[::1]:80", "::1"),
+        ] {
+            assert_eq!(
+                WebConfig {
+                    base_url: Some(url.into()),
+                    ..WebConfig::default()
+                }
+                .host(),
+                Some(host)
+            );
+        }
+    }
+}
