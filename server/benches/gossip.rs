@@ -9,7 +9,7 @@
 #[path = "../tests/network/mod.rs"]
 mod network;
 
-use hubbub_server::cluster::Load;
+use hubbub_cluster::Load;
 use network::Conditions;
 use network::cluster::{SimCluster, addr};
 use std::time::{Duration, Instant};

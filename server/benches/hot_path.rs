@@ -5,16 +5,16 @@
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{Bencher, black_box};
+use hubbub_cluster::Member;
+use hubbub_cluster::crypto::KeyRing;
+use hubbub_cluster::link::handshake::{
+    Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, take_message,
+};
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::outbox::{NextWrite, Outbox, PushResult, format};
 use hubbub_hub::{
     ChannelManager, Client, ClientManager, DeliveryScope, Item, Now, Publisher, Subscription,
     TurnContext,
-};
-use hubbub_server::cluster::Member;
-use hubbub_server::cluster::crypto::KeyRing;
-use hubbub_server::cluster::link::handshake::{
-    Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, take_message,
 };
 use hubbub_shared::encoding::{
     Decoded, Decoder, Encoding, MessageRef, Payload, PublishPrefix, Utf8Window,

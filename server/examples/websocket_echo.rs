@@ -3,7 +3,7 @@
 //!
 //! Prints its port and runs until killed.
 
-use hubbub_server::net::websocket::{Decoded, Decoder, push_frame, push_pong};
+use hubbub_net::websocket::{Decoded, Decoder, push_frame, push_pong};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use tungstenite::handshake::derive_accept_key;

@@ -5,9 +5,9 @@
 
 mod network;
 
-use hubbub_server::cluster::crypto::{KeyRing, PacketError};
-use hubbub_server::cluster::membership::{Event, MAX_MEMBERS, Membership, Settings, State};
-use hubbub_server::cluster::{Load, Member};
+use hubbub_cluster::crypto::{KeyRing, PacketError};
+use hubbub_cluster::membership::{Event, MAX_MEMBERS, Membership, Settings, State};
+use hubbub_cluster::{Load, Member};
 use network::Conditions;
 use network::cluster::{SimCluster, addr, keys};
 use proptest::prelude::*;
@@ -448,7 +448,7 @@ fn only_loopback_peers_are_accepted_without_secret() {
 
 fn next_packet(membership: &mut Membership) -> Vec<u8> {
     match membership.poll() {
-        Some(hubbub_server::cluster::membership::Effect::Send { packet, .. }) => packet,
+        Some(hubbub_cluster::membership::Effect::Send { packet, .. }) => packet,
         other => panic!("expected a packet, got {other:?}"),
     }
 }

@@ -5,16 +5,16 @@
 // These tests call async-std directly, because the server's wrapper around it is private.
 #![allow(clippy::disallowed_methods)]
 
+use hubbub_auth::AccessControl;
+use hubbub_cluster::ClusterView;
+use hubbub_core::{BlockingTask, Server};
 use hubbub_hub::outbox::format;
 use hubbub_hub::{Client, Hub, Now, TurnContext};
-use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ClusterView;
-use hubbub_server::net::connection_handler::{Input, Protocol};
-use hubbub_server::net::listener::{Listener, Port};
-use hubbub_server::net::writer::Writer;
-use hubbub_server::operations::{BlockingTask, Server};
-use hubbub_server::services::Services;
-use hubbub_server::supervisor;
+use hubbub_net::connection_handler::{Input, Protocol};
+use hubbub_net::listener::{Listener, Port};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::supervisor;
+use hubbub_services::Services;
 use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

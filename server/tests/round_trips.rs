@@ -2,9 +2,9 @@
 //!
 //! The private types, such as the source of a route, have the same test in their own modules.
 
+use hubbub_auth::records::Role;
 use hubbub_hub::quota::{Tenant, Tier};
 use hubbub_hub::{AccountId, Credential, Principal};
-use hubbub_server::auth::records::Role;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::direct::{account_key, direct_channel, other_participant};

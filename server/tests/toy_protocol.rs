@@ -11,16 +11,16 @@ mod stored_formats;
 #[path = "engine/toy_consumer.rs"]
 mod toy_consumer;
 
+use hubbub_auth::AccessControl;
+use hubbub_cluster::ClusterView;
+use hubbub_core::{Caller, Messages, Server};
+use hubbub_http::WebConfig;
 use hubbub_hub::{Client, CloseReason, Format, Hub, Item, Now, Subscription, TurnContext};
-use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ClusterView;
-use hubbub_server::net::connection_handler::{Input, Protocol};
-use hubbub_server::net::listener::{Listener, Port};
-use hubbub_server::net::writer::Writer;
-use hubbub_server::operations::{Caller, Messages, Server};
+use hubbub_net::connection_handler::{Input, Protocol};
+use hubbub_net::listener::{Listener, Port};
+use hubbub_net::writer::Writer;
 use hubbub_server::protocols::Protocols;
-use hubbub_server::protocols::http::WebConfig;
-use hubbub_server::services::Services;
+use hubbub_services::Services;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};

@@ -1,4 +1,4 @@
-//! Enforces the module layering in ARCHITECTURE.md and limits the size of import cycles.
+//! Enforces the rules of ARCHITECTURE.md that the compiler does not, and limits import cycles.
 //!
 //! Imports are found by scanning the sources for `use` declarations and qualified paths.
 
@@ -9,34 +9,6 @@ use std::path::{Path, PathBuf};
 
 /// The maximum number of files in an import cycle.
 const MAX_CYCLE_SIZE: usize = 8;
-
-/// The other top-level modules that each module of `server/src` may import.
-///
-/// `app` and `main` may import anything. Unlisted modules (`rt`, `supervisor`, `files`, `logging`,
-/// `translate`) may be imported anywhere.
-const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
-    ("auth", &[]),
-    ("net", &[]),
-    ("services", &[]),
-    ("store", &["auth", "services"]),
-    ("cluster", &["auth", "services", "net", "config", "store"]),
-    ("engine", &["auth", "cluster", "net", "store"]),
-    ("delivery", &["auth", "cluster", "engine", "net"]),
-    ("alerts", &["auth", "delivery", "engine", "store"]),
-    (
-        "operations",
-        &[
-            "auth", "services", "cluster", "store", "engine", "config", "delivery", "alerts",
-        ],
-    ),
-    (
-        "protocols",
-        &["auth", "engine", "operations", "net", "config"],
-    ),
-    ("groups", &["cluster", "engine", "net", "operations"]),
-    ("config", &["net"]),
-    ("control", &["config", "cluster", "net"]),
-];
 
 struct SourceFile {
     /// The module path, such as `["net", "writer"]`.
@@ -227,23 +199,40 @@ fn workspace_root() -> PathBuf {
         .to_owned()
 }
 
-#[test]
-fn import_cycles_are_small() {
-    let crates = [
+/// Returns the root file of each production crate.
+fn crate_roots() -> Vec<PathBuf> {
+    let server_crates = std::fs::read_dir(workspace_root().join("server/crates")).unwrap();
+    let others = [
         "shared/src/lib.rs",
-        "server/crates/hub/src/lib.rs",
-        "server/crates/builtin/src/lib.rs",
-        "server/crates/notify/src/lib.rs",
         "server/src/lib.rs",
         "client/src/lib.rs",
         "client/cli/src/main.rs",
         "client/console/src/lib.rs",
         "client/tui/src/lib.rs",
     ];
+    server_crates
+        .map(|entry| entry.unwrap().path().join("src/lib.rs"))
+        .chain(others.map(|root| workspace_root().join(root)))
+        .collect()
+}
+
+/// Returns the production files that satisfy `predicate`, relative to the workspace.
+fn files_where(predicate: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    crate_roots()
+        .iter()
+        .flat_map(|root| source_files(root).into_keys())
+        .filter(|path| predicate(&std::fs::read_to_string(path).unwrap()))
+        .map(|path| path.strip_prefix(workspace_root()).unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn import_cycles_are_small() {
     let mut oversized = Vec::new();
-    for name in crates {
-        let files = source_files(&workspace_root().join(name));
-        assert!(files.len() > 3, "{name} has {} files", files.len());
+    for root in crate_roots() {
+        let name = root.display();
+        let files = source_files(&root);
+        assert!(files.contains_key(&root), "{name} is missing");
         let imports = import_graph(&files);
         let reachable: BTreeMap<_, _> = imports
             .keys()
@@ -294,99 +283,41 @@ fn import_cycles_are_small() {
 }
 
 #[test]
-fn server_modules_follow_layering_rules() {
-    let files = source_files(&workspace_root().join("server/src/lib.rs"));
-    let mut violations = BTreeSet::new();
-    for (module, allowed) in ALLOWED_IMPORTS {
-        let module_files = files
-            .iter()
-            .filter(|(_, file)| file.module.first().is_some_and(|first| first == module));
-        let module_files: Vec<_> = module_files.collect();
-        assert!(!module_files.is_empty(), "no such module: {module}");
-        for (path, file) in module_files {
-            for imported in file.paths.iter().filter_map(|path| path.first()) {
-                let is_restricted = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported)
-                    || imported == "app";
-                if is_restricted && imported != module && !allowed.contains(&imported.as_str()) {
-                    let file = path.strip_prefix(workspace_root()).unwrap().display();
-                    violations.insert(format!("{file} imports {imported}"));
-                }
-            }
-        }
-    }
-    assert!(violations.is_empty(), "{violations:#?}");
-}
-
-#[test]
-fn protocols_do_not_import_each_other() {
-    let files = source_files(&workspace_root().join("server/src/lib.rs"));
-    let protocol = |path: &[String]| -> Option<String> {
-        let rest = path.strip_prefix(["protocols".to_owned()].as_slice())?;
-        // The ntfy API is a set of routes of the HTTP server.
-        if rest.first()? == "ntfy" {
-            return Some("http".to_owned());
-        }
-        let depth = if rest.first()? == "legacy" { 2 } else { 1 };
-        (rest.len() >= depth).then(|| rest[..depth].join("/"))
-    };
-    for (path, file) in &files {
-        let Some(importer) = protocol(&file.module) else {
-            continue;
-        };
-        for imported in file.paths.iter().filter_map(|path| protocol(path)) {
-            // Code shared by the legacy protocols is defined in the `legacy` module itself. An
-            // all-caps name there is a constant, not another protocol's module.
-            let is_constant = |rest: &str| !rest.contains(char::is_lowercase);
-            let is_shared = importer.starts_with("legacy/")
-                && imported.strip_prefix("legacy/").is_some_and(is_constant);
+fn protocols_do_not_depend_on_each_other() {
+    let protocols = ["http", "legacy", "mqtt", "native", "nats"];
+    for protocol in protocols {
+        let path = workspace_root().join(format!("server/crates/{protocol}/Cargo.toml"));
+        let manifest = std::fs::read_to_string(path).unwrap();
+        for other in protocols {
             assert!(
-                imported == importer || is_shared,
-                "{} imports {imported}",
-                path.display()
+                !manifest.contains(&format!("\nhubbub-{other}")),
+                "{protocol} depends on {other}"
             );
         }
     }
 }
 
-/// All client messages must pass through `operations/publish/mod.rs`, which checks the caller's
-/// permissions.
+/// All client messages must pass through the module that checks the caller's permissions.
 #[test]
 fn publishing_has_single_entry_point() {
-    let dir = workspace_root().join("server/src");
-    let callers = source_files(&dir.join("lib.rs"))
-        .into_keys()
-        .filter(|path| {
-            let text = std::fs::read_to_string(path).unwrap();
-            text.contains("hub.publish(") || text.contains("channels.publish(")
-        });
-    let callers: Vec<_> = callers
-        .map(|path| path.strip_prefix(&dir).unwrap().to_owned())
-        .collect();
-    assert_eq!(callers, [Path::new("operations/publish/mod.rs")]);
+    let mut callers =
+        files_where(|text| text.contains("hub.publish(") || text.contains("channels.publish("));
+    callers.retain(|path| path.starts_with("server") && !path.starts_with("server/crates/hub"));
+    assert_eq!(
+        callers,
+        [Path::new("server/crates/core/src/publish/mod.rs")]
+    );
 }
 
 /// Durations must be parsed with `hubbub_shared::duration`. The parser in `humantime` can panic,
 /// and it returns durations that overflow when added to a timestamp.
 #[test]
 fn durations_use_checked_parser() {
-    for crate_root in [
-        "server/src/lib.rs",
-        "client/src/lib.rs",
-        "client/cli/src/main.rs",
-        "client/console/src/lib.rs",
-        "client/tui/src/lib.rs",
-    ] {
-        for path in source_files(&workspace_root().join(crate_root)).into_keys() {
-            let text = std::fs::read_to_string(&path)
-                .unwrap()
-                .replace("humantime::format_", "");
-            assert!(
-                !text.contains("humantime::"),
-                "{} must use hubbub_shared::duration",
-                path.display()
-            );
-        }
-    }
+    let callers = files_where(|text| {
+        text.replace("humantime::format_", "")
+            .contains("humantime::")
+    });
+    assert_eq!(callers, [Path::new("shared/src/duration.rs")]);
 }
 
 #[test]
@@ -399,7 +330,7 @@ fn hub_crate_has_no_io_or_runtime() {
         "socket2",
         "rustix",
         "tokio",
-        "hubbub-server",
+        "hubbub-runtime",
     ] {
         assert!(
             !manifest.contains(dependency),

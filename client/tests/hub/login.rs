@@ -20,7 +20,7 @@ fn restricted_hub() -> (Hub, String) {
 fn login_is_restored_until_token_is_deleted() {
     run(async {
         let (hub, token) = restricted_hub();
-        let id = hubbub_server::auth::token_id_and_hash(&token).0;
+        let id = hubbub_auth::token_id_and_hash(&token).0;
         let client = Options::new(hub.addr())
             .token(token)
             .connect()
@@ -133,7 +133,7 @@ fn subscription_reports_revoked_login() {
     for reconnect in [false, true] {
         run(async {
             let (hub, token) = restricted_hub();
-            let id = hubbub_server::auth::token_id_and_hash(&token).0;
+            let id = hubbub_auth::token_id_and_hash(&token).0;
             let client = Options::new(hub.addr())
                 .token(token)
                 .reconnect(reconnect)

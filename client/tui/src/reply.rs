@@ -2,8 +2,7 @@
 
 use crate::parser::HubCommand;
 use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
-use hubbub_client::reply::SearchReply;
-use hubbub_client::reply::{Done, HelpReply, HistoryReply, PublishedReply, Reply};
+use hubbub_client::reply::{Done, HelpReply, HistoryReply, PublishedReply, Reply, SearchReply};
 use hubbub_console::ansi::{plain_text, strip_colors};
 use hubbub_console::render::channel_label;
 use hubbub_console::{link, qr};

@@ -1,12 +1,12 @@
 //! Tasks that claim the due timers of alerts and heartbeat monitors. They run on every server.
 
-use crate::engine::{Engine, POLL_INTERVAL};
-use crate::net::writer::Writer;
-use crate::operations::{Result, Server, TimerMessage};
-use crate::rt;
 use futures::future::join_all;
+use hubbub_core::{Result, Server, TimerMessage};
+use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
 use hubbub_store::repository::queue::{ClaimLimits, Job};
 use hubbub_store::repository::{alerts, lock_hub, monitors};
 use std::future::Future;

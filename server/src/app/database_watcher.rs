@@ -1,9 +1,9 @@
 //! A thread that watches PostgreSQL for two things: messages that applications publish through SQL,
 //! which wait in the `incoming` table, and changes in the status of database replication.
 
-use crate::operations::{EffectContext, PublishIncoming};
-use crate::store::Store;
+use hubbub_core::{EffectContext, PublishIncoming};
 use hubbub_hub::{Hub, Now};
+use hubbub_persistence::Store;
 use hubbub_store::{Error, Replication, Watch};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};

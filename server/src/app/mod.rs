@@ -11,21 +11,20 @@ pub mod systemd;
 mod tasks;
 
 use crate::app::reload::Reloader;
-use crate::cluster::peer_port::{advertised_addr, on_loopback};
-use crate::cluster::server_manager::{Discovery, ServerManager};
 use crate::config::{Config, StoreConfig};
 use crate::control::{self, ReadyInfo};
-use crate::files::data_dir::Marker;
-use crate::groups::GroupTasks;
-use crate::net::listener::{Listener, Port};
-use crate::net::writer::Writer;
-use crate::operations::{InvitationDefaults, Server};
 use crate::protocols::Protocols;
-use crate::{delivery, engine, rt};
+use hubbub_cluster::peer_port::{advertised_addr, on_loopback};
+use hubbub_cluster::server_manager::{Discovery, ServerManager};
+use hubbub_core::{GroupTasks, InvitationDefaults, Server};
+use hubbub_net::listener::{Listener, Port};
+use hubbub_net::writer::Writer;
+use hubbub_paging::delivery;
+use hubbub_runtime::files::data_dir::Marker;
+use hubbub_runtime::{rt, supervisor};
 
 use crate::app::startup::{BoundServer, OpenDatabase};
-use crate::store::{self, DatabaseArchive, Store};
-use crate::supervisor;
+use hubbub_persistence::{DatabaseArchive, Store};
 
 use anyhow::Context;
 use futures::channel::oneshot;
@@ -114,8 +113,8 @@ async fn serve(
         .transpose()
         .context("cannot watch the database")?;
     if has_shared_state {
-        store::restore(&mut *database, &retention, hub).map_err(add_recovery_hint)?;
-        store::acl::restore(&mut *database.reader()?, &cluster.access)
+        hubbub_persistence::restore(&mut *database, &retention, hub).map_err(add_recovery_hint)?;
+        hubbub_persistence::acl::restore(&mut *database.reader()?, &cluster.access)
             .map_err(add_recovery_hint)?;
     }
 
@@ -167,7 +166,10 @@ async fn serve(
     rt::spawn(tasks::expire_replies(server.clone(), writer.clone()));
     rt::spawn(tasks::forward_hints(server.clone(), writer.clone()));
     rt::spawn(tasks::deliver_results(server.clone(), writer.clone()));
-    rt::spawn(engine::run_store_callbacks(store.clone(), writer.clone()));
+    rt::spawn(hubbub_engine::run_store_callbacks(
+        store.clone(),
+        writer.clone(),
+    ));
     if has_shared_state {
         let archive = DatabaseArchive {
             store: store.clone(),
@@ -176,7 +178,7 @@ async fn serve(
             is_failing: Arc::default(),
         };
         let _ = server.services.archive.set(Arc::new(archive));
-        rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
+        rt::spawn(hubbub_engine::follow_commits(store.clone(), writer.clone()));
     }
     rt::spawn(tasks::enforce_acls(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {

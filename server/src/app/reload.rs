@@ -5,7 +5,7 @@
 
 use crate::app::systemd;
 use crate::config::{ConfigErrors, LoadedConfig, Setting};
-use crate::rt;
+use hubbub_runtime::rt;
 use sd_notify::NotifyState;
 use std::sync::Arc;
 

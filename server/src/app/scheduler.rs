@@ -6,14 +6,14 @@
 //! transaction, so the message is published exactly once. Any other message is published again if
 //! the server fails between those steps.
 
-use crate::engine::schedules::Schedule;
-use crate::engine::{Consumer, POLL_INTERVAL};
-use crate::net::writer::Writer;
-use crate::operations::Server;
-use crate::rt;
 use futures::future::{Either, select};
+use hubbub_core::Server;
+use hubbub_engine::schedules::Schedule;
+use hubbub_engine::{Consumer, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext, escaped_len};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job};
 use std::future::Future;

@@ -2,10 +2,10 @@
 
 use super::MAX_SLEEP;
 use super::reload::Reloader;
-use crate::operations::Server;
-use crate::rt;
 use async_signal::{Signal, Signals};
 use futures::StreamExt;
+use hubbub_core::Server;
+use hubbub_runtime::rt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -80,7 +80,7 @@ pub(super) async fn watch(
         }
         if std::mem::replace(&mut is_stopping, true) {
             log::warn!(signal:? = signal; "second stop signal received; exiting immediately");
-            crate::logging::finish();
+            hubbub_runtime::logging::finish();
             std::process::exit(1);
         }
         log::info!(signal:? = signal; "stop signal received");

@@ -1,9 +1,9 @@
 //! systemd integration: socket activation, readiness notification and the watchdog. Does nothing
 //! when not running under systemd.
 
-use crate::rt;
 use chrono::Utc;
 use hubbub_hub::Hub;
+use hubbub_runtime::rt;
 use listenfd::ListenFd;
 use sd_notify::NotifyState;
 use std::io;

@@ -1,10 +1,10 @@
 //! Small background tasks that run for the lifetime of the server.
 
 use super::{MAX_SLEEP, scheduler};
-use crate::net::writer::Writer;
-use crate::operations::Server;
-use crate::rt;
+use hubbub_core::Server;
 use hubbub_hub::{Now, TurnContext};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

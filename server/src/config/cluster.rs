@@ -1,8 +1,8 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
 use super::{MaybeDefault, Resolver, format_path, is_external, values};
-use crate::cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
 use crate::config::values::ParseResult;
+use hubbub_cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
 use hubbub_shared::names::quote;
 use std::fs::File;
 use std::io::Read;

@@ -23,9 +23,9 @@ pub use sources::Source;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
 
-use crate::cluster::config::{ClusterConfig, DEFAULT_PEER_TIMEOUT};
-use crate::logging::LogFormat;
-use crate::protocols::http::WebConfig;
+use hubbub_cluster::config::{ClusterConfig, DEFAULT_PEER_TIMEOUT};
+use hubbub_http::WebConfig;
+use hubbub_runtime::logging::LogFormat;
 use hubbub_shared::sort;
 
 use clap::ArgMatches;

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::cluster::config::JoinAddr;
+use hubbub_cluster::config::JoinAddr;
 use std::fs;
 
 fn host_info(variables: &[(&str, &str)]) -> HostInfo {

@@ -2,7 +2,7 @@
 
 use super::Resolver;
 use super::values::ParseResult;
-use crate::net::tls::certificates::TlsFiles;
+use hubbub_net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
 use std::path::PathBuf;
 

@@ -3,8 +3,8 @@
 
 use super::Resolver;
 use super::values::{self, ParseResult};
-use crate::operations::parse_channels;
-use crate::protocols::http::WebConfig;
+use hubbub_core::parse_channels;
+use hubbub_http::WebConfig;
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -3,9 +3,9 @@
 
 use super::find::{IN_MEMORY_ERROR, database_dir};
 use crate::config::{ServerSelector, StoreConfig};
-use crate::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
 use anyhow::{Context, bail};
 use hubbub_hub::Timestamp;
+use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database};
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
 use hubbub_store::{CheckReport, Database, Durability, Postgres, Sqlite, SqliteReader};
 use serde_json::json;
@@ -148,7 +148,7 @@ fn sqlite_dir(
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY_ERROR);
     }
-    let db_dir = crate::files::data_dir::resolve(&database_dir(selector)?)?;
+    let db_dir = hubbub_runtime::files::data_dir::resolve(&database_dir(selector)?)?;
     if let Some(Location::Postgres(store)) = Marker::new(&db_dir).location()? {
         bail!("this server stores its data in {store}; {postgres_advice}");
     }

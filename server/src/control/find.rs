@@ -4,10 +4,10 @@
 //! the servers registered in the runtime directory, and the system service.
 
 use super::pid_file::{self, PidFileState};
-use crate::cluster::discovery::runtime_dir::RuntimeDir;
 use crate::config::{PID_FILE, ServerSelector, StoreConfig};
-use crate::files::data_dir::Marker;
 use anyhow::{Context, bail};
+use hubbub_cluster::discovery::runtime_dir::RuntimeDir;
+use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::run_file::{ReadyInfo, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 

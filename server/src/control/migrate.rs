@@ -6,10 +6,13 @@
 //! All servers must be stopped. Source databases and replaced files are never deleted.
 
 use crate::config::ServerSelector;
-use crate::files::data_dir::{Flag, Location, Marker, SQLITE_FILE, has_own_database, resolve};
-use crate::{files, upgrade};
+use crate::upgrade;
 use anyhow::{Context, bail};
 use hubbub_hub::Now;
+use hubbub_runtime::files;
+use hubbub_runtime::files::data_dir::{
+    Flag, Location, Marker, SQLITE_FILE, has_own_database, resolve,
+};
 use hubbub_store::repository::{has_acl, peers};
 use hubbub_store::{CopyStats, Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::fs::{self, File};

@@ -19,7 +19,7 @@ pub use port_owner::describe_port_owner;
 pub use shutdown::shutdown;
 pub use status::status;
 
-use crate::files;
+use hubbub_runtime::files;
 use std::io;
 use std::path::Path;
 

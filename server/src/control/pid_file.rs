@@ -6,8 +6,8 @@
 //! stale and is ignored.
 
 use super::ReadyInfo;
-use crate::files;
 use anyhow::{Context, bail};
+use hubbub_runtime::files;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};

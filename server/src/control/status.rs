@@ -3,10 +3,10 @@
 use super::ReadyInfo;
 use super::find::{self, Target};
 use super::pid_file::{self, PidFileState};
-use crate::cluster::peer_port::on_loopback;
 use crate::config::ServerSelector;
-use crate::net::tls::certificates;
 use anyhow::{anyhow, bail};
+use hubbub_cluster::peer_port::on_loopback;
+use hubbub_net::tls::certificates;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::StatsReply;

@@ -5,9 +5,9 @@
 //! `entry` set to `''`, or to `'-'` for a deletion. This lets `hubbubd migrate` merge more files
 //! later without undoing a deletion.
 
-use crate::auth::AclCache;
-use crate::auth::records::{Account, Ban, Changes, EVERYONE, Token};
-use crate::store::acl;
+use hubbub_auth::AclCache;
+use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Token};
+use hubbub_persistence::acl;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Item, Message};
 use hubbub_shared::names::fold_case;

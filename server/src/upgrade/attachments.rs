@@ -1,7 +1,7 @@
 //! Imports the directory `files`, in which earlier versions stored attachments.
 
-use crate::engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use anyhow::Context;
+use hubbub_engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;

@@ -1,6 +1,6 @@
 //! Imports consumer groups from earlier versions, in which each server had its own queue per group.
 
-use crate::engine::{Envelope, GroupJob};
+use hubbub_engine::{Envelope, GroupJob};
 use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;

@@ -1,6 +1,6 @@
 //! Imports the scheduled messages of earlier versions from the `legacy_schedule` table.
 
-use crate::engine::schedules::{Envelope, Schedule, Sender};
+use hubbub_engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::{Item, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;

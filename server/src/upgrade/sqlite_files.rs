@@ -4,8 +4,8 @@
 //! `data_dir` is a server's data directory, and `db_dir` is the directory of the file that all
 //! servers of its cluster now share.
 
-use crate::files::data_dir::{Flag, Location, Marker, SQLITE_FILE, has_own_database};
 use anyhow::{Context, bail};
+use hubbub_runtime::files::data_dir::{Flag, Location, Marker, SQLITE_FILE, has_own_database};
 use hubbub_store::{Error, Sql, Sqlite, SqliteReader};
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -4,7 +4,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_server::engine::{self, schedules};
+use hubbub_engine::schedules;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Item;
 use hubbub_store::repository::queue::{Job, Lease};
@@ -67,8 +67,8 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
 fn job_and_dead_letter_formats_are_stable() {
     let job =
         r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
-    check_round_trip::<engine::Envelope>(job);
-    check_round_trip::<engine::Envelope>(&format!(
+    check_round_trip::<hubbub_engine::Envelope>(job);
+    check_round_trip::<hubbub_engine::Envelope>(&format!(
         r#"{job},"failure":{{"group":"workers","reason":"no","attempts":2}}"#
     ));
 }

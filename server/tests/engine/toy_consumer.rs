@@ -4,14 +4,14 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
+use hubbub_auth::AccessControl;
+use hubbub_cluster::ClusterView;
+use hubbub_core::{Caller, Server};
+use hubbub_engine::{Engine, Seek};
 use hubbub_hub::{Hub, Now, Principal, Retention, TurnContext};
-use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ClusterView;
-use hubbub_server::engine::{self, Engine, Seek};
-use hubbub_server::net::writer::Writer;
-use hubbub_server::operations::{Caller, Server};
-use hubbub_server::services::Services;
-use hubbub_server::store::{self, RetentionPolicy, Store};
+use hubbub_net::writer::Writer;
+use hubbub_persistence::{RetentionPolicy, Store};
+use hubbub_services::Services;
 use hubbub_shared::Code;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Message};
@@ -41,10 +41,10 @@ fn start() -> (Server, Arc<Writer>) {
 
     let mut database = Sqlite::in_memory(1 << 24).unwrap();
     let policy = RetentionPolicy::load(&database, &[]).unwrap();
-    store::restore(&mut database, &policy, &hub).unwrap();
+    hubbub_persistence::restore(&mut database, &policy, &hub).unwrap();
     let store = Arc::new(Store::start(Box::new(database), None, &hub).unwrap());
     let writer = Writer::start(hub.clone());
-    let completions = engine::run_store_callbacks(store.clone(), writer.clone());
+    let completions = hubbub_engine::run_store_callbacks(store.clone(), writer.clone());
     std::thread::spawn(|| block_on(completions));
     (
         Server::new(hub, services, cluster.into(), Some(store)),

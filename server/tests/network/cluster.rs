@@ -4,10 +4,10 @@
 //! timestamps.
 
 use super::{Conditions, Network};
+use hubbub_cluster::Member;
+use hubbub_cluster::crypto::KeyRing;
+use hubbub_cluster::membership::{Effect, Event, Membership, Settings, State};
 use hubbub_hub::Now;
-use hubbub_server::cluster::Member;
-use hubbub_server::cluster::crypto::KeyRing;
-use hubbub_server::cluster::membership::{Effect, Event, Membership, Settings, State};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
@@ -304,9 +304,8 @@ impl SimCluster {
     /// Returns the state of `other` as seen by `server`. If `other` has restarted, this is the
     /// state of its latest process.
     pub(crate) fn state_of(&self, server: usize, other: usize) -> Option<State> {
-        let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| {
-            m.member.peer_addr == addr(other)
-        };
+        let is_other =
+            |m: &&hubbub_cluster::membership::MemberRef<'_>| m.member.peer_addr == addr(other);
         let members: Vec<_> = self.membership(server).members().collect();
         members
             .iter()

@@ -5,7 +5,7 @@
 
 use crate::clients::Role;
 use crate::world::{World, trace};
-use hubbub_server::cluster::link::frame::RemoteBatch;
+use hubbub_cluster::link::frame::RemoteBatch;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use uuid::Uuid;

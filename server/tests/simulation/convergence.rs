@@ -3,11 +3,11 @@
 use crate::chaos::{CHANNELS, GROUPS};
 use crate::clients::Role;
 use crate::world::{SEC, World, trace};
+use hubbub_cluster::peers;
+use hubbub_cluster::peers::tables::{ClientRow, Table};
+use hubbub_core::Server;
 use hubbub_hub::{Channel, Interest, is_server_local};
-use hubbub_server::cluster::peers;
-use hubbub_server::cluster::peers::tables::{ClientRow, Table};
-use hubbub_server::operations::Server;
-use hubbub_server::services::Offer;
+use hubbub_services::Offer;
 use hubbub_shared::names::Pattern;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,20 +1,20 @@
 //! Simulated hosts and their server processes.
 //!
-//! This module mirrors the cluster driver, [`hubbub_server::cluster::driver`]: it performs the same
+//! This module mirrors the cluster driver, [`hubbub_cluster::driver`]: it performs the same
 //! steps in the same order on simulated sockets.
 
 use crate::world::{Event, MS, SEC, Time, World, trace};
+use hubbub_auth::AccessControl;
+use hubbub_cluster::link::frame;
+use hubbub_cluster::membership::{Settings, State};
+use hubbub_cluster::node::{Effect, Node};
+use hubbub_cluster::peers::enqueue;
+use hubbub_cluster::view::{ClusterView, MemberStatus};
+use hubbub_cluster::{Load, Member, Peer};
+use hubbub_core::Server;
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::{Hub, Now, Remote, SysEvent, TurnContext};
-use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::link::frame;
-use hubbub_server::cluster::membership::{Settings, State};
-use hubbub_server::cluster::node::{Effect, Node};
-use hubbub_server::cluster::peers::enqueue;
-use hubbub_server::cluster::view::{ClusterView, MemberStatus};
-use hubbub_server::cluster::{Load, Member, Peer};
-use hubbub_server::operations::Server;
-use hubbub_server::services::Services;
+use hubbub_services::Services;
 use hubbub_shared::protocol::limits::Limits;
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;

@@ -1,13 +1,13 @@
 //! The MQTT and NATS fuzz harness. It passes a connection's input directly to an in-process server,
 //! without using sockets.
 
+use hubbub_auth::AccessControl;
+use hubbub_cluster::ClusterView;
+use hubbub_core::Server;
 use hubbub_hub::{CloseReason, Hub, Now, TurnContext};
-use hubbub_server::auth::AccessControl;
-use hubbub_server::cluster::ClusterView;
-use hubbub_server::net::connection_handler::Input;
-use hubbub_server::operations::Server;
+use hubbub_net::connection_handler::Input;
 use hubbub_server::protocols::Protocols;
-use hubbub_server::services::Services;
+use hubbub_services::Services;
 use std::sync::Arc;
 
 /// Feeds `data` to the server on two connections: first whole, then in small chunks.

@@ -6,22 +6,22 @@
 use async_std::net::{TcpListener, TcpStream};
 use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_auth::records::{Account, Changes, Role, Token, Version};
+use hubbub_auth::{AccessControl, new_token, token_id_and_hash};
 use hubbub_client::Client;
+use hubbub_cluster::membership::State;
+use hubbub_cluster::view::MemberStatus;
+use hubbub_cluster::{ClusterView, Load, Member};
+use hubbub_core::Server;
+use hubbub_http::WebConfig;
 use hubbub_hub::{
     AccountId, Audience, CloseReason, Credential, DeliveryScope, Item, MessageBatch, Now,
     Principal, Publisher, TurnContext,
 };
-use hubbub_server::auth::records::{Account, Changes, Role, Token, Version};
-use hubbub_server::auth::{AccessControl, new_token, token_id_and_hash};
-use hubbub_server::cluster::membership::State;
-use hubbub_server::cluster::view::MemberStatus;
-use hubbub_server::cluster::{ClusterView, Load, Member};
-use hubbub_server::net::listener::Listener;
-use hubbub_server::net::writer::Writer;
-use hubbub_server::operations::Server;
+use hubbub_net::listener::Listener;
+use hubbub_net::writer::Writer;
 use hubbub_server::protocols;
-use hubbub_server::protocols::http::WebConfig;
-use hubbub_server::services::Services;
+use hubbub_services::Services;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::limits::Limits;

@@ -5,12 +5,12 @@
 
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
-use crate::files::data_dir::{
-    Flag, Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
-};
-use crate::store::RetentionPolicy;
 use crate::upgrade;
 use anyhow::{Context, anyhow, bail};
+use hubbub_persistence::RetentionPolicy;
+use hubbub_runtime::files::data_dir::{
+    Flag, Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
+};
 use hubbub_shared::run_file::RunFile;
 use hubbub_store::repository::has_acl;
 use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite};
@@ -229,7 +229,7 @@ fn ignored_sqlite_file(
         (None, Some(directory)) if !has_own_database(data_dir)? => directory.clone(),
         _ => data_dir.to_owned(),
     };
-    let db_dir = crate::files::data_dir::resolve(&db_dir)?;
+    let db_dir = hubbub_runtime::files::data_dir::resolve(&db_dir)?;
     let (marker, file) = (Marker::new(&db_dir), db_dir.join(SQLITE_FILE));
     if let Some(Location::Postgres(_)) = marker.location()? {
         return Ok(None);

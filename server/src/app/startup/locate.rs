@@ -1,9 +1,9 @@
 //! Selects the SQLite file, ensuring that all servers of a local cluster share the same one.
 
 use crate::config::Config;
-use crate::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use crate::upgrade;
 use anyhow::{Context, bail};
+use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::run_file::RunFile;
 use std::path::{Path, PathBuf};
 
@@ -55,7 +55,7 @@ pub(super) fn locate(
             )
         }
         (Some(directory), ..) => {
-            crate::files::create_private_dir(directory)?;
+            hubbub_runtime::files::create_private_dir(directory)?;
             upgrade::adopt_per_server_file(directory, data_dir)?;
             if config.name.is_default {
                 upgrade::check_default_file(&config.data_dir.value, directory, data_dir)?;

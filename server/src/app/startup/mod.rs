@@ -9,20 +9,19 @@ mod locate;
 
 pub(crate) use database::{OpenDatabase, load_retention, with_recovery_hint};
 
-use crate::auth::operator::OperatorToken;
-use crate::auth::{AccessControl, AnonymousPolicy};
-use crate::cluster::ClusterView;
-use crate::cluster::discovery::runtime_dir::{Registration, RuntimeDir};
-use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
 use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
 use crate::control::{PidFile, ReadyInfo, describe_port_owner};
-use crate::net;
-use crate::net::listener::Listener;
-use crate::net::proxy_protocol::ProxyProtocol;
-use crate::net::tls::certificates::{self, TlsFiles};
-use crate::services::Services;
 use anyhow::{Context, bail};
+use hubbub_auth::operator::OperatorToken;
+use hubbub_auth::{AccessControl, AnonymousPolicy};
+use hubbub_cluster::ClusterView;
+use hubbub_cluster::discovery::runtime_dir::{Registration, RuntimeDir};
+use hubbub_cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
 use hubbub_hub::Now;
+use hubbub_net::listener::Listener;
+use hubbub_net::proxy_protocol::ProxyProtocol;
+use hubbub_net::tls::certificates::{self, TlsFiles};
+use hubbub_services::Services;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::run_file::RunFile;
@@ -91,10 +90,10 @@ pub(crate) fn start(
         .clone()
         .unwrap_or_else(|| data_dir.join(PID_FILE));
     let pid_file = PidFile::acquire(&pid_path)?;
-    crate::files::create_private_dir(&data_dir)
+    hubbub_runtime::files::create_private_dir(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
-    let data_dir_lock = crate::files::data_dir::lock(&data_dir)?;
-    crate::files::data_dir::restrict_permissions(&data_dir)
+    let data_dir_lock = hubbub_runtime::files::data_dir::lock(&data_dir)?;
+    hubbub_runtime::files::data_dir::restrict_permissions(&data_dir)
         .with_context(|| format!("cannot read {}", data_dir.display()))?;
     let database = database::open(config, &data_dir, &name, &running)?;
 
@@ -277,7 +276,7 @@ fn enable_tls(
     };
     let certificate = absolute_utf8(&files.certificate)?;
     listener.tls = Some(Arc::new(
-        net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first)
+        hubbub_net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first)
             .context("cannot enable TLS")?,
     ));
     Ok(certificate)

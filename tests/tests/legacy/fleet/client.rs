@@ -5,8 +5,9 @@
 //! subprocess, the *writer*, that writes files. No test may leave a directory or process behind.
 
 use super::coordinator::Watcher;
-use crate::with_legacy;
-use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_SIGTERM, EXIT_USAGE};
+use crate::{
+    EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_SIGTERM, EXIT_USAGE, with_legacy,
+};
 use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::Process;

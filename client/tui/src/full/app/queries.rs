@@ -10,8 +10,7 @@ use crate::full::model::conversation::{ConversationKind, Member};
 use crate::full::model::paging::PageBounds;
 use hubbub_client::conversation::{ConversationsReply, NotifyLevel};
 use hubbub_client::people::PersonInfo;
-use hubbub_client::reply::SearchReply;
-use hubbub_client::reply::{ChannelInfo, TopicReply};
+use hubbub_client::reply::{ChannelInfo, SearchReply, TopicReply};
 use hubbub_client::{Message, MessageId};
 use serde_json::{Map, Value};
 

@@ -1,0 +1,173 @@
+//! Decides what a reply may reveal to its caller.
+//!
+//! Each server applies [`Visibility::includes`] while it collects rows. Hidden rows therefore do not
+//! count toward limits, and do not cause a reply to be marked as truncated. [`Visibility::redact`]
+//! then hides the names and totals within the remaining rows.
+
+use super::AccessControl;
+use hubbub_hub::{Login, Principal};
+use hubbub_shared::names::{HUB_SENDER, RELAY_SENDER};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::delivery::{AlertInfo, RouteInfo};
+use hubbub_shared::protocol::reply::{ClientInfo, Reply, StatsReply};
+use std::sync::Arc;
+
+/// Stands for a person whom the caller may not look up. No client or account can have this name.
+pub(super) const HIDDEN_NAME: &str = "(hidden)";
+
+/// A filter for the list rows that one caller may see. The default hides nothing.
+#[derive(Clone, Default)]
+pub struct Visibility {
+    access: Option<Arc<AccessControl>>,
+    login: Option<Arc<Login>>,
+}
+
+impl Visibility {
+    /// Creates the filter for a caller on this server.
+    pub fn new(access: &Arc<AccessControl>, login: Option<Arc<Login>>) -> Visibility {
+        Visibility {
+            access: (!access.is_open()).then(|| access.clone()),
+            login,
+        }
+    }
+
+    /// Creates the filter for a caller that is connected to another server.
+    pub fn remote(access: &Arc<AccessControl>, viewer: Principal) -> Visibility {
+        Visibility::new(access, Some(Arc::new(access.login(viewer))))
+    }
+
+    /// Returns the principal that peers pass to [`Visibility::remote`], or `None` if they need not
+    /// filter.
+    pub fn viewer(&self) -> Option<Principal> {
+        let login = self.login.as_deref();
+        (!self.access.as_ref()?.is_admin(login)).then(|| {
+            login
+                .map(|login| login.principal.clone())
+                .unwrap_or_default()
+        })
+    }
+
+    /// Returns `true` if the caller may see a channel, a service or a user.
+    pub fn includes(&self, kind: SubjectKind, name: &str) -> bool {
+        let login = self.login.as_deref();
+        self.access.as_ref().is_none_or(|access| {
+            access.can_see(login, kind, name) && !access.cache().hides_inbox(login, kind, name)
+        })
+    }
+
+    /// Removes from a client's row what the caller may not see. Returns `false` if the caller may
+    /// not look up its account or, if it has none, its name.
+    pub fn filter_client(&self, client: &mut ClientInfo) -> bool {
+        let person = client.account.as_ref().unwrap_or(&client.name);
+        if !self.includes(SubjectKind::Person, person) {
+            return false;
+        }
+
+        client
+            .channels
+            .retain(|name| self.includes(SubjectKind::Channel, name));
+        if !self.includes_totals() {
+            client.messages_in = None;
+            client.messages_out = None;
+        }
+        true
+    }
+
+    /// Hides the people whom the caller may not look up, and the totals that count hidden messages.
+    /// The sender of a published message is part of that message, and remains.
+    pub fn redact(&self, reply: &mut Reply) {
+        match reply {
+            Reply::Topic(topic) => self.redact_names(&mut topic.set_by),
+            Reply::Members(list) => self.redact_names(&mut list.owner),
+            Reply::Schedules(list) => {
+                self.redact_names(list.schedules.iter_mut().map(|row| &mut row.from))
+            }
+            Reply::Route(reply) => self.redact_route(&mut reply.route),
+            Reply::Routes(list) => {
+                for route in &mut list.routes {
+                    self.redact_route(route);
+                }
+            }
+            Reply::Alert(reply) => self.redact_names(people_of(&mut reply.alert)),
+            Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
+            Reply::Silences(list) => {
+                self.redact_names(list.silences.iter_mut().map(|row| &mut row.by))
+            }
+            Reply::Heartbeat(reply) => self.redact_names(&mut reply.heartbeat.owner),
+            Reply::Heartbeats(list) => {
+                self.redact_names(list.heartbeats.iter_mut().flat_map(|row| &mut row.owner))
+            }
+            Reply::Servers(list) if !self.includes_totals() => {
+                for server in &mut list.servers {
+                    server.channels = None;
+                }
+            }
+            Reply::Stats(stats) if !self.includes_totals() => **stats = without_totals(stats),
+            _ => {}
+        }
+    }
+
+    /// Returns `true` if the caller may see totals across all channels. An admin's token may even
+    /// if it is restricted, so that monitoring needs no access to messages.
+    fn includes_totals(&self) -> bool {
+        self.access.as_ref().is_none_or(|access| {
+            !access.has_accounts() || access.cache().has_admin_role(self.login.as_deref())
+        })
+    }
+
+    /// Hides a route's owner, and with it the last error, which may describe the owner's account.
+    fn redact_route(&self, route: &mut RouteInfo) {
+        self.redact_names(&mut route.owner);
+        if route.owner.as_deref() == Some(HIDDEN_NAME)
+            && let Some(error) = &mut route.last_error
+        {
+            "ask an admin for the reason".clone_into(error);
+        }
+    }
+
+    /// Replaces the names of the people whom the caller may not look up.
+    pub fn redact_names<'a>(&self, names: impl IntoIterator<Item = &'a mut String>) {
+        let Some(access) = &self.access else { return };
+        if self.includes(SubjectKind::Person, ">") {
+            return;
+        }
+
+        let cache = access.cache();
+        let operator = Principal::Operator.to_string();
+        for name in names {
+            if name == HUB_SENDER || name == RELAY_SENDER || *name == operator {
+                continue;
+            }
+            // A name such as `ann-phone` reveals the account `ann`.
+            let person = cache.reserved.reserving_account(name).unwrap_or(name);
+            if !self.includes(SubjectKind::Person, person) {
+                HIDDEN_NAME.clone_into(name);
+            }
+        }
+    }
+}
+
+/// Returns the names of those who have changed an alert or were notified of it.
+fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
+    let recipients = alert.deliveries.iter_mut().flat_map(|row| &mut row.person);
+    recipients
+        .chain([&mut alert.opened_by])
+        .chain(&mut alert.acked_by)
+        .chain(&mut alert.resolved_by)
+}
+
+/// Returns the statistics that do not depend on messages or requests.
+fn without_totals(stats: &StatsReply) -> StatsReply {
+    StatsReply {
+        server: stats.server.clone(),
+        version: stats.version.clone(),
+        pid: stats.pid,
+        uptime_s: stats.uptime_s,
+        clients: stats.clients,
+        clients_total: stats.clients_total,
+        clients_refused: stats.clients_refused,
+        peers: stats.peers,
+        redacted: true,
+        ..StatsReply::default()
+    }
+}

@@ -1,0 +1,191 @@
+//! Peer discovery through the database.
+//!
+//! Each server registers a row under its run ID, which is unique to each start of a server. It
+//! periodically reads the other servers' rows and the cluster secret.
+
+use crate::Member;
+use crate::crypto::KeyRing;
+use crate::driver::Driver;
+use hubbub_hub::quota::Tenant;
+use hubbub_persistence::Store;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::peers::{self, Peer};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use uuid::Uuid;
+
+/// Interval between registry reads. A packet from an unregistered server triggers an earlier read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between reads, so that packets cannot trigger them too often.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a server renews its row. A server without peers skips renewal, so an idle hub
+/// performs no writes.
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
+/// How long a server's packets are still accepted after its row disappears.
+///
+/// This covers two cases. A stopping server sends its last packets after deleting its row. And a
+/// database restored from a backup has no rows for the running servers until they register again.
+const GRACE_PERIOD: Duration = Duration::from_secs(600);
+
+/// This server's registration and its view of the registered peers.
+pub(crate) struct PeerRegistry {
+    store: Arc<Store>,
+    keys: KeyRing,
+    own_row: Peer,
+    /// The other servers, as of the last read.
+    peers: Vec<Peer>,
+    /// When each run ID was last seen in the registry.
+    last_seen: HashMap<Uuid, Instant>,
+    is_registered: bool,
+}
+
+impl PeerRegistry {
+    /// Registers this server and reads the cluster secret and the registered peers.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `storage` error if the database cannot be read. A failed registration is not an
+    /// error: [`PeerRegistry::run`] retries it.
+    pub(crate) async fn join(
+        store: Arc<Store>,
+        cluster: &str,
+        member: &Member,
+    ) -> Result<PeerRegistry, ProtocolError> {
+        let own_row = Peer {
+            id: member.id.to_string(),
+            name: member.name.clone(),
+            address: member.peer_addr.to_string(),
+            renewed_ms: 0,
+        };
+        // A random placeholder, replaced by the first read.
+        let keys = KeyRing::new(cluster, &[hubbub_auth::new_token()?]);
+        let mut registry = PeerRegistry {
+            store,
+            keys,
+            own_row,
+            peers: Vec::new(),
+            last_seen: HashMap::new(),
+            is_registered: false,
+        };
+
+        // Register before reading, so that when two servers start concurrently, at least one
+        // discovers the other.
+        registry.register(/* expire_stale */ false).await;
+        registry.refresh().await?;
+        Ok(registry)
+    }
+
+    /// Returns the key ring, which is kept in sync with the database.
+    pub(crate) fn keys(&self) -> KeyRing {
+        self.keys.clone()
+    }
+
+    /// Returns the run IDs of the other registered servers.
+    pub(crate) fn peer_run_ids(&self) -> Vec<String> {
+        self.peers.iter().map(|peer| peer.id.clone()).collect()
+    }
+
+    /// Contacts the registered servers and keeps the registration alive, until the server drains.
+    pub(crate) async fn run(mut self, driver: Arc<Driver>) {
+        let mut next_renewal = Instant::now() + RENEW_INTERVAL;
+        let mut unregistered = driver.unregistered_peer.listen();
+        while !driver.hub.is_draining() {
+            for peer in &self.peers {
+                if let Ok(address) = peer.address.parse() {
+                    driver.add_seed(address);
+                }
+            }
+
+            let is_renewal_due = next_renewal <= Instant::now();
+            if is_renewal_due {
+                next_renewal = Instant::now() + RENEW_INTERVAL;
+            }
+            if !self.is_registered || is_renewal_due && !self.peers.is_empty() {
+                // The write may block for seconds. Do not wait for it, because this loop must keep
+                // admitting new servers.
+                rt::timeout_at(
+                    Instant::now() + MIN_INTERVAL,
+                    self.register(self.is_registered),
+                )
+                .await;
+            }
+
+            rt::sleep(MIN_INTERVAL).await;
+            rt::timeout_at(Instant::now() + POLL_INTERVAL, unregistered).await;
+            unregistered = driver.unregistered_peer.listen();
+            let previous = self.peers.clone();
+            if self.refresh().await.is_ok() {
+                driver.registry_refreshed.notify(usize::MAX);
+                self.warn_about_unlinked_peers(&previous, &driver);
+            }
+        }
+    }
+
+    /// Writes this server's row. With `expire_stale`, also deletes the rows that have not been
+    /// renewed in time.
+    async fn register(&self, expire_stale: bool) {
+        let own_row = self.own_row.clone();
+        // Failures are logged by the store.
+        let _ = self
+            .store
+            .transact_without_fsync(move |sql| {
+                peers::register(sql, &own_row)?;
+                if expire_stale {
+                    peers::expire(sql)?;
+                }
+                Ok(())
+            })
+            .await;
+    }
+
+    async fn refresh(&mut self) -> Result<(), ProtocolError> {
+        let query = self.store.query(Tenant::default().id, |sql| {
+            Ok((peers::list(sql)?, peers::secrets(sql)?))
+        });
+        let (mut rows, secrets) = query.await?;
+
+        let now = Instant::now();
+        self.last_seen.extend(
+            rows.iter()
+                .filter_map(|peer| Some((peer.id.parse::<Uuid>().ok()?, now))),
+        );
+        self.last_seen
+            .retain(|_, at| now.duration_since(*at) < GRACE_PERIOD);
+        self.keys
+            .update(&secrets, self.last_seen.keys().copied().collect());
+
+        self.is_registered = rows.iter().any(|peer| peer.id == self.own_row.id);
+        rows.retain(|peer| peer.id != self.own_row.id);
+        self.peers = rows;
+        Ok(())
+    }
+
+    /// Logs a warning for each server that has renewed its registration, and is therefore alive,
+    /// but has no TCP link to this server.
+    fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
+        for peer in &self.peers {
+            let has_renewed = previous
+                .iter()
+                .any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
+            if has_renewed
+                && peer
+                    .id
+                    .parse()
+                    .is_ok_and(|id| driver.view.peers.get(id).is_none())
+            {
+                log::warn!(
+                    server = peer.name.as_str(), addr = peer.address.as_str();
+                    "another server uses this database but is not linked; set the same --cluster \
+                     on both, and a --peer-listen address that is reachable over UDP and TCP"
+                );
+            }
+        }
+    }
+}
+
+/// Queues the deletion of a server's registration. Call it after the server has left the cluster.
+pub(crate) fn unregister(store: &Store, run_id: Uuid) {
+    drop(store.transact_without_fsync(move |sql| peers::unregister(sql, &run_id.to_string())));
+}

@@ -1,0 +1,97 @@
+//! The task that sends heartbeats over the TCP links to other servers. It also detects dead links
+//! and measures this server's load.
+
+use super::{Driver, member_statuses};
+use crate::Load;
+use hubbub_hub::{Now, TurnContext};
+use hubbub_runtime::rt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// The interval between heartbeats and load measurements.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a link may receive nothing before it is closed.
+const LINK_TIMEOUT: Duration = Duration::from_secs(5);
+/// If two ticks are further apart than this, the process was suspended. It could not read from its
+/// links in that time, so their timeouts are restarted.
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
+
+/// Sends heartbeats, closes dead links and updates the load once per [`HEARTBEAT_INTERVAL`]. Never
+/// returns.
+pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
+    let (mut last_tick, mut last_cpu) = (Instant::now(), cpu_time());
+    loop {
+        rt::sleep(HEARTBEAT_INTERVAL).await;
+        let now = Now::read();
+        let elapsed = now.instant.saturating_duration_since(last_tick);
+        let total_cpu = cpu_time();
+        let cpu_per_mille = (total_cpu.saturating_sub(last_cpu)).as_secs_f64()
+            / elapsed.as_secs_f64().max(1e-3)
+            * 1e3;
+        (last_tick, last_cpu) = (now.instant, total_cpu);
+
+        let now_ms = driver.clock_ms();
+        for peer in driver.view.peers.all() {
+            if elapsed > SUSPEND_THRESHOLD {
+                peer.last_received_ms.store(now_ms, Ordering::Relaxed);
+            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed))
+                > LINK_TIMEOUT.as_millis() as u64
+            {
+                log::warn!(
+                    server = &*peer.name;
+                    "no heartbeat for {} s; replacing the link", LINK_TIMEOUT.as_secs()
+                );
+                peer.close();
+            }
+        }
+
+        let mut turn = TurnContext::new(now);
+        driver
+            .view
+            .peers
+            .send_heartbeat(&driver.writer.hub, driver.view.clock_us(now), &mut turn);
+        driver.writer.finish_turn(turn).await;
+
+        let load = measure_load(&driver, cpu_per_mille as u16, now);
+        driver.view.set_load(load);
+        driver.with_node(|node, now| {
+            node.set_load(now, load);
+            driver.view.set_members(member_statuses(node, now));
+        });
+    }
+}
+
+/// Returns the CPU time used by this process. This is the sum of the `utime` and `stime` fields in
+/// proc(5), which are in units of 10 ms.
+fn cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // Skip the process name, which is in parentheses and may itself contain spaces and parentheses.
+    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
+    let ticks: u64 = fields
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .filter_map(|n| n.parse::<u64>().ok())
+        .sum();
+    Duration::from_millis(10 * ticks)
+}
+
+/// Builds this server's load report. `cpu` is the CPU usage in thousandths of one core.
+pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
+    let (hub, view) = (&driver.hub, &driver.view);
+    let clients = hub.clients.all();
+    Load {
+        seq: 0, // assigned when the report is gossiped
+        clients: clients.len() as u32,
+        max_clients: u32::try_from(hub.limits.max_clients).unwrap_or(u32::MAX),
+        channels: hub.channels.count() as u32,
+        queued: clients
+            .iter()
+            .map(|client| client.outbox.queued() as u64)
+            .sum(),
+        cpu,
+        uptime_s: view.uptime_s(now) as u32,
+        draining: hub.is_draining() || view.is_leaving(),
+    }
+}

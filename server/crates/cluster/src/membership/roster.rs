@@ -1,0 +1,106 @@
+//! The current and former members, as exposed outside the membership module.
+//!
+//! The gossip library, foca, gives a process a new identity, or *generation*, each time it rejoins
+//! the cluster. The roster instead tracks each process by its unique run ID, so a change of
+//! generation does not emit a join or departure event.
+
+use super::codec::Identity;
+use super::{Event, State};
+use crate::Member;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use uuid::Uuid;
+
+/// How long members stay listed after they die or leave.
+pub(super) const DEPARTED_RETENTION: Duration = Duration::from_secs(3600);
+/// The maximum number of departed members listed. Enough for a full restart of a large cluster.
+const MAX_DEPARTED: usize = 256;
+
+pub(super) struct Entry {
+    pub(super) member: Arc<Member>,
+    pub(super) state: State,
+    pub(super) since: Instant,
+}
+
+/// The live members by address, and the departed members from oldest to newest.
+#[derive(Default)]
+pub(super) struct Roster {
+    live: BTreeMap<SocketAddr, Entry>,
+    departed: VecDeque<Entry>,
+}
+
+impl Roster {
+    /// Records a live member and returns the event to emit. Returns `None` if the process is
+    /// already listed as live, even under a different generation.
+    pub(super) fn mark_up(&mut self, id: &Identity, now: Instant) -> Option<Event> {
+        if let Some(entry) = self.live.get_mut(&id.addr)
+            && entry.member.id == id.member.id
+        {
+            entry.member = id.member.clone();
+            return None;
+        }
+        self.departed
+            .retain(|entry| entry.member.id != id.member.id);
+        let entry = Entry {
+            member: id.member.clone(),
+            state: State::Alive,
+            since: now,
+        };
+        self.live.insert(id.addr, entry);
+        Some(Event::Up((*id.member).clone()))
+    }
+
+    /// Records the departure of the member at `addr` and returns the event to emit. If the list of
+    /// departed members overflows, also returns the run ID of the evicted entry.
+    pub(super) fn mark_down(
+        &mut self,
+        addr: SocketAddr,
+        left: bool,
+        now: Instant,
+    ) -> (Option<Event>, Option<Uuid>) {
+        let Some(mut entry) = self.live.remove(&addr) else {
+            return (None, None);
+        };
+        let member = (*entry.member).clone();
+        entry.state = if left { State::Left } else { State::Down };
+        entry.since = now;
+        self.departed.push_back(entry);
+        let evicted = if self.departed.len() > MAX_DEPARTED {
+            self.departed.pop_front()
+        } else {
+            None
+        };
+        (
+            Some(Event::Down { member, left }),
+            evicted.map(|entry| entry.member.id),
+        )
+    }
+
+    /// Removes the oldest departed member if its retention has expired, and returns its run ID.
+    pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Uuid> {
+        let is_expired = self
+            .departed
+            .front()
+            .is_some_and(|entry| now >= entry.since + DEPARTED_RETENTION);
+        if is_expired {
+            self.departed.pop_front()
+        } else {
+            None
+        }
+        .map(|entry| entry.member.id)
+    }
+
+    pub(super) fn live_at(&self, addr: SocketAddr) -> Option<&Entry> {
+        self.live.get(&addr)
+    }
+
+    pub(super) fn contains(&self, run_id: Uuid) -> bool {
+        self.iter().any(|entry| entry.member.id == run_id)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.live.values().chain(&self.departed)
+    }
+}

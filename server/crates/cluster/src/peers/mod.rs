@@ -1,0 +1,882 @@
+//! The peers that this server has a link (TCP connection) to, and the state that is replicated over
+//! those links.
+//!
+//! Each server replicates three tables: its *interest* (the patterns that it has subscribers for),
+//! its services and its clients. It sends a snapshot of them over a new link, followed by
+//! incremental updates. Heartbeats carry table digests, and a mismatch triggers a new snapshot.
+//!
+//! This module only queues frames and performs no I/O.
+
+pub(crate) mod directory;
+pub mod hints;
+pub(crate) mod peer;
+pub(crate) mod snapshot;
+pub mod tables;
+
+use self::directory::{Change, ClientDirectory};
+use self::hints::{Hint, Hints};
+use self::peer::{Peer, Replicas, TableKind};
+use self::snapshot::Snapshot;
+use self::tables::{ClientRow, ClosedRow, Table};
+use super::link::frame::{self, Control, Frame, MAX_ROWS, Row};
+use super::rpc::responses;
+use event_listener::Event;
+use hubbub_auth::AccessControl;
+use hubbub_hub::dedup::PublishReceipt;
+use hubbub_hub::outbox::block::{Block, EncodedBlock};
+use hubbub_hub::{
+    Audience, Client, Hub, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
+    Timestamp, TurnContext, seconds,
+};
+use hubbub_runtime::rt;
+use hubbub_services::{Offer, PEER_QUERY_SERVICE, RemoteServer, Services};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};
+use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
+use hubbub_shared::protocol::reply::ClientInfo;
+use parking_lot::{Mutex, RwLock};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use uuid::Uuid;
+
+/// The maximum number of clients that receive a gap notice, which warns that messages may be
+/// missing. The remaining clients must detect the gap from sequence numbers.
+const MAX_GAP_NOTICES: usize = 10_000;
+
+/// The cost of sending or applying one row, which takes roughly two microseconds. It is charged to
+/// the work budget of the current turn (one scheduling slice of a task).
+const ROW_COST: usize = 512;
+
+/// The peers that have an active link.
+pub struct Peers {
+    services: Arc<Services>,
+    access: Arc<AccessControl>,
+    started: Now,
+    /// Only written while `local_tables` is locked.
+    has_links: AtomicBool,
+    list: RwLock<Vec<Arc<Peer>>>,
+    /// This server's tables as last sent. The lock is held while sending, so that all peers receive
+    /// the same updates in the same order.
+    local_tables: Mutex<LocalTables>,
+    directory: Mutex<ClientDirectory>,
+    /// Servers whose link was lost without a `Leaving` frame, and that have not reconnected or left
+    /// since.
+    interrupted: Mutex<HashSet<Uuid>>,
+    /// Notified when a peer first acknowledges a heartbeat, when a link is lost, and when the
+    /// member list is updated.
+    pub changed: Event,
+    /// Distributes notices that cached data has changed in the database, from this server and its
+    /// peers.
+    pub hints: Arc<Hints>,
+    /// The address of this server's NATS listener. Must be set before the first link is
+    /// established.
+    pub nats_addr: OnceLock<SocketAddr>,
+    protocol_handlers: RwLock<HashMap<&'static str, ProtocolHandler>>,
+}
+
+/// A handler for [`Control::Protocol`], called with the sender's origin and the JSON body. An
+/// origin is the string that identifies a server process in messages.
+type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut TurnContext) + Send + Sync>;
+
+/// This server's tables as replicated to its peers. Maintained only while at least one link is
+/// active.
+#[derive(Default)]
+struct LocalTables {
+    interest: Table<Interest>,
+    services: Table<Offer>,
+    clients: Table<ClientRow>,
+}
+
+impl Peers {
+    pub fn new(services: Arc<Services>, access: Arc<AccessControl>, started: Now) -> Peers {
+        Peers {
+            services,
+            access,
+            started,
+            has_links: AtomicBool::new(false),
+            list: RwLock::default(),
+            local_tables: Mutex::default(),
+            directory: Mutex::default(),
+            interrupted: Mutex::default(),
+            changed: Event::new(),
+            hints: Arc::default(),
+            nats_addr: OnceLock::new(),
+            protocol_handlers: RwLock::default(),
+        }
+    }
+
+    /// Returns the microseconds elapsed since this server started, as sent in heartbeats.
+    pub fn clock_us(&self, now: Now) -> u64 {
+        now.since(self.started).as_micros() as u64
+    }
+
+    /// Returns `true` if at least one peer is linked.
+    #[inline]
+    pub fn has_links(&self) -> bool {
+        self.has_links.load(Ordering::Acquire)
+    }
+
+    /// Returns all linked peers.
+    pub fn all(&self) -> Vec<Arc<Peer>> {
+        self.list.read().clone()
+    }
+
+    /// Returns the linked peer whose run ID (unique to each start of a server) is `server`.
+    pub fn get(&self, server: Uuid) -> Option<Arc<Peer>> {
+        self.list
+            .read()
+            .iter()
+            .find(|peer| peer.member.id == server)
+            .cloned()
+    }
+
+    /// Returns the origins of all linked peers.
+    pub fn origins(&self) -> Vec<Arc<str>> {
+        self.list
+            .read()
+            .iter()
+            .map(|peer| peer.origin.clone())
+            .collect()
+    }
+
+    /// Returns `true` if the server with this origin is linked.
+    pub fn is_linked(&self, origin: &str) -> bool {
+        self.has_links() && self.list.read().iter().any(|peer| *peer.origin == *origin)
+    }
+
+    /// Registers a handler for messages between the protocol adapters (such as MQTT's) of different
+    /// servers. The handler is passed the sender's origin and must not block.
+    pub fn on_protocol_message<T: DeserializeOwned>(
+        &self,
+        handler_name: &'static str,
+        handle: impl Fn(&Arc<str>, T, &mut TurnContext) + Send + Sync + 'static,
+    ) {
+        let handler: ProtocolHandler = Box::new(move |from, body, turn| {
+            if let Ok(message) = serde_json::from_str(body) {
+                handle(from, message, turn);
+            }
+        });
+        self.protocol_handlers.write().insert(handler_name, handler);
+    }
+
+    /// Sends a message to the named handler on the server whose origin is `to`. Drops the message
+    /// if that server is not linked.
+    pub fn send_protocol_message(
+        &self,
+        to: &str,
+        handler_name: &str,
+        message: &impl Serialize,
+        turn: &mut TurnContext,
+    ) {
+        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else {
+            return;
+        };
+        let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
+        send(
+            &peer,
+            &Control::Protocol(handler_name.to_owned(), body),
+            turn,
+        );
+    }
+
+    /// Locks the directory of remote clients.
+    pub fn directory(&self) -> parking_lot::MutexGuard<'_, ClientDirectory> {
+        self.directory.lock()
+    }
+
+    /// Activates a link and starts sending a snapshot of this server's tables. Until the peer has
+    /// received the snapshot, local subscribers may miss messages published on that peer.
+    pub fn activate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        *peer.is_active.lock() = true;
+        self.interrupted.lock().remove(&peer.member.id);
+        peer.outbox
+            .set_max(MAX_LINK_QUEUE_BYTES.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
+        {
+            let _tables = self.local_tables.lock();
+            if !self.has_links.swap(true, Ordering::AcqRel) {
+                hub.channels.interest.enable();
+                self.services.start_change_tracking();
+            }
+            self.list.write().push(peer.clone());
+        }
+
+        let now_us = self.clock_us(turn.now);
+        // Only existing subscriptions can miss messages. A subscription made from now on waits
+        // until the new peer confirms it.
+        *peer.unconfirmed.lock() = local_subscribers(hub)
+            .map(|client| (client.key, (client, now_us)))
+            .collect();
+        if let Some(addr) = self.nats_addr.get() {
+            send(peer, &Control::NatsAddr(*addr), turn);
+        }
+        self.begin_snapshot(hub, peer, turn);
+    }
+
+    fn begin_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        send(peer, &Control::SnapshotBegin, turn);
+        *peer.snapshot.lock() = Some(Snapshot::default());
+        self.send_backlog(hub, peer, turn);
+    }
+
+    /// Continues sending the snapshot and any pending responses. Returns `true` if work remains.
+    pub fn send_backlog(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
+        while peer.snapshot.lock().is_some() {
+            if turn.should_yield() || responses::is_congested(peer) {
+                return peer.outbox.is_open();
+            }
+            self.send_snapshot_chunk(hub, peer, turn);
+        }
+        responses::send_pending(hub, &self.services, peer, turn)
+    }
+
+    fn send_snapshot_chunk(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        let mut tables = self.local_tables.lock();
+        let mut snapshot = peer.snapshot.lock();
+        let Some(rows) = snapshot
+            .as_mut()
+            .and_then(|snapshot| snapshot.next_chunk(hub, &self.services))
+        else {
+            send(peer, &Control::SnapshotEnd, turn);
+            send(
+                peer,
+                &tables.heartbeat(hub, self.clock_us(turn.now), turn.now),
+                turn,
+            );
+            let heartbeat = snapshot
+                .take()
+                .and_then(|snapshot| snapshot.pending_heartbeat);
+            if let Some(sent_us) = heartbeat {
+                send_heartbeat_ack(hub, peer, sent_us, turn);
+            }
+            return;
+        };
+
+        turn.consume_budget(ROW_COST * rows.len().max(1));
+        // A row that differs from `local_tables` has not been replicated yet, so every peer needs
+        // it. The other rows go only to this peer.
+        let (new, existing): (Vec<Row>, Vec<Row>) =
+            rows.into_iter().partition(|row| tables.apply(row));
+        self.broadcast_rows(&new, turn);
+        if !existing.is_empty() {
+            send(peer, &Control::Rows(existing), turn);
+        }
+    }
+
+    /// Records that `servers` did not confirm a client's subscription in time. When one of them
+    /// confirms it later, the client is notified that messages may be missing.
+    pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
+        for peer in self
+            .list
+            .read()
+            .iter()
+            .filter(|peer| servers.iter().any(|name| **name == *peer.name))
+        {
+            peer.unconfirmed
+                .lock()
+                .insert(client.key, (client.clone(), self.clock_us(now)));
+        }
+    }
+
+    /// Deactivates a link, removing the peer's interest and services and failing the requests in
+    /// flight to it.
+    pub fn deactivate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        *peer.is_active.lock() = false;
+        if !peer.leaving_received.load(Ordering::Relaxed) {
+            self.interrupted.lock().insert(peer.member.id);
+        }
+        {
+            let mut tables = self.local_tables.lock();
+            let mut list = self.list.write();
+            list.retain(|p| p.key != peer.key);
+            self.has_links.store(!list.is_empty(), Ordering::Release);
+            if list.is_empty() {
+                // Without peers, the change logs would grow without being drained.
+                hub.channels.interest.disable();
+                self.services.stop_change_tracking();
+                // Dropping a million rows here would stall the executor.
+                rt::drop_in_background(std::mem::take(&mut *tables));
+            }
+        }
+
+        let Replicas {
+            interest, services, ..
+        } = std::mem::take(&mut *peer.replicas.lock());
+        self.withdraw(hub, peer, interest.keys(), services.keys());
+        self.services.on_peer_lost(peer.key, hub, turn);
+        self.changed.notify(usize::MAX);
+    }
+
+    /// Returns `true` if the link to a departed server ended without a `Leaving` frame, in which
+    /// case messages may have been lost. Also removes the server from `interrupted`.
+    pub fn take_interrupted(&self, id: Uuid) -> bool {
+        let left_cleanly = |peer: Arc<Peer>| peer.leaving_received.load(Ordering::Relaxed);
+        self.interrupted.lock().remove(&id) || self.get(id).is_some_and(|peer| !left_cleanly(peer))
+    }
+
+    /// Removes a departed server's clients from the directory and publishes a close event for each.
+    pub fn remove_server(
+        &self,
+        hub: &Hub,
+        id: Uuid,
+        name: &str,
+        reason: &str,
+        turn: &mut TurnContext,
+    ) {
+        let removed = self.directory.lock().remove_server(id);
+        for (client_id, row) in removed {
+            publish_client_closed(hub, name, &client_id, &row, None, reason, turn);
+        }
+    }
+
+    /// Sends the interest and service changes since the last call. Called at the end of every turn.
+    pub fn replicate_changes(&self, hub: &Hub, turn: &mut TurnContext) {
+        let mut tables = self.local_tables.lock();
+        if !self.has_links() {
+            return;
+        }
+
+        let mut rows = Vec::new();
+        for pattern in hub.channels.interest.take() {
+            let interest = local_interest(hub, &pattern);
+            if tables.interest.set(pattern.as_str(), interest.clone()).0 {
+                rows.push(Row::Interest(pattern.to_string(), interest));
+            }
+        }
+        for name in self.services.take_changes() {
+            let offer = self.services.local_offer(&name);
+            if tables.services.set(&name, offer.clone()).0 {
+                rows.push(Row::Service(name.to_string(), offer));
+            }
+        }
+        self.broadcast_rows(&rows, turn);
+    }
+
+    /// Replicates a local client after it connects, changes its name or logs in.
+    pub fn replicate_client(&self, client: &Client, turn: &mut TurnContext) {
+        if self.has_links() {
+            let (id, row) = (client.id.to_string(), client_row(client));
+            let mut tables = self.local_tables.lock();
+            // Skip closed clients, since their `Closed` row may already have been sent.
+            if !client.is_closed() && tables.clients.set(&id, Some(row.clone())).0 {
+                self.broadcast_rows(&[Row::Client(id, row)], turn);
+            }
+        }
+    }
+
+    /// Replicates the disconnection of a local client.
+    pub fn replicate_client_close(&self, info: &ClientInfo, reason: &str, turn: &mut TurnContext) {
+        if self.has_links() {
+            let mut tables = self.local_tables.lock();
+            tables.clients.set(&info.client_id, None);
+            let closed = ClosedRow {
+                reason: reason.to_owned(),
+                duration_s: info.duration_s,
+                messages_in: info.messages_in.unwrap_or_default(),
+                messages_out: info.messages_out.unwrap_or_default(),
+            };
+            self.broadcast_rows(&[Row::Closed(info.client_id.clone(), closed)], turn);
+        }
+    }
+
+    /// Sends a batch of durable messages to all peers. Peers without subscribers receive it too,
+    /// because they need every batch in order to detect gaps.
+    pub fn send_committed(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) {
+        if self.has_links() {
+            let mut bytes = Vec::new();
+            frame::encode_batch(
+                batch,
+                Audience {
+                    ungrouped: true,
+                    groups: &[],
+                },
+                &mut bytes,
+            );
+            let block = EncodedBlock::new(Block::from(bytes));
+            for peer in self.list.read().iter() {
+                enqueue(peer, &block, turn);
+            }
+        }
+    }
+
+    /// Forwards cache invalidation hints to all peers.
+    pub fn send_hints(&self, hints: Vec<Hint>, turn: &mut TurnContext) {
+        if self.has_links() {
+            self.broadcast(&Control::Changed(hints), turn);
+        }
+    }
+
+    /// Notifies all peers that this server is about to close its links.
+    pub fn send_leaving(&self, turn: &mut TurnContext) {
+        self.broadcast(&Control::Leaving, turn);
+    }
+
+    /// Sends a heartbeat to all peers, with the digests of the tables sent so far.
+    pub fn send_heartbeat(&self, hub: &Hub, sent_us: u64, turn: &mut TurnContext) {
+        let heartbeat = encode(&self.local_tables.lock().heartbeat(hub, sent_us, turn.now));
+        let peers = self.all();
+        // The digests are meaningless to a peer that is still receiving a snapshot.
+        let synced = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
+        for peer in synced {
+            enqueue(peer, &heartbeat, turn);
+        }
+    }
+
+    fn broadcast_rows(&self, rows: &[Row], turn: &mut TurnContext) {
+        for rows in rows.chunks(MAX_ROWS) {
+            self.broadcast(&Control::Rows(rows.to_vec()), turn);
+        }
+    }
+
+    fn broadcast(&self, control: &Control, turn: &mut TurnContext) {
+        let block = encode(control);
+        for peer in self.list.read().iter() {
+            enqueue(peer, &block, turn);
+        }
+    }
+
+    /// Processes a frame from a peer.
+    ///
+    /// Frames from an inactive link are ignored, because the peer's state may already have been
+    /// removed or taken over by another link.
+    pub fn handle_frame(
+        &self,
+        hub: &Hub,
+        peer: &Arc<Peer>,
+        frame: Frame<'_>,
+        turn: &mut TurnContext,
+    ) {
+        let is_active = peer.is_active.lock();
+        if !*is_active {
+            return;
+        }
+        match frame {
+            Frame::Adopt => {}
+            Frame::Messages(batch) => deliver(hub, peer, &batch, turn),
+            Frame::Request(request) if request.service == PEER_QUERY_SERVICE => {
+                responses::handle_request(hub, &self.services, &self.access, peer, &request, turn)
+            }
+            Frame::Request(request) => {
+                let server: Arc<dyn RemoteServer> = peer.clone();
+                self.services.on_peer_request(hub, &server, &request, turn);
+            }
+            Frame::Response { id, result } => {
+                self.services.on_peer_reply(hub, peer.key, id, result, turn)
+            }
+            Frame::Control(Control::Rows(rows)) => {
+                turn.consume_budget(ROW_COST * rows.len());
+                for row in rows {
+                    self.apply_row(hub, peer, row, turn);
+                }
+            }
+            Frame::Control(Control::Changed(hints)) => {
+                for hint in &hints {
+                    self.hints.notify_local(hint);
+                }
+            }
+            Frame::Control(Control::NatsAddr(addr)) => {
+                let _ = peer.nats_addr.set(addr);
+                self.changed.notify(usize::MAX);
+            }
+            Frame::Control(Control::Protocol(handler_name, body)) => {
+                turn.consume_budget(ROW_COST + body.len());
+                if let Some(handle) = self.protocol_handlers.read().get(&*handler_name) {
+                    handle(&peer.origin, &body, turn);
+                }
+            }
+            Frame::Control(Control::SnapshotBegin) => {
+                peer.replicas.lock().snapshot = Some(HashSet::new());
+                self.directory.lock().begin_snapshot(peer.member.id);
+            }
+            Frame::Control(Control::SnapshotEnd) => self.end_snapshot(hub, peer, turn),
+            Frame::Control(Control::Heartbeat {
+                digests,
+                sent_us,
+                id_clock,
+            }) => {
+                hub.channels.history.observe(id_clock);
+                match &mut *peer.snapshot.lock() {
+                    Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
+                    None => send_heartbeat_ack(hub, peer, sent_us, turn),
+                }
+
+                let mut replicas = peer.replicas.lock();
+                let replica_digests = [
+                    replicas.interest.digest(),
+                    replicas.services.digest(),
+                    self.directory.lock().digest(peer.member.id),
+                ];
+                if replicas.is_complete && replicas.snapshot.is_none() && replica_digests != digests
+                {
+                    // Request only one resync. The next snapshot sets `is_complete` again.
+                    replicas.is_complete = false;
+                    drop(replicas);
+                    log::warn!(server = &*peer.name; "table digests differ; requesting a snapshot");
+                    send(peer, &Control::Resync, turn);
+                }
+            }
+            Frame::Control(Control::HeartbeatAck { sent_us, is_new }) => {
+                let rtt_us = self.clock_us(turn.now).saturating_sub(sent_us);
+                let rtt_us = u32::try_from(rtt_us).unwrap_or(u32::MAX);
+                // `u32::MAX` means that this is the first acknowledgment.
+                if peer.rtt_us.swap(rtt_us, Ordering::Relaxed) == u32::MAX {
+                    self.changed.notify(usize::MAX);
+                }
+                let confirmed = peer.confirm(sent_us);
+                if !is_new {
+                    notify_gap(
+                        hub,
+                        &peer.name,
+                        "the server was unreachable",
+                        confirmed,
+                        turn,
+                    );
+                }
+            }
+            Frame::Control(Control::Resync) => self.begin_snapshot(hub, peer, turn),
+            Frame::Control(Control::Leaving) => {
+                log::info!(server = &*peer.name; "peer is shutting down");
+                peer.leaving_received.store(true, Ordering::Relaxed);
+                notify_gap(
+                    hub,
+                    &peer.name,
+                    "the server is shutting down",
+                    peer.confirm(u64::MAX),
+                    turn,
+                );
+            }
+        }
+    }
+
+    fn apply_row(&self, hub: &Hub, peer: &Arc<Peer>, row: Row, turn: &mut TurnContext) {
+        match row {
+            Row::Interest(pattern, interest) => {
+                let Ok(parsed) = Pattern::parse(&pattern) else {
+                    return;
+                };
+                let interest = interest
+                    .map(retain_valid_groups)
+                    .filter(|interest| !interest.is_empty());
+                {
+                    let mut replicas = peer.replicas.lock();
+                    replicas.record_snapshot_key(TableKind::Interest, &pattern);
+                    replicas.interest.set(&pattern, interest.clone());
+                }
+                let remote: Arc<dyn Remote> = peer.clone();
+                hub.channels.set_remote(&parsed, &remote, interest);
+            }
+            Row::Service(name, offer) => {
+                if validate_channel_name(&name).is_err() {
+                    return;
+                }
+                {
+                    let mut replicas = peer.replicas.lock();
+                    replicas.record_snapshot_key(TableKind::Services, &name);
+                    replicas.services.set(&name, offer.clone());
+                }
+                let server: Arc<dyn RemoteServer> = peer.clone();
+                self.services.set_remote(&name, &server, offer);
+            }
+            Row::Client(id, row) => {
+                if validate_client_name(&row.name).is_err() {
+                    return;
+                }
+                let change = self
+                    .directory
+                    .lock()
+                    .set(peer.member.id, &peer.name, &id, row);
+                let Some(change) = change else {
+                    return;
+                };
+                let Ok(client_id) = Uuid::parse_str(&id) else {
+                    return;
+                };
+                let server = &*peer.name;
+                match &change {
+                    Change::Opened(ClientRow { name, ip, port, .. }) => {
+                        let opened = SysEvent::ClientOpened {
+                            client_id,
+                            name,
+                            ip: *ip,
+                            port: *port,
+                            server,
+                        };
+                        hub.publish_sys_event_for(server, &opened, turn);
+                    }
+                    Change::Renamed(old, row) => {
+                        let renamed = SysEvent::ClientNamed {
+                            client_id,
+                            old,
+                            name: &row.name,
+                        };
+                        hub.publish_sys_event_for(server, &renamed, turn);
+                    }
+                }
+            }
+            Row::Closed(id, closed) => {
+                let row = self.directory.lock().remove_client(peer.member.id, &id);
+                if let Some(row) = row {
+                    publish_client_closed(
+                        hub,
+                        &peer.name,
+                        &id,
+                        &row,
+                        Some(&closed),
+                        &closed.reason,
+                        turn,
+                    );
+                }
+            }
+        }
+    }
+
+    fn end_snapshot(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
+        let (patterns, services) = peer.replicas.lock().end_snapshot();
+        self.withdraw(hub, peer, patterns.iter(), services.iter());
+        let removed = self.directory.lock().end_snapshot(peer.member.id);
+        for (id, row) in removed {
+            publish_client_closed(
+                hub,
+                &peer.name,
+                &id,
+                &row,
+                None,
+                "server was unreachable",
+                turn,
+            );
+        }
+    }
+
+    /// Removes a peer's interest in `patterns` and its offers of `services`.
+    fn withdraw<'a>(
+        &self,
+        hub: &Hub,
+        peer: &Arc<Peer>,
+        patterns: impl Iterator<Item = &'a String>,
+        services: impl Iterator<Item = &'a String>,
+    ) {
+        let remote: Arc<dyn Remote> = peer.clone();
+        let server: Arc<dyn RemoteServer> = peer.clone();
+        for pattern in patterns.filter_map(|key| Pattern::parse(key).ok()) {
+            hub.channels.set_remote(&pattern, &remote, None);
+        }
+        for name in services {
+            self.services.set_remote(name, &server, None);
+        }
+    }
+}
+
+impl LocalTables {
+    fn heartbeat(&self, hub: &Hub, sent_us: u64, now: Now) -> Control {
+        let digests = [
+            self.interest.digest(),
+            self.services.digest(),
+            self.clients.digest(),
+        ];
+        Control::Heartbeat {
+            digests,
+            sent_us,
+            id_clock: hub.channels.history.next_id(now.unix_ms, 1).hlc,
+        }
+    }
+
+    /// Applies a row that is about to be sent. Returns `true` if it changed the table.
+    fn apply(&mut self, row: &Row) -> bool {
+        match row {
+            Row::Interest(pattern, interest) => self.interest.set(pattern, interest.clone()).0,
+            Row::Service(name, offer) => self.services.set(name, offer.clone()).0,
+            Row::Client(id, row) => self.clients.set(id, Some(row.clone())).0,
+            Row::Closed(..) => false,
+        }
+    }
+}
+
+/// Acknowledges the heartbeat with the timestamp `sent_us`.
+fn send_heartbeat_ack(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext) {
+    let is_new = hub.counters.clients_total.get() == 0;
+    send(peer, &Control::HeartbeatAck { sent_us, is_new }, turn);
+}
+
+/// Returns the local clients that have subscriptions, at most [`MAX_GAP_NOTICES`] of them.
+pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
+    let subscribed = hub
+        .clients
+        .all()
+        .into_iter()
+        .filter(|client| client.subscription_count() > 0);
+    subscribed.take(MAX_GAP_NOTICES)
+}
+
+/// Notifies `clients` that messages from `server` may be missing.
+pub fn notify_gap(
+    hub: &Hub,
+    server: &str,
+    reason: &str,
+    clients: impl IntoIterator<Item = Arc<Client>>,
+    turn: &mut TurnContext,
+) {
+    let notice = format!("messages from {server} may be missing: {reason}");
+    for client in clients {
+        hub.send(&client, &Outgoing::Notice("gap", &notice), 0, turn);
+    }
+}
+
+/// Queues a control frame for one peer.
+fn send(peer: &Arc<Peer>, control: &Control, turn: &mut TurnContext) {
+    enqueue(peer, &encode(control), turn);
+}
+
+/// Queues an encoded frame for one peer.
+pub fn enqueue(peer: &Arc<Peer>, frame: &EncodedBlock, turn: &mut TurnContext) {
+    let remote: Arc<dyn Remote> = peer.clone();
+    turn.send_to_peer(&remote, frame);
+}
+
+fn encode(control: &Control) -> EncodedBlock {
+    let mut bytes = Vec::new();
+    frame::encode_control(control, &mut bytes);
+    EncodedBlock::new(Block::from(bytes))
+}
+
+fn local_interest(hub: &Hub, pattern: &Pattern) -> Option<Interest> {
+    Some(hub.channels.interest(pattern)).filter(|interest| !interest.is_empty())
+}
+
+/// Removes the queue groups that are empty or have an invalid name.
+fn retain_valid_groups(mut interest: Interest) -> Interest {
+    interest
+        .groups
+        .retain(|name, members| validate_client_name(name).is_ok() && *members > 0);
+    interest
+}
+
+/// Builds the replicated row of a local client.
+pub fn client_row(client: &Client) -> ClientRow {
+    ClientRow {
+        name: client.name().to_string(),
+        ip: client.ip(),
+        port: client.addr.port(),
+        since_ms: client.connected.unix_ms,
+        account: client.account().as_deref().map(str::to_owned),
+    }
+}
+
+/// Delivers a peer's batch to local subscribers, without forwarding it further.
+///
+/// Skips messages whose idempotency key is already recorded. Such duplicates occur when a publisher
+/// retries on a different server.
+fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &mut TurnContext) {
+    if batch.keys.is_empty() {
+        deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
+        return;
+    }
+
+    let mut dedup = hub.dedup.lock();
+    for segment in dedup.partition(
+        batch.channel,
+        &batch.keys,
+        batch.items.len(),
+        turn.now.instant,
+    ) {
+        if segment.receipt.is_some() {
+            continue;
+        }
+        let receivers = deliver_range(hub, peer, batch, segment.messages.clone(), turn);
+        let first_seq = batch.first_seq + segment.messages.start as u64;
+        let receipt = PublishReceipt {
+            origin: Some(peer.origin.clone()),
+            published: PublishOutcome {
+                first_seq,
+                first_id: batch.first_id.offset_by(segment.messages.start),
+                receivers,
+            },
+        };
+        let keys: Vec<_> = batch
+            .keys
+            .iter()
+            .filter_map(|keys| keys.slice(&segment.messages))
+            .collect();
+        dedup.record(batch.channel, &keys, &receipt, turn.now.instant);
+    }
+}
+
+/// Delivers a range of a batch and returns the number of receivers.
+fn deliver_range(
+    hub: &Hub,
+    peer: &Arc<Peer>,
+    batch: &frame::RemoteBatch<'_>,
+    range: Range<usize>,
+    turn: &mut TurnContext,
+) -> u64 {
+    let at = Timestamp::from_unix_ms(batch.at_ms);
+    // Durable messages are numbered by the database, so their origin is the database rather than
+    // the peer.
+    let durable_origin = hub
+        .channels
+        .tail
+        .origin()
+        .filter(|_| batch.first_id.position().is_some());
+    let messages = MessageBatch {
+        channel: batch.channel,
+        origin: durable_origin.unwrap_or(&peer.origin),
+        from: batch.from,
+        at: &at,
+        first_seq: batch.first_seq + range.start as u64,
+        first_id: batch.first_id.offset_by(range.start),
+        items: &batch.items[range],
+        idempotency_keys: &[],
+        previous_position: batch.previous_position,
+    };
+
+    let audience = Audience {
+        ungrouped: batch.ungrouped,
+        groups: &batch.groups,
+    };
+    let delivered = hub.channels.deliver(&messages, audience, turn);
+    if let Some(hook) = hub.publish_hook.get() {
+        hook.on_forwarded(&messages, audience, turn);
+    }
+    match delivered {
+        Ok(receivers) => {
+            turn.messages_out += receivers * messages.items.len() as u64;
+            receivers
+        }
+        Err(error) => {
+            log::debug!(server = &*peer.name; "cannot deliver a forwarded message: {error}");
+            0
+        }
+    }
+}
+
+fn publish_client_closed(
+    hub: &Hub,
+    server: &str,
+    id: &str,
+    row: &ClientRow,
+    closed: Option<&ClosedRow>,
+    reason: &str,
+    turn: &mut TurnContext,
+) {
+    let Ok(client_id) = Uuid::parse_str(id) else {
+        return;
+    };
+    let duration =
+        Duration::from_millis(turn.now.unix_ms.saturating_sub(row.since_ms).max(0) as u64);
+    let event = SysEvent::ClientClosed {
+        client_id,
+        name: &row.name,
+        ip: row.ip,
+        port: row.port,
+        server,
+        duration_s: closed.map_or_else(|| seconds(duration), |closed| closed.duration_s),
+        reason,
+        messages_in: closed.map(|closed| closed.messages_in),
+        messages_out: closed.map(|closed| closed.messages_out),
+    };
+    hub.publish_sys_event_for(server, &event, turn);
+}

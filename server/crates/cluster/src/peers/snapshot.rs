@@ -1,0 +1,112 @@
+//! Snapshots of the tables that this server replicates to its peers: its services, its clients, and
+//! its *interest* (the channels and patterns that it has subscribers for).
+//!
+//! The tables can hold a million rows, so a snapshot is produced in chunks. Changes that occur in
+//! the meantime are sent as ordinary updates.
+
+use super::client_row;
+use crate::link::frame::Row;
+use hubbub_hub::{Client, Hub, is_server_local};
+use hubbub_services::Services;
+use hubbub_shared::names::Pattern;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The number of entries scanned per chunk, roughly half a millisecond of work.
+const CHUNK_ROWS: usize = 250;
+
+/// Patterns are sorted only if there are at most this many. Sorting keeps simulations
+/// deterministic, but is too slow for large sets.
+const MAX_SORTED: usize = 1_000;
+
+/// The progress of a snapshot that is being sent to one peer.
+pub struct Snapshot {
+    stage: Stage,
+    /// The timestamp of the peer's latest heartbeat, if it has not been acknowledged yet. The peer
+    /// treats an acknowledgment as proof that it has received all of this server's subscriptions,
+    /// so the acknowledgment is withheld until the snapshot ends.
+    pub pending_heartbeat: Option<u64>,
+}
+
+enum Stage {
+    /// Scanning channels, starting after the given name.
+    Channels(Arc<str>),
+    Patterns(std::vec::IntoIter<Pattern>),
+    /// Scanning services, starting after the given name.
+    Services(Arc<str>),
+    Clients(std::vec::IntoIter<Arc<Client>>),
+}
+
+impl Default for Snapshot {
+    fn default() -> Snapshot {
+        Snapshot {
+            stage: Stage::Channels("".into()),
+            pending_heartbeat: None,
+        }
+    }
+}
+
+impl Snapshot {
+    /// Returns the next chunk, which may be empty, or `None` once the snapshot is complete.
+    pub fn next_chunk(&mut self, hub: &Hub, services: &Services) -> Option<Vec<Row>> {
+        let mut rows = Vec::new();
+        let next_stage = match &mut self.stage {
+            Stage::Channels(last) => {
+                let chunk = hub.channels.list_from(Bound::Excluded(&**last), CHUNK_ROWS);
+                for channel in &chunk {
+                    let interest = channel.interest();
+                    if !interest.is_empty() && !is_server_local(&channel.name) {
+                        rows.push(Row::Interest(channel.name.to_string(), Some(interest)));
+                    }
+                }
+                match chunk.last() {
+                    Some(channel) => Stage::Channels(channel.name.clone()),
+                    None => {
+                        let mut patterns = hub.channels.matcher.patterns();
+                        if patterns.len() <= MAX_SORTED {
+                            patterns.sort_unstable();
+                        }
+                        Stage::Patterns(patterns.into_iter())
+                    }
+                }
+            }
+            Stage::Patterns(patterns) => {
+                for pattern in patterns.by_ref().take(CHUNK_ROWS) {
+                    let interest = hub.channels.interest(&pattern);
+                    if !interest.is_empty() && !is_server_local(pattern.as_str()) {
+                        rows.push(Row::Interest(pattern.to_string(), Some(interest)));
+                    }
+                }
+                if patterns.len() > 0 {
+                    return Some(rows);
+                }
+                Stage::Services("".into())
+            }
+            Stage::Services(last) => {
+                let chunk = services.offers_after(last, CHUNK_ROWS);
+                let next_stage = chunk.last().map(|(name, _)| Stage::Services(name.clone()));
+                let offered = chunk
+                    .into_iter()
+                    .filter_map(|(name, offer)| Some((name, offer?)));
+                rows.extend(
+                    offered.map(|(name, offer)| Row::Service(name.to_string(), Some(offer))),
+                );
+                next_stage.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
+            }
+            Stage::Clients(clients) => {
+                let chunk: Vec<_> = clients.by_ref().take(CHUNK_ROWS).collect();
+                if chunk.is_empty() {
+                    return None;
+                }
+                // Skip closed clients, since their `Closed` row may already have been sent.
+                let connected = chunk.iter().filter(|client| !client.is_closed());
+                rows.extend(
+                    connected.map(|client| Row::Client(client.id.to_string(), client_row(client))),
+                );
+                return Some(rows);
+            }
+        };
+        self.stage = next_stage;
+        Some(rows)
+    }
+}

@@ -1,0 +1,459 @@
+//! This server's view of the cluster: its own identity, the members, and the links (TCP
+//! connections) to them.
+
+use super::Peer;
+use super::balancer::{Balancer, PeerLoad, Placement};
+use super::membership::member::{Load, Member, origin};
+use super::membership::{State, Traffic};
+use super::peers::Peers;
+use crate::config::DEFAULT_PEER_TIMEOUT;
+use hubbub_auth::AccessControl;
+use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
+use hubbub_net::tls::TlsAcceptor;
+use hubbub_services::{GatherTargets, RemoteServer, Services};
+use hubbub_shared::fingerprint::Fingerprint;
+use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
+use hubbub_shared::sort;
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use uuid::Uuid;
+
+/// If startup timed out waiting for links, this server assumes for this long after its start that
+/// there may be peers that it has not discovered yet.
+const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
+
+/// The gossiped state and load of another server.
+#[derive(Debug, Clone)]
+pub struct MemberStatus {
+    pub member: Member,
+    pub state: State,
+    pub load: Load,
+    /// When this entry was copied from the membership.
+    pub updated: Now,
+}
+
+/// The servers of the cluster, as far as this server knows them.
+///
+/// The view selects the targets of requests and balances clients across servers. The
+/// `ServerManager` keeps it up to date; without one, this server is the only member.
+pub struct ClusterView {
+    /// This server's name.
+    pub name: String,
+    /// This server's run ID, which is unique to each start.
+    pub id: Uuid,
+    /// The string that identifies this process in the `origin` field of its messages; see
+    /// [`Member::origin`].
+    pub origin: String,
+    pub started: Now,
+    /// Accounts and ACLs, which are the same on all servers.
+    pub access: Arc<AccessControl>,
+    pub peers: Peers,
+    /// How long a command waits for responses from peers (`--peer-timeout`).
+    pub peer_timeout: Duration,
+    /// The TLS configuration for client connections. Unset if TLS is disabled.
+    pub tls: OnceLock<Arc<TlsAcceptor>>,
+    addrs: Mutex<Addrs>,
+    members: Mutex<Vec<MemberStatus>>,
+    balancer: Mutex<Balancer>,
+    /// This server's load at the last heartbeat.
+    load: Mutex<Load>,
+    /// Gossip bytes received and sent.
+    gossip_bytes: [AtomicU64; 2],
+    /// Whether this server is shutting down and accepts no new clients.
+    is_leaving: AtomicBool,
+    /// Whether this server began serving clients before all expected links were established.
+    pub(super) started_without_all_links: AtomicBool,
+}
+
+#[derive(Default, Clone, Copy)]
+struct Addrs {
+    client: Option<SocketAddr>,
+    peer: Option<SocketAddr>,
+}
+
+impl ClusterView {
+    /// Creates a view with no addresses and no known members.
+    pub fn new(
+        name: &str,
+        id: Uuid,
+        started: Now,
+        services: Arc<Services>,
+        access: Arc<AccessControl>,
+    ) -> Self {
+        ClusterView {
+            name: name.to_owned(),
+            id,
+            origin: origin(name, id),
+            started,
+            peers: Peers::new(services, access.clone(), started),
+            access,
+            peer_timeout: DEFAULT_PEER_TIMEOUT,
+            tls: OnceLock::new(),
+            addrs: Mutex::default(),
+            members: Mutex::default(),
+            balancer: Mutex::new(Balancer::new(id)),
+            load: Mutex::default(),
+            gossip_bytes: Default::default(),
+            is_leaving: AtomicBool::new(false),
+            started_without_all_links: AtomicBool::new(false),
+        }
+    }
+
+    /// Sets the addresses that this server listens on.
+    pub fn set_addrs(&self, client: SocketAddr, peer: Option<SocketAddr>) {
+        *self.addrs.lock() = Addrs {
+            client: Some(client),
+            peer,
+        };
+    }
+
+    /// Returns the address that clients connect to.
+    pub fn client_addr(&self) -> Option<SocketAddr> {
+        self.addrs.lock().client
+    }
+
+    /// Replaces the member list.
+    pub fn set_members(&self, members: Vec<MemberStatus>) {
+        *self.members.lock() = members;
+        self.peers.changed.notify(usize::MAX);
+    }
+
+    /// Updates the gossip byte counters.
+    pub fn set_gossip_traffic(&self, traffic: Traffic) {
+        let [received, sent] = &self.gossip_bytes;
+        received.store(traffic.bytes_in, Ordering::Relaxed);
+        sent.store(traffic.bytes_out, Ordering::Relaxed);
+    }
+
+    /// Returns the gossip bytes received and sent.
+    pub fn gossip_bytes(&self) -> (u64, u64) {
+        let [received, sent] = &self.gossip_bytes;
+        (
+            received.load(Ordering::Relaxed),
+            sent.load(Ordering::Relaxed),
+        )
+    }
+
+    /// Records this server's latest load.
+    pub fn set_load(&self, load: Load) {
+        *self.load.lock() = load;
+    }
+
+    /// Returns the addresses to redirect a new client to, best first, or `None` to serve it
+    /// locally.
+    ///
+    /// `clients` is the current number of local clients.
+    pub fn redirect_targets(&self, clients: usize) -> Option<Vec<String>> {
+        let others = self.reachable_servers();
+        if others.is_empty() {
+            return None;
+        }
+        let own_load = Load {
+            clients: clients as u32,
+            ..*self.load.lock()
+        };
+        match self.balancer.lock().place(&own_load, &others) {
+            Placement::Local => None,
+            Placement::Redirect(addrs) => Some(addrs),
+        }
+    }
+
+    /// Returns the addresses to redirect one client to while this server drains, best first.
+    pub fn drain_targets(&self) -> Vec<String> {
+        self.balancer
+            .lock()
+            .drain_targets(&self.reachable_servers())
+    }
+
+    /// Returns the other live servers that this server's clients can connect to.
+    fn reachable_servers(&self) -> Vec<PeerLoad> {
+        let members = self.members.lock();
+        let own_addr = self.addrs.lock().peer;
+        let alive = members
+            .iter()
+            .filter(|s| s.state == State::Alive && is_reachable(&s.member, own_addr));
+        alive
+            .map(|s| PeerLoad {
+                id: s.member.id,
+                addr: s.member.client_addr,
+                load: s.load,
+            })
+            .collect()
+    }
+
+    /// Marks this server as shutting down.
+    pub fn set_leaving(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns `true` if this server is shutting down.
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
+    }
+
+    /// Returns the microseconds elapsed since this server started, as sent in heartbeats.
+    pub fn clock_us(&self, now: Now) -> u64 {
+        self.peers.clock_us(now)
+    }
+
+    /// Returns the client addresses of this server and of all reachable peers that are not
+    /// draining, in that order.
+    pub fn client_addrs(&self) -> Vec<String> {
+        let others = self
+            .reachable_servers()
+            .into_iter()
+            .filter(|s| !s.load.draining)
+            .map(|s| s.addr);
+        self.client_addr()
+            .into_iter()
+            .chain(others)
+            .map(|addr| addr.to_string())
+            .collect()
+    }
+
+    /// Returns the fingerprint of this server's certificate.
+    pub fn fingerprint(&self) -> Option<Fingerprint> {
+        self.tls.get().map(|tls| tls.fingerprint())
+    }
+
+    /// Returns the certificate fingerprints that the linked peers presented when their links were
+    /// established.
+    pub fn peer_fingerprints(&self) -> Vec<Fingerprint> {
+        self.peers
+            .all()
+            .iter()
+            .filter_map(|peer| peer.tls)
+            .collect()
+    }
+
+    /// Returns the targets of a cluster-wide request, which are all linked peers. Live members that
+    /// have no link are listed in `missing`.
+    pub fn all_targets(&self) -> GatherTargets {
+        let peers = self.peers.all();
+        let members = self.members.lock();
+        let live = members.iter().filter(|s| s.state.is_live());
+        let missing = live.filter(|s| !peers.iter().any(|p| p.member.id == s.member.id));
+        GatherTargets {
+            missing: missing.map(|s| s.member.name.clone()).collect(),
+            servers: into_remote_servers(peers),
+            lookup: None,
+        }
+    }
+
+    /// Returns `true` if another server may have subscriptions that have not been replicated to
+    /// this server.
+    ///
+    /// This includes servers that are marked down, because they may still be running behind a
+    /// network partition.
+    pub fn may_have_unknown_interest(&self, now: Now) -> bool {
+        let peers = self.peers.all();
+        let is_synced = |id| {
+            peers
+                .iter()
+                .any(|peer| peer.member.id == id && peer.is_confirmed())
+        };
+        let may_have_undiscovered_peers = self.started_without_all_links.load(Ordering::Relaxed)
+            && now.since(self.started) < DISCOVERY_GRACE;
+        let is_unsynced =
+            |status: &MemberStatus| status.state != State::Left && !is_synced(status.member.id);
+        may_have_undiscovered_peers || self.members.lock().iter().any(is_unsynced)
+    }
+
+    /// Returns the names of the linked peers that are not draining.
+    pub fn serving_peer_names(&self) -> Vec<Arc<str>> {
+        let peers = self.peers.all();
+        let members = self.members.lock();
+        let is_draining = |peer: &Peer| {
+            members
+                .iter()
+                .any(|status| status.member.id == peer.member.id && status.load.draining)
+        };
+        peers
+            .iter()
+            .filter(|peer| !is_draining(peer))
+            .map(|peer| peer.name.clone())
+            .collect()
+    }
+
+    /// Returns the linked peer named `name` as the target of a request.
+    pub fn target_by_name(&self, name: &str) -> Option<GatherTargets> {
+        let mut peers = self.peers.all();
+        peers.retain(|peer| peer.name.eq_ignore_ascii_case(name));
+        (!peers.is_empty()).then_some(GatherTargets {
+            servers: into_remote_servers(peers),
+            ..GatherTargets::default()
+        })
+    }
+
+    /// Returns the names of the linked servers.
+    pub fn peer_names(&self) -> Vec<String> {
+        self.peers
+            .all()
+            .iter()
+            .map(|peer| peer.name.to_string())
+            .collect()
+    }
+
+    /// Returns the other servers that have a client named `name`. Servers without a link are
+    /// returned only if no linked server has such a client.
+    pub fn locate_client(&self, name: &str) -> Vec<ClientLocation> {
+        let locations = self.peers.directory().servers_of(name);
+        let mut locations: Vec<_> = locations
+            .into_iter()
+            .map(|(id, server, owner)| {
+                let peer = self.peers.get(id);
+                let owner = match &peer {
+                    Some(peer) => owner.with_host(peer.member.peer_addr.ip()),
+                    None => owner,
+                };
+                ClientLocation {
+                    server,
+                    owner,
+                    peer,
+                }
+            })
+            .collect();
+        if locations.iter().any(|location| location.peer.is_some()) {
+            locations.retain(|location| location.peer.is_some());
+        }
+        locations
+    }
+
+    /// Returns the owner of a local client: its account, or its IP address if it is anonymous. The
+    /// result can be compared with [`ClientLocation::owner`].
+    pub fn owner(&self, client: &Client) -> Owner {
+        let owner = client.owner();
+        match self.addrs.lock().peer {
+            Some(addr) => owner.with_host(addr.ip()),
+            None => owner,
+        }
+    }
+
+    /// Returns the seconds elapsed since this server started.
+    pub fn uptime_s(&self, now: Now) -> f64 {
+        seconds(now.since(self.started))
+    }
+
+    /// Returns the rows of the `servers` command, with this server first.
+    pub fn list(&self, hub: &Hub, now: Now) -> Vec<ServerInfo> {
+        let clients = hub.clients.count() as u64;
+        let addrs = *self.addrs.lock();
+        let me = ServerInfo {
+            id: self.id.to_string(),
+            name: self.name.clone(),
+            pid: std::process::id(),
+            client_addr: addrs.client.map(|a| a.to_string()).unwrap_or_default(),
+            peer_addr: addrs.peer.map(|a| a.to_string()),
+            state: if hub.is_draining() {
+                State::Left
+            } else {
+                State::Alive
+            }
+            .as_str()
+            .to_owned(),
+            clients,
+            channels: Some(hub.channels.count() as u64),
+            load: load_ratio(clients, hub.limits.max_clients as u64),
+            uptime_s: self.uptime_s(now),
+            is_self: true,
+        };
+
+        let to_info = |status: &MemberStatus| {
+            let Load {
+                clients,
+                max_clients,
+                channels,
+                uptime_s,
+                ..
+            } = status.load;
+            let age_s = seconds(now.since(status.updated));
+            ServerInfo {
+                id: status.member.id.to_string(),
+                name: status.member.name.clone(),
+                pid: status.member.pid,
+                client_addr: status.member.client_addr.to_string(),
+                peer_addr: Some(status.member.peer_addr.to_string()),
+                state: status.state.as_str().to_owned(),
+                clients: u64::from(clients),
+                channels: Some(u64::from(channels)),
+                load: load_ratio(u64::from(clients), u64::from(max_clients)),
+                uptime_s: f64::from(uptime_s) + if status.state.is_live() { age_s } else { 0.0 },
+                is_self: false,
+            }
+        };
+
+        let mut rows = vec![me];
+        let members = self.members.lock();
+        // After a restart, hide the entry of the server's previous process.
+        let is_replaced = |old: &MemberStatus| {
+            let is_newer = |new: &MemberStatus| {
+                new.member.name.eq_ignore_ascii_case(&old.member.name)
+                    && new.member.id > old.member.id
+            };
+            !old.state.is_live() && members.iter().any(is_newer)
+        };
+        let mut others: Vec<_> = members
+            .iter()
+            .filter(|server| !is_replaced(server))
+            .map(to_info)
+            .collect();
+        sort::by(&mut others, |a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        rows.extend(others);
+        rows
+    }
+}
+
+impl Observer for ClusterView {
+    fn client_updated(&self, _: &Hub, client: &Arc<Client>, turn: &mut TurnContext) {
+        self.peers.replicate_client(client, turn);
+    }
+
+    fn client_closed(&self, _: &Hub, _: &Arc<Client>, info: &ClientInfo, turn: &mut TurnContext) {
+        self.peers
+            .replicate_client_close(info, info.reason.as_deref().unwrap_or_default(), turn);
+    }
+
+    fn batch_committed(&self, batch: &hubbub_hub::MessageBatch<'_>, turn: &mut TurnContext) {
+        self.peers.send_committed(batch, turn);
+    }
+
+    fn turn_ended(&self, hub: &Hub, turn: &mut TurnContext) {
+        if self.peers.has_links() {
+            self.peers.replicate_changes(hub, turn);
+        }
+    }
+}
+
+/// Another server on which a client name is in use.
+pub struct ClientLocation {
+    /// The server name.
+    pub server: Arc<str>,
+    /// The account that uses the name on that server, or the IP address of an anonymous client.
+    pub owner: Owner,
+    /// `None` while the server is not linked.
+    pub peer: Option<Arc<Peer>>,
+}
+
+/// Converts peers to the trait objects that requests are sent through.
+pub fn into_remote_servers(peers: Vec<Arc<Peer>>) -> Vec<Arc<dyn RemoteServer>> {
+    peers
+        .into_iter()
+        .map(|peer| peer as Arc<dyn RemoteServer>)
+        .collect()
+}
+
+/// Returns `true` if this server's clients can connect to `member`. A loopback client address only
+/// works on the same host.
+fn is_reachable(member: &Member, own_addr: Option<SocketAddr>) -> bool {
+    let is_same_host = member.peer_addr.ip().is_loopback()
+        || own_addr.is_some_and(|own| own.ip() == member.peer_addr.ip());
+    is_same_host || !member.client_addr.ip().to_canonical().is_loopback()
+}
+
+/// Returns `clients / max_clients`, rounded to four decimal places.
+fn load_ratio(clients: u64, max_clients: u64) -> f64 {
+    (clients as f64 / max_clients.max(1) as f64 * 1e4).round() / 1e4
+}

@@ -1,0 +1,222 @@
+//! Admission control: assigns each connection to a tenant and charges it to that tenant's quota.
+//!
+//! A tenant is an account, or the address of an anonymous client. The connection holds its share of
+//! the quota as a `Lease`, which returns the share when it is dropped.
+//!
+//! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
+//! outright. If it has no permissions, or its address is over quota, it is *provisional*. A
+//! provisional connection may log in, but it is closed after a timeout and may be evicted earlier.
+
+use crate::context::{Caller, Result, Server};
+use hubbub_hub::quota::{self, Admission, Lease, Resource, Tenant, Tier, network};
+use hubbub_hub::{Client, CloseReason, Login, Principal, TurnContext};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use sha2::{Digest, Sha256};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How long a connection may take to start logging in if its address is over quota. This is enough
+/// for a TLS handshake on a slow network.
+const OVER_QUOTA_GRACE: Duration = Duration::from_secs(3);
+
+impl Server {
+    /// Admits a new connection as anonymous, or closes it if its address is banned.
+    pub fn admit(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        client.set_direct_allowed(self.access.has_any_permission(None, None));
+        self.reassign_tenant(client, turn.now.instant);
+        if let Err(error) = self.access.check_address(client.ip(), turn.now.unix_ms) {
+            self.hub.close(client, CloseReason::Error(error), turn);
+        }
+    }
+
+    /// Charges a connection to the tenant of `login`, or to its address if it is anonymous.
+    ///
+    /// Fails with `too-many` if the tenant is over quota. In that case, an anonymous connection
+    /// becomes provisional, and an authenticated one keeps its previous tenant.
+    pub fn assign_tenant(
+        &self,
+        client: &Arc<Client>,
+        login: Option<&Login>,
+        now: Instant,
+    ) -> Result<()> {
+        let (login, addr) = (login.filter(|login| login.is_authenticated()), client.ip());
+        let quota = self.quotas.for_tenant(self.tenant(login, addr), now);
+        let has_permissions = login.is_some() || self.access.has_any_permission(None, None);
+
+        let admission = &mut *client.admission.lock();
+        let is_same_tenant = admission
+            .quota
+            .as_ref()
+            .is_some_and(|old| old.tenant.id == quota.tenant.id);
+        let reuse_or_acquire = |current: &Option<Lease>, resource| match current {
+            Some(lease) if is_same_tenant => Ok(lease.clone()),
+            _ => quota.acquire(resource, 1),
+        };
+        let leases =
+            reuse_or_acquire(&admission.connection, Resource::Connections).and_then(|connection| {
+                let needs_socket = has_permissions || admission.is_public;
+                let socket = needs_socket
+                    .then(|| reuse_or_acquire(&admission.socket, Resource::Sockets))
+                    .transpose()?;
+                Ok((Some(connection), socket))
+            });
+        if leases.is_err() && login.is_some() {
+            return leases.map(drop);
+        }
+
+        client
+            .is_over_quota
+            .store(leases.is_err(), Ordering::Relaxed);
+        (admission.connection, admission.socket) = leases.clone().unwrap_or_default();
+        if admission.socket.is_some() {
+            admission.provisional = None;
+        } else if admission.provisional.is_none() || admission.is_parked || !is_same_tenant {
+            admission.provisional = Some(
+                self.hub
+                    .provisional
+                    .register(client, network(addr), now)
+                    .into(),
+            );
+        }
+        (admission.quota, admission.is_parked) = (Some(quota), false);
+        leases.map(drop)
+    }
+
+    /// Recomputes a connection's tenant after its login or the ACLs have changed.
+    pub fn reassign_tenant(&self, client: &Arc<Client>, now: Instant) {
+        // A parked connection holds no quota until its next request. See `Server::park`.
+        let is_parked = client.admission.lock().is_parked;
+        if !is_parked {
+            // A failure is recorded in the client, and reported by `require_admitted`.
+            let _ = self.assign_tenant(client, client.login().as_deref(), now);
+        }
+    }
+
+    /// Exempts a connection from the login timeout while it uses a public feature, such as a
+    /// download. Fails with `too-many` if its tenant is over quota.
+    pub fn admit_public(&self, client: &Arc<Client>, now: Instant) -> Result<()> {
+        client.admission.lock().is_public = true;
+        self.assign_tenant(client, client.login().as_deref(), now)
+    }
+
+    /// Reverts [`Server::admit_public`], if it was called.
+    pub fn revoke_public_admission(&self, client: &Arc<Client>) {
+        let was_public = std::mem::take(&mut client.admission.lock().is_public);
+        if was_public {
+            self.reassign_tenant(client, Instant::now());
+        }
+    }
+
+    /// Fails with `too-many` while a connection is anonymous and its address is over quota.
+    #[inline]
+    pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {
+        match client.filter(|client| client.is_over_quota.load(Ordering::Relaxed)) {
+            Some(client) => self.assign_tenant(client, client.login().as_deref(), Instant::now()),
+            None => Ok(()),
+        }
+    }
+
+    /// Parks an idle connection from a reverse proxy, which releases the quota that it holds. Its
+    /// next request may come from another tenant.
+    pub fn park(&self, client: &Arc<Client>, now: Instant) {
+        let provisional = Some(
+            self.hub
+                .provisional
+                .register(client, network(client.addr.ip()), now)
+                .into(),
+        );
+        let mut admission = client.admission.lock();
+        *admission = Admission {
+            quota: admission.quota.take(),
+            provisional,
+            is_parked: true,
+            ..Admission::default()
+        };
+    }
+
+    /// Closes a provisional connection if its login timeout has elapsed.
+    pub fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        let (now, timeout_s) = (turn.now.instant, self.hub.limits.idle_timeout_s);
+        let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
+        let is_expired = || {
+            let timeout = if is_over_quota() {
+                OVER_QUOTA_GRACE
+            } else {
+                Duration::from_secs(timeout_s)
+            };
+            let admission = client.admission.lock();
+            !admission.is_parked
+                && admission
+                    .provisional
+                    .as_ref()
+                    .is_some_and(|entry| now - entry.since >= timeout)
+        };
+        // A password check in progress may still succeed.
+        if !is_expired() || client.is_waiting() || client.is_closed() {
+            return;
+        }
+        self.reassign_tenant(client, now);
+        if !is_expired() {
+            return;
+        }
+
+        let reason = if client.format().name == "http" {
+            // Close without sending an error. An HTTP client would mistake it for the response to
+            // its next request.
+            CloseReason::Silent("login timeout")
+        } else if is_over_quota() {
+            CloseReason::Error(quota::exceeded("connections"))
+        } else {
+            CloseReason::Error(ProtocolError::new(
+                Code::Timeout,
+                format!("log in within {timeout_s} s of connecting"),
+            ))
+        };
+        self.hub.close(client, reason, turn);
+    }
+
+    /// Returns the tenant that a caller's usage is charged to, even if the caller has no
+    /// connection.
+    pub(crate) fn tenant_of(&self, caller: &Caller) -> Tenant {
+        match &caller.client {
+            Some(client) => client.tenant(),
+            None => self.tenant(caller.login.as_deref(), Ipv4Addr::UNSPECIFIED.into()),
+        }
+    }
+
+    /// Returns the tenant of `login`, or that of `addr` if the login is anonymous.
+    pub(crate) fn tenant(&self, login: Option<&Login>, addr: IpAddr) -> Tenant {
+        let access = &self.access;
+        let (key, tier) = match login.map(|login| &login.principal) {
+            Some(Principal::Operator) => return Tenant::default(),
+            Some(account @ Principal::Account(..)) => {
+                let tier = if access.is_admin(login) {
+                    Tier::Unlimited
+                } else {
+                    Tier::Account
+                };
+                (format!("account/{}", account.namespace()), tier)
+            }
+            Some(Principal::Anonymous) | None => {
+                let is_trusted =
+                    access.is_open() || addr.to_canonical().is_loopback() && !access.has_accounts();
+                (
+                    network(addr).to_string(),
+                    if is_trusted {
+                        Tier::Unlimited
+                    } else {
+                        Tier::Anonymous
+                    },
+                )
+            }
+        };
+        Tenant {
+            id: Sha256::digest(key)
+                .iter()
+                .fold(0, |id, byte| id << 8 | u64::from(*byte)),
+            tier,
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Re-authorizes connected clients after an ACL change or a login, and revokes the subscriptions,
+//! jobs and services that are no longer permitted.
+
+use crate::context::{Caller, Server, default_name};
+use hubbub_auth::AUTHORIZATION_COST;
+use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use std::sync::Arc;
+
+impl Server {
+    /// Re-authorizes a client's subscriptions, and revokes those that are now denied.
+    pub fn enforce_subscriptions(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        for subscription in client.subscriptions() {
+            turn.consume_budget(AUTHORIZATION_COST);
+            if self
+                .authorize_subscribe(client, std::slice::from_ref(&subscription))
+                .is_ok()
+            {
+                self.update_queue_group(client, &subscription, turn);
+            } else {
+                self.revoke_subscription(client, &subscription.pattern, turn);
+            }
+        }
+    }
+
+    /// Removes a subscription and notifies its client.
+    pub(crate) fn revoke_subscription(
+        &self,
+        client: &Arc<Client>,
+        pattern: &Pattern,
+        turn: &mut TurnContext,
+    ) {
+        self.hub.channels.unsubscribe(client, pattern);
+        self.hub.send(
+            client,
+            &Outgoing::SubscriptionRevoked(pattern.as_str()),
+            0,
+            turn,
+        );
+    }
+
+    /// Applies an ACL change to a client. Closes it if it is banned or its login is no longer
+    /// valid, and re-authorizes it otherwise.
+    pub fn enforce_acl(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        let Server { hub, access, .. } = self;
+        let login = client.login();
+        let now_ms = turn.now.unix_ms;
+        turn.consume_budget(AUTHORIZATION_COST);
+        let validity = match &login {
+            Some(login) => access.validate_login(login, Some(client.ip()), now_ms),
+            None => access.check_address(client.ip(), now_ms),
+        };
+        if let Err(error) = validity {
+            return hub.close(client, CloseReason::Error(error), turn);
+        }
+
+        self.reassign_tenant(client, turn.now.instant);
+        self.reauthorize(client, turn);
+    }
+
+    /// Revokes the subscriptions, jobs, services and display name that a client's current principal
+    /// is not entitled to.
+    pub fn reauthorize(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        let Server {
+            hub,
+            services,
+            access,
+            ..
+        } = self;
+        let login = client.login();
+        let has_access =
+            client.account().is_some() || access.has_any_permission(login.as_deref(), None);
+        client.set_direct_allowed(has_access && !access.is_restricted(login.as_deref()));
+
+        self.enforce_subscriptions(client, turn);
+        let is_denied = |key: &hubbub_hub::groups::GroupKey| {
+            !access.can_see(login.as_deref(), SubjectKind::Channel, key.0.as_str())
+                || self.authorize_join(login.as_deref(), key).is_err()
+        };
+        hub.groups.deliveries.requeue(client, is_denied, turn);
+
+        for name in services.offered_by(client) {
+            let result = access.authorize(
+                login.as_deref(),
+                Some(client),
+                Permission::Read,
+                SubjectKind::Service,
+                &name,
+            );
+            if result.is_err() && services.withdraw(client, &name).is_ok() {
+                hub.send(client, &Outgoing::ServiceRevoked(&name), 0, turn);
+            }
+        }
+
+        let name = client.name();
+        if access.check_name(&name, login.as_deref()).is_err()
+            || !has_access && !name.as_str().starts_with(ANONYMOUS_PREFIX)
+        {
+            self.assign_name(client, default_name(&client.principal()), turn);
+        }
+    }
+
+    /// Renames a client to `name`, or to a generated name if `name` is `None` or unavailable.
+    pub(crate) fn assign_name(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) {
+        let mut caller = Caller::new(client.clone());
+        // A generated name may already be in use, so keep generating names until one is free.
+        let fallbacks = std::iter::from_fn(hubbub_hub::random_name);
+        for name in name.into_iter().chain(fallbacks) {
+            if self.rename(&mut caller, name, turn).is_ok() {
+                break;
+            }
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Login by password, token or TLS client certificate.
+
+use super::passwords::Verification;
+use crate::context::{Call, Caller, Outcome, Result, Server, default_name, run_incrementally};
+use hubbub_auth::records::Account;
+use hubbub_hub::{
+    ANONYMOUS_PREFIX, Client, Credential, Login, Principal, Stream, TurnContext, random_name,
+};
+use hubbub_runtime::logging::audit;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::reply::{Done, HelloReply, Reply};
+use std::sync::Arc;
+
+/// A login whose password is still being verified.
+pub struct PendingLogin {
+    verification: Verification,
+    /// The login that a correct password grants, or `None` if the account does not exist. It is
+    /// created when the password hash is read, so that a later password change invalidates it.
+    login: Option<Login>,
+}
+
+impl PendingLogin {
+    /// Returns the result once verification has finished. On success, the client is logged in.
+    pub fn poll(
+        &mut self,
+        server: &Server,
+        client: &Arc<Client>,
+        turn: &mut TurnContext,
+    ) -> Option<Result<()>> {
+        let verified = self.verification.take()?;
+        Some(verified.and_then(|()| {
+            let login = self
+                .login
+                .take()
+                .expect("a correct password implies an account");
+            server.accept_and_audit(client, login, "password", turn)
+        }))
+    }
+}
+
+impl Server {
+    /// Logs a client in with a password if `name` is given, and with a token otherwise.
+    ///
+    /// Returns a [`PendingLogin`] if the password has to be hashed first.
+    pub fn log_in(
+        &self,
+        client: &Arc<Client>,
+        name: Option<&str>,
+        secret: &str,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PendingLogin>> {
+        if let Some(name) = name {
+            let (hash, principal) = self.access.password_hash(name).unzip();
+            let login = principal.map(|principal| self.access.login(principal));
+            if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
+                return Ok(Some(PendingLogin {
+                    verification,
+                    login,
+                }));
+            }
+            let login = login.expect("a cached password implies an account");
+            return self
+                .accept_and_audit(client, login, "password", turn)
+                .map(|()| None);
+        }
+
+        // Tokens cannot be guessed, so failed attempts are not throttled.
+        if let Some(login) = self.access.authenticate_token(secret) {
+            return self
+                .accept_and_audit(client, login, "token", turn)
+                .map(|()| None);
+        }
+        let message = "the token is unknown or was revoked; log in with NAME PASSWORD, or with \
+             the token in the server's operator.token";
+        let error = ProtocolError::denied(DenialReason::InvalidToken, message);
+        audit::login_failed(client, "token", None, &error);
+        Err(error)
+    }
+
+    /// Accepts a login whose credential has been verified, and records the outcome in the audit
+    /// log.
+    fn accept_and_audit(
+        &self,
+        client: &Arc<Client>,
+        login: Login,
+        method: &'static str,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
+        let account = login.account().map(str::to_owned);
+        self.accept_login(client, login, turn)
+            .inspect(|()| audit::login_succeeded(method))
+            .inspect_err(|error| {
+                // An exceeded quota does not indicate an attack.
+                if error.code != Code::TooMany {
+                    audit::login_failed(client, method, account.as_deref(), error);
+                }
+            })
+    }
+
+    /// Handles `hello`: applies the requested name and builds the reply.
+    pub fn hello(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) -> Result<Reply> {
+        self.require_admitted(Some(client))?;
+        let mut caller = Caller::new(client.clone());
+        // A client without permissions keeps its generated name, but can still log in.
+        if let Some(name) = name.filter(|_| {
+            self.access
+                .has_any_permission(caller.login.as_deref(), None)
+        }) {
+            // Charge the rate limit only if the rename will notify other clients, which requires a
+            // subscription.
+            if client.subscription_count() > 0 {
+                caller.charge_rate_limit(1, || name.as_str().len(), turn.now)?;
+            }
+            self.rename(&mut caller, name, turn)?;
+        }
+
+        Ok(Reply::Hello(Box::new(HelloReply {
+            client_id: client.id.to_string(),
+            name: client.name().to_string(),
+            account: client.account().map(|account| account.to_string()),
+            restricted: !self.access.is_open() && *caller.principal() == Principal::Anonymous,
+            server: self.hub.name.clone(),
+            origin: self.hub.origin.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            limits: self.hub.limits.clone(),
+            servers: if client.is_proxied() {
+                Vec::new()
+            } else {
+                self.cluster.client_addrs()
+            },
+            fingerprints: self.cluster.peer_fingerprints(),
+        })))
+    }
+
+    /// Logs a client in if its TLS certificate names an account. Returns `true` on success.
+    pub fn log_in_with_certificate(&self, client: &Arc<Client>, turn: &mut TurnContext) -> bool {
+        let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
+            return false;
+        };
+        // If the account's name was reused, reject certificates that were issued to the earlier
+        // account.
+        let is_certificate_holder = |account: &&Account| {
+            account
+                .name_reused_ms
+                .is_none_or(|ms| ms < 1000 * not_before_s as i64)
+        };
+        let account = self
+            .access
+            .cache()
+            .account(&name)
+            .filter(is_certificate_holder)
+            .map(Account::id);
+        let Some(account) = account else {
+            let message = "the certificate names no account, or predates the deletion of an \
+                           account of this name";
+            let error = ProtocolError::new(Code::NotAllowed, message);
+            audit::login_failed(client, "certificate", Some(&name), &error);
+            return false;
+        };
+
+        let login = self
+            .access
+            .login(Principal::Account(account, Credential::External));
+        self.accept_and_audit(client, login, "certificate", turn)
+            .is_ok()
+    }
+
+    /// Makes a connection anonymous again, because its next request may come from a different user.
+    pub fn log_out(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+        client.set_login(Arc::new(Login {
+            number: 0,
+            principal: Principal::Anonymous,
+        }));
+        self.reassign_tenant(client, turn.now.instant);
+        self.clear_identity(client, random_name(), turn);
+        self.reauthorize(client, turn);
+    }
+
+    /// Drops the state that belonged to a connection's previous principal, and gives the connection
+    /// a new name.
+    fn clear_identity(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) {
+        if client.welcome().is_some() {
+            client.set_welcome("");
+        }
+        self.assign_name(client, name, turn);
+    }
+
+    fn accept_login(
+        &self,
+        client: &Arc<Client>,
+        login: Login,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
+        self.access.validate_login(&login, None, turn.now.unix_ms)?;
+        if let Some(id) = login.principal.token() {
+            self.acl.record_token_use(id, turn.now.unix_ms);
+        }
+        let (previous, principal) = (client.principal(), login.principal.clone());
+        self.assign_tenant(client, Some(&login), turn.now.instant)?;
+        client.set_login(Arc::new(login));
+        self.hub.notify_client_updated(client, turn);
+
+        if previous != Principal::Anonymous && previous.account() != principal.account() {
+            self.clear_identity(client, default_name(&principal), turn);
+        } else if client.name().as_str().starts_with(ANONYMOUS_PREFIX) {
+            self.assign_name(client, default_name(&principal), turn);
+        }
+        self.reauthorize(client, turn);
+        self.inboxes.deliver_to(client);
+        Ok(())
+    }
+}
+
+pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
+    let [token, password, name] = ["token", "password", "name"].map(|arg| call.command.text(arg));
+    let (token, password, name) = (token?, password?, name?);
+    // The text protocol's arguments are positional. With two of them, the one parsed as `token` is
+    // really the account name.
+    let (name, secret) = match (name, token, password) {
+        (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => {
+            (Some(name), password)
+        }
+        (None, Some(token), None) => (None, token),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "login requires a name and a password, or a token",
+            ));
+        }
+    };
+
+    let client = call.caller.client()?.clone();
+    let pending = call
+        .server
+        .log_in(&client, name.as_deref(), &secret, call.turn)?;
+    call.caller.refresh();
+
+    let reply = |client: &Client| {
+        let text = client.account().map_or_else(
+            || "you are an operator".to_owned(),
+            |name| format!("you are {name}"),
+        );
+        Reply::Done(Done::new(text))
+    };
+    let Some(mut pending) = pending else {
+        return Ok(Outcome::Reply(reply(&client)));
+    };
+    run_incrementally(call, move |ctx| {
+        let result = pending.poll(ctx.server, &client, ctx.turn)?;
+        Some(result.map(|()| Outcome::Reply(reply(&client))))
+    })
+}

@@ -1,0 +1,153 @@
+//! Password verification on dedicated threads, subject to the login throttle.
+
+use crate::context::task::BlockingTask;
+use hubbub_auth::throttle::{Attempt, Throttle};
+use hubbub_auth::verify_password;
+use hubbub_hub::Client;
+use hubbub_runtime::logging::audit;
+use hubbub_services::pool::{Priority, WorkerPool};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Maximum number of passwords that are hashed concurrently. Each hash needs 19 MiB of memory.
+const MAX_THREADS: usize = 4;
+/// The delay before each attempt on an account that is under a distributed attack. It limits the
+/// attack to two guesses per second.
+const TARPIT_DELAY: Duration = Duration::from_millis(500);
+/// Names and passwords are truncated to this many bytes. Valid names and passwords are shorter, so
+/// a truncated input never matches.
+const MAX_INPUT_BYTES: usize = 2048;
+
+/// A verification in progress.
+pub(crate) type Verification = BlockingTask<Result<(), ProtocolError>>;
+
+/// Verifies passwords off the executor thread.
+pub struct PasswordVerifier {
+    throttle: Arc<Mutex<Throttle>>,
+    /// Counts wrong secrets in URLs separately, so that outdated URLs cannot block logins.
+    url_throttle: Mutex<Throttle>,
+    pool: WorkerPool,
+    /// A single, deliberately slow thread for attempts on accounts that are under a distributed
+    /// attack.
+    tarpit: WorkerPool,
+}
+
+impl Default for PasswordVerifier {
+    fn default() -> Self {
+        // Use normal priority, because at low priority logins would time out on a busy machine. The
+        // CPU time is already limited by `--workers` and the throttle.
+        let pool = WorkerPool::new(Priority::Normal);
+        PasswordVerifier {
+            throttle: Arc::default(),
+            url_throttle: Mutex::default(),
+            pool,
+            tarpit: WorkerPool::new(Priority::Low),
+        }
+    }
+}
+
+impl PasswordVerifier {
+    /// Sets how many passwords are hashed concurrently, up to four.
+    pub fn set_max_threads(&self, threads: usize) {
+        self.pool.set_max_threads(threads.min(MAX_THREADS));
+    }
+
+    /// Throttles the use of invitations like password logins, and logs any failure. `checked` is the
+    /// result of looking up `secret`, and is returned unless the client's address is in a backoff.
+    pub(crate) fn throttle_invitation(
+        &self,
+        client: &Client,
+        secret: &str,
+        checked: Result<(), ProtocolError>,
+    ) -> Result<(), ProtocolError> {
+        // No account can have this name.
+        let attempt = Attempt::new(client.ip(), "$invitation", secret, None);
+        let (mut throttle, now) = (self.throttle.lock(), Instant::now());
+        let admitted = match checked {
+            Ok(()) => throttle.begin(&attempt, now).map(drop),
+            Err(_) => throttle.finish(&attempt, false, now),
+        };
+        drop(throttle);
+        admitted
+            .and(checked)
+            .inspect_err(|error| audit::login_failed(client, "invitation", None, error))
+    }
+
+    /// Counts and logs a request whose `path` contains a wrong secret. Fails with `rate-limited` if
+    /// the client's address is in a backoff.
+    pub fn throttle_wrong_url(&self, client: &Client, path: &str) -> Result<(), ProtocolError> {
+        let attempt = Attempt::new(client.ip(), path, path, None);
+        let result = self
+            .url_throttle
+            .lock()
+            .finish(&attempt, false, Instant::now());
+        let wrong = ProtocolError::new(Code::NotAllowed, "wrong secret in the URL");
+        audit::login_failed(client, "url", None, result.as_ref().err().unwrap_or(&wrong));
+        result
+    }
+
+    /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the same
+    /// password was verified recently, so that no hashing is needed.
+    ///
+    /// Fails with `rate-limited` during a backoff, and with `too-many` if the queue is full.
+    pub(crate) fn verify(
+        &self,
+        client: &Arc<Client>,
+        name: &str,
+        password: &str,
+        hash: Option<String>,
+    ) -> Result<Option<Verification>, ProtocolError> {
+        let [name, password] = [name, password]
+            .map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
+        let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
+        let (throttle, log_client) = (self.throttle.clone(), client.clone());
+        // Log only the names of real accounts. Any other name could be a password or token entered
+        // in the wrong field.
+        let account = hash.is_some().then_some(name);
+        let log_failure = move |error: &ProtocolError| {
+            audit::login_failed(&log_client, "password", account.as_deref(), error)
+        };
+        let wrong_password = || ProtocolError::new(Code::NotAllowed, "wrong name or password");
+
+        let cached_is_correct = throttle.lock().begin(&attempt, Instant::now());
+        match cached_is_correct.inspect_err(&log_failure)? {
+            Some(true) => return Ok(None),
+            Some(false) => {
+                log_failure(&wrong_password());
+                // Hash anyway, because a fast rejection would reveal that the account exists.
+                let work = move || {
+                    std::hint::black_box(verify_password(&password, None));
+                    Err(wrong_password())
+                };
+                return BlockingTask::start(&self.pool, client, work).map(Some);
+            }
+            None => {}
+        }
+
+        let is_suspect = throttle.lock().is_suspect(&attempt, Instant::now());
+        let verify = move || {
+            // Attempts ahead in the queue may have filled the cache or started a backoff.
+            if let Some(is_correct) = throttle.lock().begin(&attempt, Instant::now())? {
+                return is_correct.then_some(()).ok_or_else(wrong_password);
+            }
+            if is_suspect {
+                std::thread::sleep(TARPIT_DELAY);
+            } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
+                // The attack began after this attempt was queued on the normal pool. Make the
+                // client retry, so that its next attempt goes to the tarpit thread.
+                let message = "too many failed logins to this account; try again in a second";
+                return Err(ProtocolError::new(Code::RateLimited, message)
+                    .retry_after(Duration::from_secs(1)));
+            }
+            let is_correct = verify_password(&password, hash.as_deref());
+            throttle
+                .lock()
+                .finish(&attempt, is_correct, Instant::now())?;
+            is_correct.then_some(()).ok_or_else(wrong_password)
+        };
+        let pool = if is_suspect { &self.tarpit } else { &self.pool };
+        BlockingTask::start(pool, client, move || verify().inspect_err(log_failure)).map(Some)
+    }
+}

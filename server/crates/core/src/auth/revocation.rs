@@ -1,0 +1,320 @@
+//! Revokes or reports an account's changes when it is deleted or loses a permission.
+//!
+//! The transaction that changes access control compares the permissions before and after. Whatever
+//! holds pages back ends with its author's permission. Whatever stops working, or outlives its
+//! author, is reported to the admins.
+
+use hubbub_auth::records::{Account, Changes, Role, Version};
+use hubbub_auth::{AccessControl, AclCache};
+use hubbub_hub::Principal;
+use hubbub_paging::delivery::{Route, RouteTable, Routes, Wakeups, enqueue_report};
+use hubbub_persistence::acl;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::access::Permission;
+use hubbub_store::repository::{self, alerts, channels, monitors, routes, silences};
+use hubbub_store::{Error, Sql, Transaction};
+use std::cell::OnceCell;
+
+/// The permissions that the author of a silence needs on its pattern for as long as it lasts.
+pub(crate) const SILENCE_PERMISSIONS: &[Permission] = &[Permission::Read, Permission::Write];
+
+/// The maximum number of entries per list in a report to the admins.
+const MAX_LISTED: usize = 20;
+
+/// The work that remains after a change to access control has committed.
+#[derive(Default)]
+pub(super) struct Consequences {
+    /// The affected silences, alerts, routes and monitors, as objects and changes for the audit log.
+    pub audit_entries: Vec<(String, String)>,
+    /// The warning for the author of the change. Non-admins learn only about their own silences and
+    /// acknowledgments.
+    pub warning: Option<String>,
+    pub wakeups: Wakeups,
+}
+
+/// Writes the `changes` that `author` makes, together with their consequences. Requires the hub lock
+/// and an up-to-date ACL cache.
+pub(super) fn write(
+    sql: &mut dyn Transaction,
+    routes: &Routes,
+    changes: &Changes,
+    author: &Principal,
+) -> Result<(Version, Consequences), Error> {
+    let cache = routes.access.cache();
+    let mut consequences = Consequences::default();
+    if !changes.affects_acl() && !changes.revokes_token() {
+        return Ok((acl::write(sql, &cache, changes)?, consequences));
+    }
+
+    let mut report = describe_departures(sql, &cache, changes)?;
+    report.extend(describe_revoked_tokens(&cache, changes));
+    let old_table = routes.current_table(sql)?;
+    let version = acl::write(sql, &cache, changes)?;
+    acl::write_authors(sql, changes, author)?;
+    let table = routes.current_table(sql)?;
+
+    let comparison = Comparison {
+        before: &routes.access,
+        after: OnceCell::new(),
+        changes,
+        author,
+        now_ms: repository::now_ms(sql)?,
+    };
+    let resumed = comparison.resume_paging(sql, &table, &mut consequences)?;
+    let mut impaired = comparison.impaired_routes(&old_table, &table);
+    impaired.extend(comparison.impaired_monitors(sql)?);
+    if !impaired.is_empty() {
+        let entries = impaired
+            .iter()
+            .map(|(object, change)| format!("{object} {change}"));
+        let entries = abbreviate(entries.collect()).join("; ");
+        report.push(format!("a change by {author} affects paging: {entries}"));
+    }
+    consequences.audit_entries.extend(impaired);
+
+    if !report.is_empty() {
+        let cache = comparison.after().cache();
+        let admins: Vec<_> = cache
+            .accounts()
+            .filter(|account| account.role == Role::Admin)
+            .map(Account::id)
+            .collect();
+        let wakeups = &mut consequences.wakeups;
+        enqueue_report(sql, &table, &admins, &report.join("; "), None, wakeups)?;
+    }
+
+    let mut warnings = abbreviate(resumed);
+    if comparison.is_by_admin() {
+        warnings.extend(report);
+    }
+    consequences.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
+    Ok((version, consequences))
+}
+
+/// The permissions before and after a change to access control.
+struct Comparison<'a> {
+    before: &'a AccessControl,
+    /// Computed on first use, because that copies the cache.
+    after: OnceCell<AccessControl>,
+    changes: &'a Changes,
+    author: &'a Principal,
+    now_ms: i64,
+}
+
+impl Comparison<'_> {
+    fn after(&self) -> &AccessControl {
+        self.after.get_or_init(|| {
+            let mut cache = AclCache::clone(&self.before.cache());
+            cache.apply(cache.version(), self.changes.clone());
+            self.before.with_cache(cache)
+        })
+    }
+
+    fn is_by_admin(&self) -> bool {
+        let login = self.before.login(self.author.clone());
+        self.before.is_admin(Some(&login))
+    }
+
+    /// Returns `true` if a principal had all `permissions` on a channel, and no longer has.
+    fn loses(&self, principal: &Principal, permissions: &[Permission], channel: &str) -> bool {
+        let allows = |access: &AccessControl| {
+            access.still_allows(principal, permissions, channel, self.now_ms)
+        };
+        allows(self.before) && !allows(self.after())
+    }
+
+    /// Returns `true` if `owner` makes the change and is not an admin. Reporting the effects on its
+    /// own routes and monitors would let it fill the inboxes of the admins.
+    fn is_own_change(&self, owner: &Principal) -> bool {
+        owner.account() == self.author.account()
+            && !self
+                .before
+                .is_admin(Some(&self.before.login(owner.clone())))
+    }
+
+    /// Returns `true` if the end of a principal's credential would be routine: its holder makes the
+    /// change, as in a logout, or it is an inactive token that is being pruned.
+    fn is_retired(&self, principal: &Principal) -> bool {
+        let is_pruned = |id: &str| self.changes.pruned_tokens.contains(id);
+        principal == self.author || principal.token().is_some_and(is_pruned)
+    }
+
+    /// Ends the silences and acknowledgments whose author loses the permission for them. Returns
+    /// descriptions of those that the author of the change may know about.
+    fn resume_paging(
+        &self,
+        sql: &mut dyn Sql,
+        table: &RouteTable,
+        consequences: &mut Consequences,
+    ) -> Result<Vec<String>, Error> {
+        let is_by_admin = self.is_by_admin();
+        let mut descriptions = Vec::new();
+        let mut record = |object: String, change: String, owner: &Principal| {
+            if is_by_admin || owner.account() == self.author.account() {
+                descriptions.push(format!("{object} was {change}"));
+            }
+            consequences.audit_entries.push((object, change));
+        };
+
+        let mut resumed = Vec::new();
+        for (pattern, silence) in table.silences(self.now_ms) {
+            let principal = serde_json::from_str(&silence.principal).unwrap_or_default();
+            if self.loses(&principal, SILENCE_PERMISSIONS, pattern.as_str()) {
+                silences::delete(sql, &silence.pattern)?;
+                let account = Principal::without_credential(&principal);
+                let change = if self.loses(&account, SILENCE_PERMISSIONS, pattern.as_str()) {
+                    format!("lifted, because {principal} lost access")
+                } else {
+                    format!("lifted, because {principal} set it with a revoked password or token")
+                };
+                record(format!("silence/{pattern}"), change, &principal);
+                resumed.push(pattern.clone());
+            }
+        }
+
+        for (id, channel, principal) in alerts::acknowledged(sql)? {
+            let principal: Principal = serde_json::from_str(&principal).unwrap_or_default();
+            let loses = |permission| {
+                self.loses(&principal.without_credential(), &[permission], &channel)
+                    || !self.is_retired(&principal)
+                        && self.loses(&principal, &[permission], &channel)
+            };
+            if loses(Permission::Read) || loses(Permission::Write) {
+                alerts::expire_acknowledgment(sql, id)?;
+                let change = format!("reopened, because {principal} lost access");
+                record(format!("alert/{channel}/{id}"), change, &principal);
+                resumed.extend(Pattern::parse(&channel));
+            }
+        }
+
+        if !resumed.is_empty() {
+            alerts::expedite_timers(sql, &resumed)?;
+            consequences.wakeups.add_queue(alerts::TIMER_QUEUE);
+        }
+        Ok(descriptions)
+    }
+
+    /// Returns audit entries for the routes that end, or that worked and now stop or lose their admin.
+    fn impaired_routes(&self, old: &RouteTable, new: &RouteTable) -> Vec<(String, String)> {
+        let problem = |route: &Route| {
+            let Some(current) = new.get(route.id).filter(|new| !new.definition.is_ended) else {
+                return Some("has ended".to_owned());
+            };
+            old.check_route(route, self.before, self.now_ms).ok()?;
+            if let Err(reason) = new.check_route(current, self.after(), self.now_ms) {
+                return Some(format!("sends nothing, because {reason}"));
+            }
+            let is_demoted = self.before.is_admin(Some(&route.owner))
+                && !self.after().is_admin(Some(&current.owner));
+            (is_demoted && route.endpoint.target().is_some())
+                .then(|| format!("belongs to the former admin {}", route.owner.principal))
+        };
+
+        let mut entries = Vec::new();
+        for route in old.routes() {
+            if !route.definition.is_ended
+                && !is_preference(route)
+                && !self.is_own_change(&route.owner.principal)
+                && let Some(problem) = problem(route)
+            {
+                let target = route.endpoint.masked();
+                let change = format!("from {} to {target} {problem}", route.source);
+                entries.push((format!("route/{}", route.id), change));
+            }
+        }
+        entries
+    }
+
+    /// Returns audit entries for the monitors whose owner can no longer publish their pings.
+    fn impaired_monitors(&self, sql: &mut dyn Sql) -> Result<Vec<(String, String)>, Error> {
+        let mut entries = Vec::new();
+        for (channel, owner) in monitors::owners(sql)? {
+            let owner = serde_json::from_str(&owner).unwrap_or_default();
+            if self.loses(&owner, &[Permission::Write], &channel) && !self.is_own_change(&owner) {
+                let change = format!("rejects pings, because {owner} lost access");
+                entries.push((format!("monitor/{channel}"), change));
+            }
+        }
+        Ok(entries)
+    }
+}
+
+/// Returns `true` if a route concerns only its owner, and is not a step of an escalation.
+fn is_preference(route: &Route) -> bool {
+    let conditions = &route.conditions;
+    route.is_for(&route.owner.principal) && conditions.after_s.or(conditions.repeat_s).is_none()
+}
+
+/// Describes what remains of the accounts that `changes` delete or demote. Must be called before
+/// [`acl::write`], which transfers their routes and monitors.
+fn describe_departures(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &Changes,
+) -> Result<Vec<String>, Error> {
+    let mut report = Vec::new();
+    for (key, new) in &changes.accounts {
+        let Some(account) = cache.account(key) else {
+            continue;
+        };
+        let event = match new {
+            None => "deleted",
+            Some(new) if account.role == Role::Admin && new.role != Role::Admin => "demoted",
+            Some(_) => continue,
+        };
+
+        let mut clauses = Vec::new();
+        let mut list = |kind: &str, names: Vec<String>| {
+            if !names.is_empty() {
+                let names = abbreviate(names).join(" ");
+                clauses.push(format!("its {kind} now belong to the admins: {names}"));
+            }
+        };
+        if new.is_none() {
+            let channel_owner = acl::channel_owner(&account.password_principal());
+            list("channels", channels::owned_by(sql, &channel_owner)?);
+            let owner = acl::stored_owner(account);
+            let ids = routes::transferable(sql, key, &owner)?;
+            list("routes", ids.iter().map(ToString::to_string).collect());
+            let monitors = monitors::owned_by(sql, &owner)?;
+            list("heartbeat monitors, with new ping URLs,", monitors);
+        }
+        let mut authored = acl::authors(sql)?;
+        authored.retain(|_, author| *author == account.name);
+        list("rules and bans", authored.into_keys().collect());
+
+        if !clauses.is_empty() {
+            let clauses = clauses.join("; ");
+            report.push(format!(
+                "the account {} was {event}, and {clauses}",
+                account.name
+            ));
+        }
+    }
+    Ok(report)
+}
+
+/// Describes the tokens that are revoked by a change to the account that issued them to another.
+fn describe_revoked_tokens(cache: &AclCache, changes: &Changes) -> Option<String> {
+    let mut revoked = Vec::new();
+    for name in changes.accounts.keys() {
+        for (id, token) in cache.related_tokens(name) {
+            if !token.account.eq_ignore_ascii_case(name)
+                && matches!(changes.tokens.get(id), Some(None))
+            {
+                revoked.push(format!("{id} from {name} to {}", token.account));
+            }
+        }
+    }
+    let revoked = abbreviate(revoked).join(", ");
+    (!revoked.is_empty()).then(|| format!("tokens issued to others were revoked: {revoked}"))
+}
+
+/// Replaces the entries beyond [`MAX_LISTED`] with their number.
+fn abbreviate(mut entries: Vec<String>) -> Vec<String> {
+    if entries.len() > MAX_LISTED {
+        let omitted = entries.split_off(MAX_LISTED).len();
+        entries.push(format!("and {omitted} more"));
+    }
+    entries
+}

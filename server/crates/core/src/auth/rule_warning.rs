@@ -1,0 +1,89 @@
+//! Warnings about rules that do not have the effect that they appear to have.
+
+use hubbub_auth::AccessControl;
+use hubbub_auth::records::{Account, EVERYONE, Role};
+use hubbub_hub::Login;
+use hubbub_shared::protocol::access::{Access, Permission, Subject, SubjectKind};
+
+/// Maximum number of accounts that a warning names.
+const MAX_NAMES: usize = 10;
+
+/// Returns the warning for a rule that `caller` has just set, if it needs one.
+pub(super) fn check(
+    access: &AccessControl,
+    caller: Option<&Login>,
+    grantee: &str,
+    subject: &Subject,
+    level: Access,
+) -> Option<String> {
+    let is_everyone = grantee.eq_ignore_ascii_case(EVERYONE);
+    let cache = access.cache();
+    let is_admin = cache
+        .account(grantee)
+        .is_some_and(|account| account.role == Role::Admin);
+
+    match level {
+        Access::None if is_admin => Some(format!(
+            "{grantee} is an admin, and rules do not restrict admins; change the role first"
+        )),
+        Access::None if is_everyone => overridden_denial(access, caller, subject),
+        Access::None => None,
+        _ => {
+            let private = cache.private_channel(&subject.pattern)?;
+            let is_outsider = !is_admin && !private.has_member(grantee);
+            (subject.kind == SubjectKind::Channel && is_outsider).then(|| {
+                format!(
+                    "{subject} is private, so only its members can use it; add one with: private \
+                     add {subject} NAME"
+                )
+            })
+        }
+    }
+}
+
+/// Names the accounts that keep their access to `subject` although it is denied to everyone.
+fn overridden_denial(
+    access: &AccessControl,
+    caller: Option<&Login>,
+    subject: &Subject,
+) -> Option<String> {
+    let cache = access.cache();
+    // An admin expects to keep access. If the operator sets the rule and there is only one admin,
+    // they are presumably the same person.
+    let is_caller = |account: &Account| match caller.and_then(Login::account) {
+        Some(name) => account.name == name,
+        None => account.role == Role::Admin && !access.has_other_admin(&account.name),
+    };
+    let keeping = |permission| -> Vec<&Account> {
+        let keeps_access = |account: &&Account| {
+            let login = access.login(account.password_principal());
+            access.allows(Some(&login), permission, subject.kind, &subject.pattern)
+        };
+        let others = cache.accounts().filter(|account| !is_caller(account));
+        others.filter(keeps_access).collect()
+    };
+    let (permission, accounts) = [Permission::Read, Permission::Write]
+        .into_iter()
+        .map(|permission| (permission, keeping(permission)))
+        .find(|(_, accounts)| !accounts.is_empty())?;
+
+    let label = |account: &&Account| match account.role {
+        Role::Admin => format!("{} (admin)", account.name),
+        _ => account.name.clone(),
+    };
+    let mut names: Vec<_> = accounts.iter().take(MAX_NAMES).map(label).collect();
+    if accounts.len() > MAX_NAMES {
+        names.push(format!("and {} more", accounts.len() - MAX_NAMES));
+    }
+    let mut warning = format!(
+        "{} can still {permission} {subject}, because roles and an account's own rules take \
+         precedence over the rules for everyone",
+        names.join(", ")
+    );
+    if subject.kind == SubjectKind::Channel && !subject.pattern.contains(['*', '>']) {
+        warning += &format!("; to choose who can, use: private create {subject} NAME…");
+    } else {
+        warning += &format!("; restrict an account with: deny NAME {subject}");
+    }
+    Some(warning)
+}

@@ -1,0 +1,473 @@
+//! Commands that change a channel: `create`, `topic` and `delete`.
+//!
+//! Each command is one transaction. Ownership and usage are checked inside the transaction, because
+//! the cache may be stale.
+
+use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, check_unused_then};
+use crate::context::{
+    Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,
+    validate_short_text,
+};
+use crate::conversations::derived::{Cascade, Source};
+use futures::TryFutureExt;
+use hubbub_engine::channel_sync::ChannelChange;
+use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
+use hubbub_hub::{Hub, Now, Retention, Timestamp, retention};
+use hubbub_persistence::acl::channel_owner_name;
+use hubbub_persistence::to_stored_retention;
+use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
+};
+use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
+use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
+use hubbub_store::repository::{alerts, monitors, usage};
+use hubbub_store::{Error, Sql};
+use std::future::Future;
+
+/// Tells a non-admin that the retention which they have set is subject to `--history-disk-bytes`.
+const DISK_LIMIT_WARNING: &str = "old messages may be deleted early when the hub reaches its disk \
+                                  limit, unless an admin sets the retention";
+
+/// A request to change a channel's settings. It also makes the channel permanent, so that it is not
+/// evicted when idle.
+#[derive(Default)]
+pub struct ChannelUpdate {
+    /// The new topic (the channel's description, as in IRC). An empty string removes the topic.
+    pub topic: Option<String>,
+    /// The new retention. `Some(None)` removes the channel's own retention, leaving any retention
+    /// rule that matches the channel in effect.
+    pub retention: Option<Option<Retention>>,
+    /// Whether the channel has no messages in the memory of any server. If it has none in the
+    /// database either, the caller becomes its owner.
+    pub is_unused: bool,
+    /// Whether to fail with `no-such-channel` instead of creating the channel.
+    pub must_exist: bool,
+}
+
+pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
+    let name = call.command.required("channel")?;
+    let name = validate_channel_name(&name)?.to_owned();
+    reject_system_channel(&name, "create")?;
+    let topic = call
+        .command
+        .text("topic")?
+        .map(|t| validate_short_text(&t, "a topic"))
+        .transpose()?;
+    // `keep` is the protocol's name for the retention.
+    let retention = match call.command.text("keep")?.as_deref() {
+        None => None,
+        Some("none") => Some(None),
+        Some(time) => Some(Some(
+            retention::parse(time).map_err(ProtocolError::bad_argument)?,
+        )),
+    };
+    // Fail early if there is no shared database.
+    call.server.engine()?;
+    call.server.check_private_owner(call.caller, &name)?;
+
+    check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
+        let update = ChannelUpdate {
+            topic,
+            retention,
+            is_unused,
+            must_exist: false,
+        };
+        let is_in_memory = ctx.server.hub.channels.find(&name).is_some();
+        let is_admin = ChannelPrivileges::of(ctx.server, ctx.caller, &name).is_admin();
+        let requested = retention.flatten();
+        let is_change = requested != ctx.server.hub.channels.retention(&name);
+        let committed = ctx
+            .server
+            .update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
+        spawn_then(ctx, committed, move |ctx, previous| {
+            let previous = previous?;
+            let is_limited = requested.is_some()
+                && ctx.server.tenant_of(ctx.caller).is_limited()
+                && (is_change || previous.metadata.disk_share.is_some());
+            let warning = match non_admin_owner(&previous.metadata) {
+                Some(owner) if is_admin => Some(format!("you have taken it over from {owner}")),
+                _ => is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
+            };
+            Ok(Outcome::Reply(Reply::Create(CreateReply {
+                channel: name,
+                existed: previous.is_used() || is_in_memory,
+                warning,
+            })))
+        })
+    })
+}
+
+/// Returns the name of a channel's owner, unless it has none or an admin has created it.
+fn non_admin_owner(metadata: &Metadata) -> Option<&str> {
+    let creator = Tenant::parse(metadata.tenant.as_deref()?)?;
+    let name = channel_owner_name(metadata.owner.as_deref()?).unwrap_or("an anonymous client");
+    creator.is_limited().then_some(name)
+}
+
+pub(crate) fn topic(call: Call<'_>) -> Result<Outcome> {
+    let (server, name) = (call.server, call.command.required("channel")?);
+    let name = validate_channel_name(&name)?.to_owned();
+    let Some(text) = call.command.text("topic")? else {
+        return topic_reply(&server.hub, name);
+    };
+    let topic = Some(validate_short_text(&text, "a topic")?);
+    reject_system_channel(&name, "set the topic of")?;
+    call.caller.authorize(
+        Permission::Write,
+        SubjectKind::Channel,
+        &name,
+        &server.access,
+    )?;
+
+    let update = ChannelUpdate {
+        topic,
+        must_exist: true,
+        ..ChannelUpdate::default()
+    };
+    let committed = server.update_channel(Some(call.caller), &name, update, call.turn.now)?;
+    spawn_then(call.into_context(), committed, |ctx, previous| {
+        topic_reply(&ctx.server.hub, previous?.name)
+    })
+}
+
+fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
+    if hub.channels.find(&channel).is_none() && !hub.channels.metadata.is_permanent(&channel) {
+        return Err(no_such_channel(&channel));
+    }
+    let topic = hub.channels.metadata.topic(&channel);
+    Ok(Outcome::Reply(Reply::Topic(TopicReply {
+        channel,
+        set_by: topic.as_ref().map(|topic| topic.by.clone()),
+        set_at: topic
+            .as_ref()
+            .map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
+        topic: topic.map(|topic| topic.text).unwrap_or_default(),
+    })))
+}
+
+pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
+    let name = call.command.required("channel")?;
+    let name = validate_channel_name(&name)?.to_owned();
+    reject_system_channel(&name, "delete")?;
+    let ctx = call.into_context();
+    let RequestContext { server, caller, .. } = ctx;
+    let privileges = ChannelPrivileges::of(server, caller, &name);
+    let is_in_memory = server.hub.channels.find(&name).is_some();
+    let tenant = server.tenant_of(caller);
+
+    let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
+        let name = &stored.name;
+        if !is_in_memory && !stored.is_used() {
+            return Ok(Err(no_such_channel(name)));
+        }
+        if let Err(error) = privileges.check_owner(&stored.metadata, "delete it") {
+            return Ok(Err(error));
+        }
+        // The deletion cascades to rows that other users may own.
+        if !privileges.is_trusted && channels::has_pending_work(sql, name)? {
+            let message = format!(
+                "{name} has schedules, jobs, a monitor or a retained message, so only an admin can \
+                 delete it"
+            );
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
+        if !privileges.is_trusted && alerts::has_other_reporters(sql, name, &tenant.to_string())? {
+            let message =
+                format!("{name} has unresolved alerts from others, so only an admin can delete it");
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
+        Ok(Ok(ChannelChange::Delete))
+    };
+    let engine = server.engine()?.clone();
+    let cascade = Cascade {
+        channel: name.clone(),
+        source: Source::Channel,
+        by: caller.name.clone(),
+    };
+    let actor = caller.actor();
+    let sync = server.channel_sync.clone();
+    let dry_run = {
+        let plan = plan.clone();
+        let name = name.clone();
+        engine.store.query(tenant.id, move |sql| {
+            let stored = channels::get(sql, &name)?;
+            plan(sql, &stored)
+        })
+    };
+    let committed = async move {
+        // The dead letters go first, so that the command can be repeated after a crash.
+        dry_run.await??;
+        cascade.clone().run(&engine, tenant.id).await?;
+
+        let previous = sync.commit(engine.clone(), tenant.id, name, plan).await?;
+        actor.log(&format!("channel/{}", previous.name), "deleted");
+        // More of the channel's jobs may have failed meanwhile.
+        cascade.run(&engine, tenant.id).await.map(|()| previous)
+    };
+    spawn_then(ctx, committed, |_, previous| {
+        reply_done(format!("deleted {}", previous?.name))
+    })
+}
+
+impl Server {
+    /// Makes a channel permanent and changes its settings. The future resolves to the channel's
+    /// previous state.
+    ///
+    /// If `caller` is `None`, the hub itself makes the change. Write access to the channel is not
+    /// checked here.
+    ///
+    /// # Errors
+    /// `not-allowed`, `too-many`, `no-such-channel` or `storage`, immediately or from the future.
+    pub fn update_channel(
+        &self,
+        caller: Option<&Caller>,
+        name: &str,
+        update: ChannelUpdate,
+        now: Now,
+    ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
+        let (engine, channels) = (self.engine()?.clone(), &self.hub.channels);
+        let tenant = caller
+            .map(|caller| self.tenant_of(caller))
+            .unwrap_or_default();
+        if !update.must_exist {
+            // Fail early if this server has no capacity for the channel.
+            channels.open_for_publish(name, 0, || tenant, now)?;
+        }
+
+        let privileges = caller.map_or(ChannelPrivileges::OPERATOR, |caller| {
+            ChannelPrivileges::of(self, caller, name)
+        });
+        let is_admin = privileges.is_admin();
+        let audit_entry = caller.map(Caller::actor).zip(update.retention);
+        let audit = move |previous: &StoredChannel| {
+            if let Some((actor, requested)) = audit_entry {
+                let keep = requested.map_or_else(|| "none".to_owned(), retention::format);
+                let object = format!("channel/{}", previous.name);
+                actor.log(&object, &format!("retention {keep}"));
+                if is_admin && let Some(owner) = non_admin_owner(&previous.metadata) {
+                    actor.log(&object, &format!("taken over from {owner}"));
+                }
+            }
+        };
+
+        let plan = UpdatePlan {
+            update,
+            privileges,
+            author: caller.map_or_else(|| HUB_SENDER.to_owned(), |caller| caller.actor().name),
+            now_ms: now.unix_ms,
+            tenant,
+            reservation: self.reserve_channel(tenant, name, now),
+            permanent_count: channels.metadata.permanent_count(),
+            is_in_memory: channels.find(name).is_some(),
+            rule_retention: channels.history.configured_retention(name),
+            min_bytes: self.hub.limits.history_bytes as u64,
+        };
+        let access = self.access.clone();
+        let login = caller.and_then(|caller| caller.login.clone());
+        let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
+            if plan.update.retention.is_some()
+                && let Err(error) = check_takeover(sql, &access, login.as_deref(), stored)?
+            {
+                return Ok(Err(error));
+            }
+            plan.run(sql, stored)
+        };
+        Ok(self
+            .channel_sync
+            .clone()
+            .commit(engine, tenant.id, name.to_owned(), plan)
+            .inspect_ok(audit))
+    }
+
+    /// Reserves memory and quota for one more permanent channel. Dropping the returned guard
+    /// releases the quota.
+    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
+        if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
+            let message = format!(
+                "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
+            );
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+        if !memory::may_hold(0) {
+            return Err(memory::exhausted_error());
+        }
+        self.quotas
+            .for_tenant(tenant, now.instant)
+            .acquire_shared(Resource::Channels, name)
+    }
+}
+
+/// A [`ChannelUpdate`] together with the server and caller state that its transaction needs.
+struct UpdatePlan {
+    update: ChannelUpdate,
+    privileges: ChannelPrivileges,
+    author: String,
+    now_ms: i64,
+    tenant: Tenant,
+    /// The quota reserved for the channel, or the error from reserving it. The quota is held until
+    /// the metadata cache has charged the channel to its tenant. The error is ignored if the
+    /// channel is already permanent.
+    reservation: Result<Lease>,
+    permanent_count: usize,
+    is_in_memory: bool,
+    /// The retention from the configured rule that matches the channel, if any.
+    rule_retention: Option<Retention>,
+    /// The smallest retention size that a non-admin may set, in bytes.
+    min_bytes: u64,
+}
+
+impl UpdatePlan {
+    fn run(
+        &self,
+        sql: &mut dyn Sql,
+        stored: &StoredChannel,
+    ) -> std::result::Result<Result<ChannelChange>, Error> {
+        let metadata = self.updated_metadata(stored);
+        if metadata.as_ref().is_ok_and(|new| new.retention.is_none())
+            && stored.metadata.retention.is_some()
+            && monitors::get(sql, &stored.name)?.is_some()
+        {
+            let message = format!(
+                "{} must stay durable while it has a heartbeat monitor; delete the monitor first",
+                stored.name
+            );
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
+        if metadata.is_err() || stored.metadata.is_permanent {
+            return Ok(metadata.map(ChannelChange::Put));
+        }
+        let usage = match &self.privileges.identity {
+            Some(identity) => {
+                let tenant = self.tenant.to_string();
+                let charged = usage::get(sql, usage::Resource::Channels, &tenant)?.own;
+                let owned = if self.privileges.is_anonymous {
+                    channels::count_owned(sql, &tenant, identity)?
+                } else {
+                    0
+                };
+                Some((charged, owned))
+            }
+            None => None,
+        };
+        Ok(self
+            .check_quota(usage)
+            .and(metadata)
+            .map(ChannelChange::Put))
+    }
+
+    /// Authorizes the update and returns the channel's new metadata.
+    fn updated_metadata(&self, stored: &StoredChannel) -> Result<Metadata> {
+        let UpdatePlan {
+            update, privileges, ..
+        } = self;
+        if update.must_exist && !self.is_in_memory && !stored.is_used() {
+            return Err(no_such_channel(&stored.name));
+        }
+        if let Some(owner) = non_admin_owner(&stored.metadata)
+            && privileges.is_admin()
+            && !update.must_exist
+            && update.retention.is_none()
+        {
+            return Err(already_owned(
+                &stored.name,
+                owner,
+                "to take it over, use create with a retention, such as keep=30d or keep=none",
+            ));
+        }
+
+        let mut metadata = Metadata {
+            is_permanent: true,
+            ..stored.metadata.clone()
+        };
+        let is_unused = update.is_unused
+            && !stored.is_used()
+            && (self.rule_retention.is_none() || privileges.is_trusted);
+        if is_unused {
+            metadata.owner = privileges.identity.clone();
+        }
+        if !stored.metadata.is_permanent && !privileges.is_admin() {
+            metadata.tenant = Some(self.tenant.to_string());
+        }
+        if let Some(text) = update.topic.clone() {
+            metadata.topic = (!text.is_empty()).then(|| Topic {
+                text,
+                by: self.author.clone(),
+                at_ms: self.now_ms,
+            });
+        }
+
+        let rule = self.rule_retention.map(to_stored_retention);
+        metadata.retention = metadata.retention.or(rule);
+        // Setting the current retention again is a no-op, so that `create` is idempotent.
+        let is_change = |requested: &Option<Retention>| {
+            requested.is_none() || requested.map(to_stored_retention) != metadata.retention
+        };
+        if let Some(requested) = update.retention.filter(is_change) {
+            if !privileges.is_trusted {
+                if !is_unused {
+                    privileges.check_owner(&stored.metadata, "change its retention")?;
+                }
+                self.check_minimum(requested.unwrap_or_default())?;
+            }
+            metadata.retention = requested.map(to_stored_retention).or(rule);
+            metadata.disk_share = requested.and(self.tenant.disk_share());
+        }
+        if privileges.is_admin() && update.retention.is_some() {
+            // Take the channel over, because its owner could otherwise undo the admin's choice.
+            metadata.owner = None;
+            metadata.tenant = None;
+            metadata.disk_share = None;
+        }
+        Ok(metadata)
+    }
+
+    /// Rejects a retention that is short enough to erase the messages of other users.
+    fn check_minimum(&self, Retention { seconds, bytes }: Retention) -> Result<()> {
+        let min_bytes = self.min_bytes;
+        if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
+            || bytes.is_some_and(|bytes| bytes < min_bytes)
+        {
+            let message =
+                format!("only an admin can set a retention below one day or {min_bytes} bytes");
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller may create another channel.
+    ///
+    /// `usage` holds the number of channels that are charged to the caller's tenant and, if the
+    /// caller is anonymous, the number that it owns. It is `None` for an admin.
+    fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
+        self.reservation.as_ref().map_err(ProtocolError::clone)?;
+        let Some((charged, owned)) = usage else {
+            return Ok(());
+        };
+        if self.privileges.is_anonymous && owned >= MAX_ANONYMOUS_CHANNELS {
+            let message =
+                format!("you have created {MAX_ANONYMOUS_CHANNELS} channels; delete some first");
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+        if charged >= MAX_CHANNELS_PER_TENANT
+            || !self
+                .tenant
+                .may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
+        {
+            return Err(exceeded("created channels"));
+        }
+        Ok(())
+    }
+}
+
+/// Rejects system channels. `action` is the verb for the error message.
+fn reject_system_channel(channel: &str, action: &str) -> Result<()> {
+    if is_system_channel(channel) {
+        let message =
+            format!("cannot {action} a channel that starts with $: these are reserved for the hub");
+        return Err(ProtocolError::new(Code::NotAllowed, message));
+    }
+    Ok(())
+}

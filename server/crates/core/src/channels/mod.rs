@@ -1,0 +1,450 @@
+//! The `subscribe`, `unsubscribe`, `who` and `history` commands.
+
+pub(crate) mod list;
+pub(crate) mod metadata;
+pub(crate) mod transfer;
+
+use super::Server;
+use super::context::{
+    Call, Caller, Outcome, RequestContext, Result, gather_list, parse_time, reply_after_sync,
+    run_bulk_read, run_incrementally,
+};
+use super::groups::{self, parse_consumer_config};
+use super::replay::{ReplayMode, ReplayStart, replay};
+use hubbub_cluster::rpc::PeerRequest;
+use hubbub_cluster::rpc::lists::{self, ENTRY_COST};
+use hubbub_hub::{Client, ConsumerConfig, Since, Subscription, TurnContext, is_server_local};
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES};
+use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Number of subscriptions that are added before checking whether the turn (one scheduling slice of
+/// a connection) has used up its work budget.
+const SUBSCRIBE_CHUNK: usize = 32;
+/// The measured cost of adding one subscription, in units of a turn's work budget.
+const SUBSCRIBE_COST: usize = 512;
+
+/// Parses the patterns in the `channel` and `channels` arguments.
+fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
+    let mut words: Vec<Cow<'_, str>> = command.words("channels")?;
+    words.extend(command.words("channel")?);
+    if words.is_empty() {
+        return Err(command.missing_argument("channel"));
+    }
+    check_channel_count(words.len(), max)?;
+    words.iter().map(|word| Pattern::parse(word)).collect()
+}
+
+/// Fails with `too-many` if `count` exceeds `max` or [`MAX_COMMAND_CHANNELS`]. Call this before
+/// authorizing the individual channels.
+pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
+    let max = max.min(MAX_COMMAND_CHANNELS);
+    if count > max {
+        return Err(ProtocolError::new(
+            Code::TooMany,
+            format!("one command may name at most {max} channels"),
+        ));
+    }
+    Ok(())
+}
+
+impl super::Server {
+    /// Checks that a client may read every pattern in `subscriptions`. If a subscription filters
+    /// its messages by ACL, the client needs read access to only some of the matching channels.
+    pub fn authorize_subscribe(
+        &self,
+        client: &Client,
+        subscriptions: &[Subscription],
+    ) -> Result<()> {
+        let login = client.login();
+        subscriptions.iter().try_for_each(|subscription| {
+            let pattern = subscription.pattern.as_str();
+            let is_filtered = subscription
+                .handler
+                .as_ref()
+                .is_some_and(|handler| handler.filter().is_some());
+            if is_filtered
+                && self
+                    .access
+                    .may_read_some_channels(login.as_deref(), pattern)
+            {
+                return Ok(());
+            }
+            self.access.authorize(
+                login.as_deref(),
+                Some(client),
+                Permission::Read,
+                SubjectKind::Channel,
+                pattern,
+            )?;
+            match (&subscription.group, subscription.consumer_config) {
+                (Some(group), Some(_)) => self.authorize_join(
+                    login.as_deref(),
+                    &(subscription.pattern.clone(), group.clone()),
+                ),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Authorizes and adds subscriptions atomically: if one is rejected, the others are rolled
+    /// back.
+    pub fn subscribe(
+        &self,
+        client: &Arc<Client>,
+        subscriptions: &[Subscription],
+        turn: &mut TurnContext,
+    ) -> Result<()> {
+        self.authorize_subscribe(client, subscriptions)?;
+        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        // A single subscription never needs a rollback.
+        let undoable = if subscriptions.len() > 1 {
+            subscriptions
+        } else {
+            &[]
+        };
+        let previous: Vec<_> = undoable
+            .iter()
+            .filter_map(|subscription| client.replaced_by(subscription))
+            .collect();
+        turn.consume_budget(subscriptions.len() * (SUBSCRIBE_COST + client.subscription_count()));
+
+        for (n, subscription) in subscriptions.iter().enumerate() {
+            let mut subscription = subscription.clone();
+            if let (Some(name), None) = (subscription.group.clone(), subscription.consumer_config) {
+                subscription.group = Some(self.queue_group_name(
+                    client.login().as_deref(),
+                    &subscription.pattern,
+                    &name,
+                ));
+                subscription.group_name = Some(name);
+            }
+            if let Err(error) = channels.subscribe(client, subscription, max, turn.now) {
+                self.roll_back(client, &subscriptions[..n], &previous, turn);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the `added` subscriptions, and restores any `previous` ones that they replaced.
+    fn roll_back(
+        &self,
+        client: &Arc<Client>,
+        added: &[Subscription],
+        previous: &[Subscription],
+        turn: &TurnContext,
+    ) {
+        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        for subscription in added {
+            match previous.iter().find(|old| old.replaces(subscription)) {
+                Some(old) => drop(channels.subscribe(client, old.clone(), max, turn.now)),
+                None => drop(
+                    channels.unsubscribe_first(client, |existing| existing.replaces(subscription)),
+                ),
+            }
+        }
+    }
+}
+
+pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
+    let patterns = parse_patterns(call.command, call.server.hub.limits.max_subscriptions)?;
+    let group: Option<Arc<str>> = match call.command.text("group")? {
+        Some(group) => Some(parse_group_name(&group)?),
+        None => None,
+    };
+    let consumer_config = parse_consumer_config(call.command, group.is_some())?;
+    let since = parse_replay_start(call.command, call.turn.now.unix_ms)?;
+    if let (Some(name), Some(_)) = (group.clone(), consumer_config) {
+        let keys = patterns
+            .iter()
+            .map(|pattern| (pattern.clone(), name.clone()))
+            .collect();
+        let backfill_after = since.map(ReplayStart::backfill_after);
+        return groups::create_and_join(
+            call,
+            keys,
+            backfill_after,
+            Box::new(move |ctx| add_subscriptions(ctx, patterns, group, consumer_config)),
+        );
+    }
+
+    if since.is_some() {
+        if group.is_some() {
+            return Err(ProtocolError::bad_argument(
+                "since requires ack=on in a group, because other groups receive only new messages",
+            ));
+        }
+        let client = call.caller.client()?;
+        for pattern in &patterns {
+            // Drop any existing subscription, which the replay replaces.
+            call.server.hub.channels.unsubscribe(client, pattern);
+        }
+        let subscriptions = patterns.into_iter().map(Subscription::new).collect();
+        return call.server.subscribe_and_reply(
+            call.caller,
+            call.command.id,
+            subscriptions,
+            since,
+            call.turn,
+        );
+    }
+    add_subscriptions(call.into_context(), patterns, group, consumer_config)
+}
+
+/// Adds the subscriptions of a `subscribe` command, and replies.
+fn add_subscriptions(
+    ctx: RequestContext<'_>,
+    patterns: Vec<Pattern>,
+    group: Option<Arc<str>>,
+    consumer_config: Option<ConsumerConfig>,
+) -> Result<Outcome> {
+    let previous = ctx.caller.client()?.subscriptions();
+    let mut added = 0;
+    run_incrementally(ctx, move |mut ctx| {
+        let RequestContext {
+            server,
+            caller,
+            turn,
+            ..
+        } = &mut ctx;
+        let client = caller.client().ok()?;
+        for chunk in patterns[added..].chunks(SUBSCRIBE_CHUNK) {
+            if turn.should_yield() {
+                return None;
+            }
+            let to_subscription = |pattern: &Pattern| Subscription {
+                group: group.clone(),
+                consumer_config,
+                ..Subscription::new(pattern.clone())
+            };
+            let subscriptions: Vec<_> = chunk.iter().map(to_subscription).collect();
+            if let Err(error) = server.subscribe(client, &subscriptions, turn) {
+                server.roll_back(
+                    client,
+                    &patterns[..added]
+                        .iter()
+                        .map(to_subscription)
+                        .collect::<Vec<_>>(),
+                    &previous,
+                    turn,
+                );
+                return Some(Err(error));
+            }
+            added += chunk.len();
+        }
+        let reply = subscribe_reply(patterns.iter(), client, server, turn);
+        Some(reply_after_sync(ctx, reply))
+    })
+}
+
+/// Parses the `since` argument of `subscribe`.
+fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<ReplayStart>> {
+    if command.value("since").is_none() {
+        return Ok(None);
+    }
+    let text = command
+        .text("since")
+        .ok()
+        .flatten()
+        .filter(|text| text.contains('.'));
+    if let Some(cursor) = text.and_then(|text| text.parse::<Cursor>().ok()) {
+        return Ok(Some(ReplayStart::AfterClientCursor(cursor)));
+    }
+    match parse_since(command, "since", now_ms)? {
+        Since::AfterId(id) => Ok(Some(ReplayStart::AfterClientCursor(id.into()))),
+        Since::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
+        _ => Err(ProtocolError::bad_argument(
+            "since must be a message id, a time or an age here, because seq differs between \
+             servers",
+        )),
+    }
+}
+
+/// Builds the reply to `subscribe`.
+pub(super) fn subscribe_reply<'a>(
+    patterns: impl Iterator<Item = &'a Pattern>,
+    client: &Client,
+    server: &Server,
+    turn: &TurnContext,
+) -> Reply {
+    let channels = patterns.map(Pattern::to_string).collect();
+    let (mut id, mut position) = (None, None);
+    if client.format().has_ids {
+        let tail = server.hub.channels.tail.lock();
+        id = Some(server.hub.channels.history.next_id(turn.now.unix_ms, 1));
+        position = Some(MessageId::durable(tail.position_of(client)));
+    }
+    Reply::Subscribed(SubscribedReply {
+        channels,
+        id,
+        position,
+        summary: "subscribed to",
+    })
+}
+
+impl super::Server {
+    /// Subscribes a caller, and replies once all connected peers have applied the subscriptions.
+    /// With `since`, earlier messages are replayed first.
+    pub fn subscribe_and_reply(
+        &self,
+        caller: &Caller,
+        id: Option<&str>,
+        subscriptions: Vec<Subscription>,
+        since: Option<ReplayStart>,
+        turn: &mut TurnContext,
+    ) -> Result<Outcome> {
+        let ctx = RequestContext {
+            server: self,
+            caller,
+            id,
+            turn,
+        };
+        if let Some(since) = since {
+            return run_bulk_read(ctx, move |ctx| {
+                replay(ctx, subscriptions, since, ReplayMode::Follow)
+            });
+        }
+        let client = caller.client()?;
+        self.subscribe(client, &subscriptions, ctx.turn)?;
+        let reply = subscribe_reply(
+            subscriptions
+                .iter()
+                .map(|subscription| &subscription.pattern),
+            client,
+            self,
+            ctx.turn,
+        );
+        reply_after_sync(ctx, reply)
+    }
+}
+
+fn parse_group_name(text: &str) -> Result<Arc<str>> {
+    let invalid_name = |_| {
+        let message = format!(
+            "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ \
+             - .",
+            quote(text)
+        );
+        ProtocolError::new(Code::BadName, message)
+    };
+    ClientName::parse(text)
+        .map(|name| name.shared())
+        .map_err(invalid_name)
+}
+
+pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
+    let (hub, client) = (&call.server.hub, call.caller.client()?);
+    let patterns = parse_patterns(call.command, hub.limits.max_subscriptions)?;
+    let previous = client.subscriptions();
+    call.turn
+        .consume_budget(patterns.len() * (ENTRY_COST + previous.len()));
+    if let Some(pattern) = patterns
+        .iter()
+        .find(|p| !previous.iter().any(|s| s.pattern == **p))
+    {
+        let message = format!("not subscribed to {pattern}; use whoami to list your subscriptions");
+        return Err(ProtocolError::new(Code::NotSubscribed, message));
+    }
+
+    for pattern in &patterns {
+        hub.channels.unsubscribe(client, pattern);
+    }
+    let channels = patterns.iter().map(Pattern::to_string).collect();
+    Ok(Outcome::Reply(Reply::Subscribed(SubscribedReply {
+        channels,
+        id: None,
+        position: None,
+        summary: "unsubscribed from",
+    })))
+}
+
+pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
+    let name = call.command.required("channel")?;
+    let channel = validate_channel_name(&name)?.to_owned();
+    gather_list(
+        call,
+        PeerRequest::Who {
+            channel: channel.clone(),
+        },
+        |visibility| lists::who(channel, visibility),
+        true,
+        None,
+    )
+}
+
+/// Parses a `since` or `after` argument.
+pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Since> {
+    let Ok(text) = command.text(name) else {
+        return Ok(command.number(name)?.map_or(Since::Start, Since::AfterSeq));
+    };
+    let Some(text) = text else {
+        return Ok(Since::Start);
+    };
+    if let Ok(seq) = text.parse() {
+        return Ok(Since::AfterSeq(seq));
+    }
+    if let Ok(id) = text.parse() {
+        return Ok(Since::AfterId(id));
+    }
+    if let Some(at_ms) = parse_time(&text, now_ms, -1) {
+        return Ok(Since::Time(at_ms));
+    }
+    let expected =
+        "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+    Err(ProtocolError::bad_argument(format!(
+        "{name} {expected}, not {}",
+        quote(&text)
+    )))
+}
+
+pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
+    let limit = call
+        .command
+        .number("limit")?
+        .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
+    let since = parse_since(call.command, "since", call.turn.now.unix_ms)?;
+    let name = call.command.required("channel")?;
+    if is_inbox(&name) {
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "inboxes have no history",
+        ));
+    }
+    let channel = validate_channel_name(&name)?.to_owned();
+    if call.command.has("before") {
+        return super::conversations::scrollback::page_before(call, channel, limit);
+    }
+    // With `after`, the client is paging through the history for an export.
+    if call.command.value("after").is_some() {
+        return transfer::history_page(call, channel, limit);
+    }
+
+    let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
+    let include_peers = peers_may_have_history(call.server, &channel);
+    let request = PeerRequest::History {
+        channel,
+        limit,
+        since,
+    };
+    gather_list(
+        call,
+        request,
+        |_| Box::new(move |_, _, _| Some(local.take())),
+        include_peers,
+        lookup,
+    )
+}
+
+/// Returns `true` if another server may hold messages of `channel` that are not in the database.
+fn peers_may_have_history(server: &Server, channel: &str) -> bool {
+    // Events about a server are published and stored on that server only.
+    !is_server_local(channel) && !server.channel_sync.is_fully_stored(channel)
+}

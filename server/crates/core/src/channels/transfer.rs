@@ -1,0 +1,228 @@
+//! Export and import of channel history.
+//!
+//! `hubbub history --export` pages through a channel with `history CHANNEL after=…`, and
+//! `hubbub import` stores the exported messages with `import`.
+
+use super::metadata::ChannelUpdate;
+use super::{parse_since, peers_may_have_history};
+use crate::context::{
+    Call, Outcome, RequestContext, Result, no_such_channel, run_incrementally, scatter_gather,
+    spawn_then,
+};
+use futures::future::try_join_all;
+use hubbub_cluster::rpc::{PeerRequest, lists};
+use hubbub_hub::{Since, Timestamp, check_size};
+use hubbub_services::{GatherTargets, Lookup, Page};
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::{
+    Pattern, migrate_stored_name, quote, validate_channel_name, validate_sender,
+};
+use hubbub_shared::protocol::command::Value;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::reply::{HistoryReply, ImportReply, Reply};
+use std::collections::BTreeSet;
+
+/// Maximum length in bytes of a message's `origin`, which names the server that assigned its
+/// sequence number. A server name with its numeric suffix needs about 40 bytes.
+const MAX_ORIGIN_BYTES: usize = 64;
+/// The highest sequence number to import. Later messages continue from it, and must stay within
+/// the integers that JavaScript and the database can represent.
+const MAX_SEQ: u64 = 1 << 52;
+
+/// Replies with up to `limit` of a channel's messages, starting after a given id or time. The
+/// messages are gathered from all servers. If more exist, the reply includes the id from which to
+/// continue.
+pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
+    let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
+    // The time within a message id can be ahead of the wall clock, so also filter by the message's
+    // timestamp.
+    let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since {
+        at_ms
+    } else {
+        0
+    });
+    let after = match since {
+        Since::AfterId(id) => id,
+        Since::Time(at_ms) => MessageId::last_before(at_ms),
+        Since::Start | Since::AfterSeq(0) => MessageId::default(),
+        Since::AfterSeq(_) => {
+            let message =
+                "after must be a message id, a time or an age, because seq differs between servers";
+            return Err(ProtocolError::bad_argument(message));
+        }
+    };
+
+    let patterns = vec![Pattern::parse(&channel)?];
+    let include_peers = peers_may_have_history(call.server, &channel);
+    let mut local = None;
+    run_incrementally(call, move |ctx| {
+        let (server, client) = (ctx.server, ctx.caller.client.clone());
+        let hlc = lists::resume_hlc(after, &server.hub);
+        let local = local.get_or_insert_with(|| lists::messages_after(patterns.clone(), hlc));
+        let local = local(&server.hub, &server.services, ctx.turn)?.unwrap_or_default();
+
+        let lookup = Lookup::After {
+            patterns: patterns.clone(),
+            hlc,
+            position: after.hlc,
+            include_evicted: false,
+        };
+        let targets = if include_peers {
+            server.cluster.all_targets()
+        } else {
+            GatherTargets::default()
+        };
+        let targets = GatherTargets {
+            lookup: Some(lookup),
+            ..targets
+        };
+        let request = PeerRequest::After {
+            patterns: vec![channel.clone()],
+            id: after,
+        };
+        let channel = channel.clone();
+        Some(scatter_gather(ctx, &request, targets, move |gathered| {
+            let missing = gathered.missing.clone();
+            let mut page = lists::try_merge_pages(local, gathered)?;
+            if page.messages.is_empty()
+                && missing.is_empty()
+                && !page.is_known
+                && page.until.is_none()
+            {
+                return Err(no_such_channel(&channel));
+            }
+            // The database may return the message with id `after` itself, if a peer stored it.
+            page.messages
+                .retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
+            page.truncate(
+                limit,
+                client.map_or(usize::MAX, |client| client.outbox.reply_capacity()),
+            );
+            let Page {
+                messages, until, ..
+            } = page;
+            Ok(Reply::History(HistoryReply {
+                messages,
+                until,
+                missing,
+                ..HistoryReply::default()
+            }))
+        }))
+    })
+}
+
+pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        turn,
+    } = call;
+    caller.client()?;
+    let Some(Value::Json(raw)) = command.value("messages") else {
+        return Err(command.missing_argument("messages"));
+    };
+    let mut messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
+        ProtocolError::bad_argument(format!(
+            "messages must be an array of messages in the format that history returns: {error}"
+        ))
+    })?;
+
+    // The export may come from an earlier version, which encoded channel names differently.
+    for message in &mut messages {
+        message.channel = migrate_stored_name(&message.channel).into_owned();
+        message.reply = message
+            .reply
+            .as_deref()
+            .map(|reply| migrate_stored_name(reply).into_owned());
+    }
+    let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
+    turn.consume_budget(raw.len());
+    let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(turn.now.unix_ms) + 1);
+    messages
+        .iter()
+        .try_for_each(|message| validate_imported(message, max_hlc))?;
+    for message in &messages {
+        check_size(
+            message.to_ref().payload,
+            message.headers.as_json(),
+            &server.hub.limits,
+        )?;
+    }
+
+    // Make the channels permanent first. Otherwise they could be evicted together with the imported
+    // messages. Like `create`, this fails for a channel that a non-admin owns.
+    let channels: BTreeSet<String> = messages
+        .iter()
+        .map(|message| message.channel.clone())
+        .collect();
+    let create = |name: &String| {
+        server.check_private_owner(caller, name)?;
+        server.update_channel(Some(caller), name, ChannelUpdate::default(), turn.now)
+    };
+    let created = try_join_all(channels.iter().map(create).collect::<Result<Vec<_>>>()?);
+    let actor = caller.actor();
+    let added = async move {
+        created.await?;
+        let names: Vec<_> = channels.iter().cloned().collect();
+        let import = engine.store.transact_channels(names.clone(), move |sql| {
+            hubbub_persistence::import(sql, &channels, &messages, &hub)
+        });
+        import.await.inspect(|_| {
+            for name in names {
+                actor.log(&format!("channel/{name}"), "imported messages");
+            }
+        })
+    };
+    spawn_then(
+        RequestContext {
+            server,
+            caller,
+            id: command.id,
+            turn,
+        },
+        added,
+        |_, added| Ok(Outcome::Reply(Reply::Import(ImportReply { added: added? }))),
+    )
+}
+
+/// Checks that an imported message is valid and that its time is not in the future.
+fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
+    let invalid = |field: &str, text: &str| {
+        Err(ProtocolError::bad_argument(format!(
+            "invalid {field} in an imported message: {}",
+            quote(text)
+        )))
+    };
+    validate_channel_name(&message.channel)?;
+    if message.channel.starts_with('$') || message.channel.starts_with('#') {
+        return invalid("channel", &message.channel);
+    }
+    validate_sender(&message.from)?;
+    message
+        .reply
+        .as_deref()
+        .map(validate_channel_name)
+        .transpose()?;
+    let origin = &message.origin;
+    if origin.is_empty()
+        || origin.len() > MAX_ORIGIN_BYTES
+        || !origin.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        return invalid("origin", origin);
+    }
+    message
+        .headers
+        .as_json()
+        .map(Headers::parse_stored)
+        .transpose()?;
+    match hubbub_persistence::timestamp_and_hlc(message) {
+        None => invalid("time", &message.at),
+        // A future id would sort after the ids of newly published messages.
+        Some((_, hlc)) if hlc >= max_hlc => invalid("time (in the future)", &message.at),
+        Some(_) if message.seq > MAX_SEQ => invalid("seq", &message.seq.to_string()),
+        Some(_) => Ok(()),
+    }
+}

@@ -1,0 +1,166 @@
+//! Stores direct messages for offline accounts. [`hubbub_engine::Inboxes`] delivers them at the
+//! next login.
+
+use super::direct::Direct;
+use crate::context::{Outcome, RequestContext, Result, spawn_then};
+use hubbub_cluster::peers::hints::Hint;
+use hubbub_hub::Item;
+use hubbub_hub::quota::Tenant;
+use hubbub_paging::delivery::job::message_job_key;
+use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Message;
+use hubbub_shared::names::{fold_case, quote};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::inbox::{self, Envelope, Usage};
+use hubbub_store::repository::{lock_hub, queue};
+use std::time::Instant;
+
+/// Maximum payload size, in bytes.
+const MAX_BYTES: usize = 16 << 10;
+/// Maximum number of stored messages from one sender to one recipient.
+const MAX_PER_CONVERSATION: usize = 100;
+/// Maximum number of stored messages for one recipient.
+const MAX_PER_RECIPIENT: usize = 400;
+/// Maximum number of stored messages from one sender.
+const MAX_PER_SENDER: usize = 2_000;
+/// Maximum total number of stored messages, which bounds the cost of checking the quotas.
+const MAX_MESSAGES: usize = 25_000;
+
+/// The stored payloads may total at most `--max-memory` divided by this value.
+const MEMORY_DIVISOR: usize = 16;
+
+/// Commits a message to the inbox of its recipient, and then replies. `routed` is its copy for
+/// the account's routes, which is committed with it.
+///
+/// If the message is stored in a conversation, the inbox holds only a copy for clients that do not
+/// read conversations. If that copy exceeds a quota, the command still succeeds, and the inbox gets
+/// one note that points to the conversation's history.
+pub(super) fn store(
+    ctx: RequestContext<'_>,
+    direct: Direct,
+    routed: Option<DirectMessage>,
+) -> Result<Outcome> {
+    let RequestContext { server, caller, .. } = ctx;
+    let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), ctx.turn.now);
+    let (to, payload, reply) = (
+        direct.account(),
+        direct.payload.get(),
+        direct.undelivered_reply(),
+    );
+    let (idempotency_key, is_copy) = (direct.idempotency_key.clone(), direct.stored.is_some());
+    if idempotency_key
+        .as_deref()
+        .is_some_and(|key| hub.has_direct_key(key, now.instant))
+    {
+        return Ok(Outcome::Reply(reply));
+    }
+    if payload.len() > MAX_BYTES && !is_copy {
+        return Err(over_quota(to));
+    }
+
+    let serial = server
+        .access
+        .cache()
+        .account(to)
+        .ok_or_else(|| account_deleted(to))?
+        .serial;
+    let (sender, capacity) = (
+        server.tenant_of(caller),
+        hub.limits.max_memory / MEMORY_DIVISOR,
+    );
+    let message = (
+        Envelope {
+            from: caller.name.to_string(),
+            at_ms: now.unix_ms,
+            stored: direct.stored.clone(),
+        },
+        Item::new(payload).to_message(),
+    );
+    let key = match &direct.stored {
+        Some(stored) => Some(message_job_key(stored.id)),
+        None => idempotency_key.clone(),
+    };
+    let (name, bytes) = (to.to_owned(), payload.len());
+    let routes = server.routes.clone();
+    let table = routes.table();
+    let transaction = engine.store.transact(move |sql| {
+        let mut wakeups = Wakeups::default();
+        lock_hub(sql)?;
+        let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else {
+            return Ok(Err(account_deleted(&name)));
+        };
+        // A peer may already have stored this message, or this server may have done so before a
+        // restart.
+        if key
+            .as_deref()
+            .map(|key| queue::get(sql, id, key))
+            .transpose()?
+            .flatten()
+            .is_some()
+        {
+            return Ok(Ok(wakeups));
+        }
+        let usage = inbox::usage(sql, id, sender.id)?;
+        if !is_within_quota(usage, sender, bytes, capacity) {
+            if !is_copy || usage.messages >= MAX_MESSAGES {
+                return Ok(Err(over_quota(&name)));
+            }
+            let (key, note) = overflow_note(&message.0);
+            return inbox::push(sql, id, sender.id, Some(&key), &note).map(|()| Ok(wakeups));
+        }
+        inbox::push(sql, id, sender.id, key.as_deref(), &message)?;
+        if let Some(routed) = &routed {
+            enqueue_direct(sql, &table, routed, None, &mut wakeups)?;
+        }
+        Ok(Ok(wakeups))
+    });
+
+    // After the commit, send a hint (a best-effort notification) to all servers, in case the
+    // recipient has logged in meanwhile.
+    let hint = Hint::Inbox(fold_case(to).into());
+    let stored = async move {
+        routes.wake(transaction.await??);
+        if let Some(key) = idempotency_key {
+            hub.record_direct_key(&key, Instant::now());
+        }
+        engine.hints.broadcast(hint);
+        Ok(())
+    };
+    spawn_then(ctx, stored, move |_, stored: Result<()>| match stored {
+        Err(error) if !is_copy => Err(error),
+        _ => Ok(Outcome::Reply(reply)),
+    })
+}
+
+/// Returns the key and the message that stand in for the copies that an inbox cannot hold.
+fn overflow_note(copy: &Envelope) -> (String, (Envelope, Message<'static>)) {
+    let channel = copy.stored.as_ref().map_or("", |stored| &stored.channel);
+    let text = format!("(I have sent more than your inbox holds; see: history {channel})");
+    let note = Item::new(Payload::Text(&text)).to_message();
+    (format!("overflow/{channel}"), (copy.clone(), note))
+}
+
+fn is_within_quota(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
+    bytes <= MAX_BYTES
+        && usage.conversation_messages < MAX_PER_CONVERSATION
+        && usage.recipient_messages < MAX_PER_RECIPIENT
+        && usage.sender_messages < MAX_PER_SENDER
+        && usage.messages < MAX_MESSAGES
+        && sender.may_hold(usage.sender_bytes + bytes, usage.bytes, capacity)
+}
+
+fn over_quota(to: &str) -> ProtocolError {
+    let message = format!(
+        "{to} is offline, and this exceeds the quota for offline messages \
+         ({MAX_PER_CONVERSATION} messages of {MAX_BYTES} bytes each); publish it to a channel"
+    );
+    ProtocolError::new(Code::TooMany, message)
+}
+
+fn account_deleted(to: &str) -> ProtocolError {
+    ProtocolError::new(
+        Code::NoSuchClient,
+        format!("the account {} was deleted", quote(to)),
+    )
+}

@@ -1,0 +1,844 @@
+//! The context in which commands run, and helpers for commands that cannot reply immediately.
+//!
+//! Such a command can spread its work over several turns (the scheduling slices of a connection),
+//! wait for a task, or send a request to peers and gather their responses.
+
+mod read_queue;
+pub(crate) mod suspended;
+pub(crate) mod task;
+
+use self::task::ClientTask;
+use super::auth::passwords::PasswordVerifier;
+use super::publish::effects::EffectContext;
+use event_listener::Event;
+use futures::future::BoxFuture;
+use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
+use hubbub_cluster::ClusterView;
+use hubbub_cluster::rpc::PeerRequest;
+use hubbub_cluster::rpc::lists::{self, Listing, Merge};
+use hubbub_engine::channel_sync::ChannelSync;
+use hubbub_engine::conversations::Conversations;
+use hubbub_engine::schedules::Schedules;
+use hubbub_engine::{AclSync, Engine, Inboxes};
+use hubbub_hub::outbox::format;
+use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
+use hubbub_hub::{
+    Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext, random_name,
+};
+use hubbub_paging::delivery::Routes;
+use hubbub_persistence::Store;
+use hubbub_runtime::logging::audit::Actor;
+use hubbub_services::pool::{Priority, WorkerPool};
+use hubbub_services::{
+    GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, Lookup, ReplyTo, Services,
+};
+use hubbub_shared::duration;
+use hubbub_shared::encoding::{Outgoing, Payload};
+use hubbub_shared::message::{Headers, alert};
+use hubbub_shared::names::{ClientName, Pattern, quote};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    Limits, MAX_DIRECT_BYTES_PER_DAY, MAX_PEOPLE_CHANGES_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
+    MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY,
+};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use parking_lot::Mutex;
+use read_queue::{ReadQueue, Ticket};
+use std::future::Future;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
+/// most 1,000 bytes.
+const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
+
+/// An index of the channels that have a retained message.
+pub trait RetainedChannels: Send + Sync {
+    /// Makes all servers save the updates that they have accepted, and refreshes the index. Times
+    /// out if the database or a peer is unavailable.
+    fn flush_all_servers(self: Arc<Self>) -> BoxFuture<'static, ()>;
+
+    /// Returns the first `limit` visible channels that match `pattern`, in byte order. Unless the
+    /// database is failing, it then contains their messages.
+    fn find(
+        self: Arc<Self>,
+        pattern: Pattern,
+        visibility: Visibility,
+        limit: usize,
+    ) -> BoxFuture<'static, Vec<String>>;
+}
+
+/// The server options that `invite create` uses.
+#[derive(Debug, Clone, Default)]
+pub struct InvitationDefaults {
+    /// The hub's public URL, without a trailing slash.
+    pub base_url: Option<String>,
+    /// The channels that a new account starts with, unless its invitation names others.
+    pub channels: Vec<String>,
+}
+
+/// The components of a server that protocols and commands operate on.
+pub struct Server {
+    /// Clients, channels and subscriptions.
+    pub hub: Arc<Hub>,
+    /// Registered services and pending requests.
+    pub services: Arc<Services>,
+    /// Cluster membership and the connections to other servers.
+    pub cluster: Arc<ClusterView>,
+    /// Authentication and authorization.
+    pub access: Arc<AccessControl>,
+    /// The resources that each tenant holds.
+    pub quotas: Arc<Quotas>,
+    read_queue: Arc<ReadQueue>,
+    /// Limits the number of tokens that each account creates per day.
+    pub(super) token_quota: WindowQuota,
+    /// Limits the changes that each account makes to its profile and to private channels per day.
+    pub(super) people_quota: WindowQuota,
+    /// The address in invitation links, and the channels that new accounts start with.
+    pub invitation_defaults: InvitationDefaults,
+    /// Commits ACL changes, and applies those made by peers.
+    pub acl: Arc<AclSync>,
+    /// Commits changes to channel metadata, and applies those made by peers.
+    pub channel_sync: Arc<ChannelSync>,
+    /// Flushes unsaved messages on request, and applies edits and deletions.
+    pub conversations: Arc<Conversations>,
+    /// The routes that take messages to targets outside the hub.
+    pub routes: Arc<Routes>,
+    /// The components that a durable publish updates in its transaction.
+    pub effects: Arc<EffectContext>,
+    /// Limits the number of `route test` commands that each non-admin account runs per hour.
+    pub(super) route_test_quota: WindowQuota,
+    /// Limits the bytes of direct messages that each non-admin account stores per day.
+    pub(super) direct_quota: WindowQuota,
+    /// Limits the bytes that each account's snoozes add per day to channels that it may only read.
+    pub(super) snooze_quota: WindowQuota,
+    /// Delivers offline direct messages.
+    pub inboxes: Arc<Inboxes>,
+    /// The password verifier and login throttle.
+    pub passwords: PasswordVerifier,
+    /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
+    /// behind other work.
+    pub template_pool: WorkerPool,
+    /// The database, or `None` if the server keeps everything in memory.
+    pub store: Option<Arc<Store>>,
+    /// The index of MQTT's retained messages. Set at startup if the server has a database.
+    pub retained_channels: OnceLock<Arc<dyn RetainedChannels>>,
+    engine: Option<Engine>,
+    schedules: OnceLock<Schedules>,
+    /// Notified when a drain (a graceful shutdown) is requested.
+    pub drain_requested: Event,
+    drain_timeout: Mutex<Option<Duration>>,
+    /// The reduced limits for clients that must log in before they can do anything else.
+    pre_login_limits: Limits,
+}
+
+impl Server {
+    pub fn new(
+        hub: Arc<Hub>,
+        services: Arc<Services>,
+        cluster: Arc<ClusterView>,
+        store: Option<Arc<Store>>,
+    ) -> Server {
+        let Limits {
+            max_line,
+            max_frame,
+            ..
+        } = hub.limits;
+        let (max_line, max_frame) = (
+            max_line.min(MAX_PRE_LOGIN_BYTES),
+            max_frame.min(MAX_PRE_LOGIN_BYTES),
+        );
+        services.set_authorizer(super::services::authorizer(cluster.access.clone()));
+        hub.channels.matcher.exclude(cluster.access.private.clone());
+        let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
+        let channel_sync = Arc::new(ChannelSync::new(
+            hub.clone(),
+            cluster.clone(),
+            quotas.clone(),
+        ));
+        let routes = Arc::new(Routes::new(hub.clone(), cluster.clone()));
+        Server {
+            pre_login_limits: Limits {
+                max_line,
+                max_frame,
+                max_packet: max_frame,
+                ..hub.limits.clone()
+            },
+            effects: Arc::new(EffectContext {
+                routes: routes.clone(),
+                channel_sync: channel_sync.clone(),
+                quotas: quotas.clone(),
+            }),
+            routes,
+            route_test_quota: WindowQuota::new(
+                MAX_ROUTE_TESTS_PER_HOUR,
+                Duration::from_secs(3_600),
+            ),
+            channel_sync,
+            quotas,
+            read_queue: ReadQueue::new(hub.limits.max_memory).into(),
+            token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
+            people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
+            invitation_defaults: InvitationDefaults::default(),
+            direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, Duration::from_secs(86_400)),
+            snooze_quota: WindowQuota::new(
+                MAX_READER_SNOOZE_BYTES_PER_DAY,
+                Duration::from_secs(86_400),
+            ),
+            acl: AclSync::new(cluster.clone()).into(),
+            conversations: Conversations::new(hub.clone(), cluster.clone()).into(),
+            inboxes: Arc::default(),
+            passwords: PasswordVerifier::default(),
+            template_pool: WorkerPool::new(Priority::Normal),
+            retained_channels: OnceLock::new(),
+            schedules: OnceLock::new(),
+            engine: store.clone().map(|store| Engine {
+                store,
+                hints: cluster.peers.hints.clone(),
+            }),
+            hub,
+            services,
+            access: cluster.access.clone(),
+            cluster,
+            store,
+            drain_requested: Event::new(),
+            drain_timeout: Mutex::default(),
+        }
+    }
+
+    /// Marks the store as private to this server. Commands that need shared state are then
+    /// rejected.
+    pub fn without_shared_state(self) -> Server {
+        Server {
+            engine: None,
+            ..self
+        }
+    }
+
+    /// Returns the interface to the state that all servers share.
+    ///
+    /// # Errors
+    /// `storage` if the servers share no database.
+    pub fn engine(&self) -> Result<&Engine> {
+        let message = "this operation requires a shared database, but the cluster runs with \
+                       --store memory; use --store postgres://…";
+        self.engine
+            .as_ref()
+            .ok_or_else(|| ProtocolError::new(Code::Storage, message))
+    }
+
+    /// Returns the scheduled messages of the hub. Fails like [`Server::engine`].
+    pub fn schedules(&self) -> Result<&Schedules> {
+        self.engine()
+            .map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
+    }
+
+    /// Returns the limits that apply to a caller. Clients that must still log in get smaller
+    /// buffers.
+    pub fn limits_for(&self, caller: &Caller) -> &Limits {
+        let is_authenticated = caller
+            .login
+            .as_ref()
+            .is_some_and(|login| login.is_authenticated());
+        if is_authenticated || self.access.has_any_permission(None, None) {
+            &self.hub.limits
+        } else {
+            &self.pre_login_limits
+        }
+    }
+
+    /// Requests a drain, after which the server stops within `timeout`.
+    pub fn request_drain(&self, timeout: Duration) {
+        self.drain_timeout.lock().get_or_insert(timeout);
+        self.cluster.set_leaving();
+        self.drain_requested.notify(usize::MAX);
+    }
+
+    /// Returns the time within which the server must stop, if a drain was requested.
+    pub fn drain_timeout(&self) -> Option<Duration> {
+        *self.drain_timeout.lock()
+    }
+
+    /// Closes all clients, with advice on when and where to reconnect. The suggested delays are
+    /// jittered to avoid a thundering herd.
+    ///
+    /// If `skip_busy` is set, a client stays connected while it is waiting for a service response,
+    /// or still owes a response or a job acknowledgment. Call this method again as those complete.
+    /// If `skip_busy` is not set, all pending requests fail.
+    pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
+        let Server {
+            hub,
+            services,
+            cluster,
+            ..
+        } = self;
+        hub.begin_drain(turn);
+        if !skip_busy {
+            services.fail_all(&hub.draining_error(), hub, turn);
+        }
+
+        for client in hub.clients.all() {
+            if skip_busy
+                && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client))
+            {
+                continue;
+            }
+
+            let mut alternatives = cluster.drain_targets();
+            // Clients can reconnect sooner if another server is available.
+            let (advice, retry_ms) = match alternatives.first() {
+                Some(_) if client.is_proxied() => {
+                    alternatives.clear();
+                    ("reconnect now".to_owned(), fastrand::u64(0..200))
+                }
+                Some(addr) => (format!("reconnect to {addr}"), fastrand::u64(0..200)),
+                None => ("reconnect shortly".to_owned(), fastrand::u64(200..1500)),
+            };
+            let notice = format!("{} is shutting down; {advice}", hub.name);
+            hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
+            hub.close(
+                &client,
+                CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives),
+                turn,
+            );
+        }
+    }
+}
+
+/// The identity on whose behalf a command runs.
+#[derive(Clone)]
+pub struct Caller {
+    /// The display name.
+    pub name: ClientName,
+    /// The login, if the caller has one.
+    pub login: Option<Arc<Login>>,
+    /// The connection, or `None` for deferred work such as a scheduled message.
+    pub client: Option<Arc<Client>>,
+    /// The rate limiter that the caller's messages are charged to, if any.
+    pub rate: Option<Arc<RateLimiter>>,
+    /// Set if the client has asked for its durable publishes to stay in order. Once a commit fails,
+    /// this receipt records the failure, and the publishes queued behind that commit fail too.
+    pub pipeline_receipt: Option<CommitReceipt>,
+    /// The number of routes that the current HTTP request has passed through, if a route sent it.
+    pub hops: Option<u8>,
+    /// The current command's place in the [`ReadQueue`], if it runs in [`run_bulk_read`].
+    read_ticket: Option<Arc<Ticket>>,
+}
+
+impl Caller {
+    /// Creates a caller from the current state of a connection.
+    pub fn new(client: Arc<Client>) -> Caller {
+        Caller {
+            name: client.name(),
+            login: client.login(),
+            rate: client.rate_limiter(),
+            client: Some(client),
+            pipeline_receipt: None,
+            hops: None,
+            read_ticket: None,
+        }
+    }
+
+    /// Creates a caller without a connection, for deferred work such as a scheduled message or an
+    /// MQTT will. Call this when the work runs.
+    ///
+    /// If an account has reserved `name` since the work was deferred, the caller gets its default
+    /// name instead.
+    ///
+    /// # Errors
+    /// `not-allowed` if the principal was revoked.
+    pub fn deferred(
+        name: ClientName,
+        login: Arc<Login>,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<Caller> {
+        access.check_not_revoked(&login.principal, now_ms)?;
+        let name = match access.check_name(&name, Some(&login)) {
+            Ok(_) => name,
+            Err(error) => default_name(&login.principal).ok_or(error)?,
+        };
+        Ok(Caller {
+            name,
+            login: Some(login),
+            client: None,
+            rate: None,
+            pipeline_receipt: None,
+            hops: None,
+            read_ticket: None,
+        })
+    }
+
+    /// Adds [`Caller::hops`] to the headers of a message that the caller publishes, so that routing
+    /// loops end.
+    pub fn add_hops(&self, headers: &mut Headers<'_>) {
+        if let Some(hops) = self.hops {
+            headers.set(alert::HOPS, &hops.to_string());
+        }
+    }
+
+    /// Returns the identity that the caller acts under.
+    pub fn principal(&self) -> &Principal {
+        self.login
+            .as_ref()
+            .map_or(&Principal::Anonymous, |login| &login.principal)
+    }
+
+    /// Returns the caller as the author of a change.
+    pub(crate) fn actor(&self) -> Actor {
+        let addr = self.client.as_ref().map(|client| client.ip());
+        Actor::new(self.principal(), self.name.as_str(), addr)
+    }
+
+    /// Returns `true` if the caller uses the native text protocol.
+    pub fn uses_text_protocol(&self) -> bool {
+        self.client
+            .as_ref()
+            .is_some_and(|client| *client.format() == format::TEXT)
+    }
+
+    /// Reloads the name, login and rate limiter from the connection, for example after a login.
+    pub fn refresh(&mut self) {
+        if let Some(client) = &self.client {
+            self.name = client.name();
+            self.login = client.login();
+            self.rate = client.rate_limiter();
+        }
+    }
+
+    /// Charges outgoing messages to the caller's rate limit, if it has one. Fails with
+    /// `rate-limited` if the limit is exceeded.
+    #[inline]
+    pub fn charge_rate_limit(
+        &self,
+        messages: usize,
+        bytes: impl FnOnce() -> usize,
+        now: Now,
+    ) -> Result<()> {
+        match &self.rate {
+            Some(rate) => rate.try_acquire(messages as u64, bytes() as u64, now.instant),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the largest number of messages that may be charged to the rate limit in one batch.
+    #[inline]
+    pub(super) fn max_batch_len(&self) -> usize {
+        self.rate
+            .as_ref()
+            .map_or(usize::MAX, |rate| rate.max_batch_len())
+    }
+
+    /// Checks that the caller has `permission` on a channel, a service or a user.
+    #[inline]
+    pub fn authorize(
+        &self,
+        permission: Permission,
+        kind: SubjectKind,
+        name: &str,
+        access: &AccessControl,
+    ) -> Result<()> {
+        access.authorize(
+            self.login.as_deref(),
+            self.client.as_deref(),
+            permission,
+            kind,
+            name,
+        )
+    }
+
+    /// Returns the caller's connection. Fails with `not-allowed` if it has none.
+    pub fn client(&self) -> Result<&Arc<Client>> {
+        let message = "this operation requires an open connection";
+        self.client
+            .as_ref()
+            .ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
+    }
+}
+
+/// Returns the name that a principal's connection has unless it chooses another.
+pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
+    match principal {
+        Principal::Account(account, _) => ClientName::parse(&account.name).ok(),
+        Principal::Operator => ClientName::parse(OPERATOR_NAME).ok(),
+        Principal::Anonymous => random_name(),
+    }
+}
+
+/// One invocation of a command.
+pub struct Call<'a> {
+    pub server: &'a Server,
+    pub caller: &'a mut Caller,
+    pub command: &'a Command<'a>,
+    pub turn: &'a mut TurnContext,
+}
+
+impl<'a> Call<'a> {
+    /// Drops the command's arguments, keeping only the context that is needed to reply.
+    pub fn into_context(self) -> RequestContext<'a> {
+        RequestContext {
+            server: self.server,
+            caller: self.caller,
+            id: self.command.id,
+            turn: self.turn,
+        }
+    }
+}
+
+impl<'a> From<Call<'a>> for RequestContext<'a> {
+    fn from(call: Call<'a>) -> RequestContext<'a> {
+        call.into_context()
+    }
+}
+
+/// The context that is needed to continue a command and reply to it.
+pub struct RequestContext<'a> {
+    pub server: &'a Server,
+    pub caller: &'a Caller,
+    /// The command's id, which its reply echoes.
+    pub id: Option<&'a str>,
+    pub turn: &'a mut TurnContext,
+}
+
+/// The result of a command.
+pub enum Outcome {
+    /// The command is complete.
+    Reply(Reply),
+    /// The reply will be sent asynchronously on the caller's connection.
+    Deferred,
+    /// The command is incomplete. The continuation must be called in later turns until it finishes,
+    /// before the caller's next command runs.
+    Suspended(Continuation),
+}
+
+/// The remainder of a suspended command. Returns `None` when it has to yield or wait, and the
+/// result when it completes.
+pub type Continuation = Box<dyn FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync>;
+
+/// The result of an operation.
+pub type Result<T> = std::result::Result<T, ProtocolError>;
+
+/// Returns a reply without data. Clients of the text protocol receive `text`.
+pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
+    Ok(Outcome::Reply(Reply::Done(Done::new(text.into()))))
+}
+
+/// Runs `work` now. If it returns `None`, the command is suspended, and `work` runs again in later
+/// turns until it returns a result.
+pub(super) fn run_incrementally<'a>(
+    ctx: impl Into<RequestContext<'a>>,
+    mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    work(ctx.into()).unwrap_or_else(|| Ok(Outcome::Suspended(Box::new(work))))
+}
+
+/// Runs a command that returns stored messages, once the caller's tenant has few enough of them in
+/// progress. The caller's next command waits at least until then. Tenants without quotas wait only
+/// while memory is low.
+///
+/// The caller's permissions may have changed by the time `start` runs. Calls must not be nested.
+pub fn run_bulk_read(
+    ctx: RequestContext<'_>,
+    start: impl FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let client = ctx.caller.client.clone();
+    let Some(client) = client.filter(|client| client.tenant().is_limited() || memory::is_low())
+    else {
+        return start(ctx);
+    };
+
+    let ticket = Arc::new(ctx.server.read_queue.enter(&client));
+    let mut start = Some(start);
+    let mut step: Continuation = Box::new(move |ctx| Some(start.take()?(ctx)));
+    run_incrementally(ctx, move |ctx| {
+        if ticket.is_waiting() {
+            return None;
+        }
+        let caller = &Caller {
+            read_ticket: Some(ticket.clone()),
+            ..ctx.caller.clone()
+        };
+        match step(RequestContext { caller, ..ctx })? {
+            Ok(Outcome::Suspended(next)) => {
+                step = next;
+                None
+            }
+            result => Some(result),
+        }
+    })
+}
+
+/// Spawns `future`, and completes the command by calling `finish` with its output.
+///
+/// The caller's next command waits until then. If the caller disconnects, the task still runs to
+/// completion, but `finish` is not called. The caller's permissions may have changed by the time
+/// `finish` runs.
+pub fn spawn_then<T: Send + 'static>(
+    ctx: RequestContext<'_>,
+    future: impl Future<Output = T> + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let task = ClientTask::detached(ctx.caller.client()?, future);
+    Ok(suspend_for(task, Box::new(finish)))
+}
+
+/// Completes a suspended command with the output of its background work.
+type Finish<T> = Box<dyn FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync>;
+
+/// Takes a boxed `finish`, so that it is compiled once per output type instead of once per caller.
+fn suspend_for<T: Send + 'static>(task: ClientTask<T>, finish: Finish<T>) -> Outcome {
+    suspend_until(move || task.take(), finish)
+}
+
+/// Suspends a command until `poll` returns a value, and then completes it with `finish`.
+fn suspend_until<T>(
+    poll: impl Fn() -> Option<T> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Outcome {
+    let mut finish = Some(finish);
+    Outcome::Suspended(Box::new(move |ctx| {
+        let value = poll()?;
+        // During a graceful shutdown, the server watches this counter to detect that a reply has
+        // been sent.
+        ctx.server.hub.counters.deferred_replies.add(1);
+        Some(finish.take()?(ctx, value))
+    }))
+}
+
+/// Sends a request to `targets`, and builds the reply from their responses. Replies immediately if
+/// there are no targets.
+pub(super) fn scatter_gather(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Reply> + Send + 'static,
+) -> Result<Outcome> {
+    let lookup = targets
+        .lookup
+        .filter(|_| ctx.server.services.archive.get().is_some());
+    let targets = GatherTargets { lookup, ..targets };
+    if targets.is_empty() {
+        let RequestContext { server, turn, .. } = ctx;
+        let responses = GatheredResponses {
+            hub: &server.hub,
+            responses: Vec::new(),
+            missing: targets.missing,
+            turn,
+        };
+        return finish(responses).map(Outcome::Reply);
+    }
+
+    let json = serde_json::to_string(request)
+        .map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
+    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
+    send_peer_request(ctx, &json, targets, timeout, |responses| {
+        finish(responses).map(GatherOutcome::Reply)
+    })?;
+    Ok(Outcome::Deferred)
+}
+
+/// Like [`scatter_gather`], for a command that has more work to do after the responses arrive.
+///
+/// `collect` combines the responses that arrive within `timeout`, and `finish` receives its result.
+/// The caller's next command waits until then.
+pub(super) fn scatter_gather_then<T: Send + 'static>(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    timeout: Duration,
+    collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let request = serde_json::to_string(request).expect("peer requests serialize to JSON");
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    send_peer_request(ctx, &request, targets, timeout, move |responses| {
+        let value = collect(responses);
+        *slot.lock() = Some(value);
+        Ok(GatherOutcome::Deferred)
+    })?;
+    Ok(suspend_until(move || output.lock().take(), finish))
+}
+
+fn send_peer_request(
+    ctx: RequestContext<'_>,
+    request: &str,
+    targets: GatherTargets,
+    timeout: Duration,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
+) -> Result<()> {
+    let RequestContext {
+        server,
+        caller,
+        id,
+        turn,
+    } = ctx;
+    let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
+    // A bulk read keeps its place until the deferred reply is built.
+    let read_ticket = caller.read_ticket.clone();
+    let finish = Box::new(move |responses: GatheredResponses<'_>| {
+        let _read_ticket = read_ticket;
+        finish(responses)
+    });
+    server.services.scatter_gather(
+        &server.hub,
+        GatherRequest {
+            query: request,
+            targets,
+            timeout,
+            reply_to,
+            on_complete: finish,
+        },
+        turn,
+    );
+    Ok(())
+}
+
+/// Replies with a list that is merged from up to three sources: this server, all peers if
+/// `include_peers` is set, and the database if `lookup` is given.
+///
+/// Fails with `no-such-channel` if the list is for a channel that exists on no server.
+pub(super) fn gather_list<L: Merge + Default>(
+    call: Call<'_>,
+    request: PeerRequest,
+    local: impl FnOnce(Visibility) -> Listing<L>,
+    include_peers: bool,
+    mut lookup: Option<Lookup>,
+) -> Result<Outcome> {
+    let mut local = local(Visibility::new(
+        &call.server.access,
+        call.caller.login.clone(),
+    ));
+    run_incrementally(call, move |ctx| {
+        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?;
+        let targets = if include_peers {
+            ctx.server.cluster.all_targets()
+        } else {
+            GatherTargets::default()
+        };
+        let targets = GatherTargets {
+            lookup: lookup.take(),
+            ..targets
+        };
+        Some(merge_lists(ctx, request.clone(), list, targets, |_| {}))
+    })
+}
+
+/// Like [`gather_list`], for a local list that is already complete. `adjust` post-processes the
+/// merged list.
+pub(super) fn merge_lists<L: Merge + Default>(
+    ctx: RequestContext<'_>,
+    request: PeerRequest,
+    mut list: Option<L>,
+    targets: GatherTargets,
+    adjust: impl FnOnce(&mut L) + Send + 'static,
+) -> Result<Outcome> {
+    let (limit, channel) = (request.limit(), request.channel().map(str::to_owned));
+    let client = ctx.caller.client.clone();
+    let visibility = Visibility::new(&ctx.server.access, ctx.caller.login.clone());
+    let request = request.filtered(&visibility);
+
+    scatter_gather(ctx, &request, targets, move |mut gathered| {
+        let mut errors = gathered
+            .responses
+            .iter()
+            .filter_map(|response| response.as_ref().err());
+        // Fail if the database could not be read. A list from memory alone may be incomplete,
+        // because the database also holds messages from peers and from before the last restart.
+        if let Some(error) = errors.find(|error| error.code == Code::Storage) {
+            return Err(error.clone());
+        }
+
+        for response in gathered.responses.iter().flatten() {
+            if let Err(error) = lists::merge(&mut list, response) {
+                log::warn!("cannot decode a partial list: {error}");
+                gathered.missing.push(gathered.hub.name.clone());
+            }
+        }
+
+        // Filter again with this server's ACLs, because those of a peer may be out of date.
+        if let Some(list) = &mut list {
+            list.retain(&visibility);
+        }
+
+        match (list, channel) {
+            (None, Some(channel)) if gathered.missing.is_empty() => Err(no_such_channel(&channel)),
+            (list, _) => {
+                let mut list = list.unwrap_or_default();
+                adjust(&mut list);
+                let max_bytes = client.map_or(usize::MAX, |client| {
+                    client
+                        .outbox
+                        .reply_capacity()
+                        .max(list.min_bytes().min(client.outbox.max_reply_size()))
+                });
+                list.finish(limit, max_bytes, gathered.missing);
+                Ok(list.reply())
+            }
+        }
+    })
+}
+
+/// Sends `reply` once all connected peers have applied the caller's new subscription or service.
+///
+/// If a peer is too slow, the reply is sent anyway. The caller then receives a notice later if it
+/// has missed messages from that peer.
+pub(super) fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
+    let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
+    let targets = GatherTargets {
+        missing: Vec::new(),
+        ..cluster.all_targets()
+    };
+    if !targets.servers.is_empty() {
+        cluster.peers.replicate_changes(&ctx.server.hub, ctx.turn);
+    }
+    scatter_gather(ctx, &PeerRequest::Sync, targets, move |gathered| {
+        cluster
+            .peers
+            .mark_unconfirmed(&gathered.missing, &client, gathered.turn.now);
+        Ok(reply)
+    })
+}
+
+/// Returns the error for a channel that exists on no server.
+pub(super) fn no_such_channel(name: &str) -> ProtocolError {
+    let message = format!(
+        "channel {} does not exist; the channels command lists them",
+        quote(name)
+    );
+    ProtocolError::new(Code::NoSuchChannel, message)
+}
+
+/// Parses an RFC 3339 time, or a duration relative to `now_ms`, into milliseconds since the Unix
+/// epoch.
+///
+/// `sign` is 1 to add a duration to `now_ms`, and -1 to subtract it.
+pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
+    if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
+        return Some(time.timestamp_millis());
+    }
+    let offset = duration::parse(text).ok()?;
+    Some(now_ms.saturating_add(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
+}
+
+/// Trims a short stored string, such as a topic, and checks its length. `field` names it in the
+/// error message.
+pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
+    let max = hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+    let text = text.trim();
+    if text.len() > max {
+        let message = format!("{field} must be at most {max} bytes, not {}", text.len());
+        return Err(ProtocolError::new(Code::TooLarge, message));
+    }
+    Ok(text.to_owned())
+}
+
+/// Returns an argument that may be text or any JSON value.
+pub(super) fn payload<'a>(command: &Command<'a>, name: &str) -> Option<Payload<'a>> {
+    command.value(name).map(|value| match value {
+        Value::Text(text) => Payload::Text(text),
+        Value::Json(raw) => Payload::Json(raw),
+    })
+}

@@ -1,0 +1,138 @@
+//! Background work that a client's next command waits for: blocking tasks on a worker pool, and
+//! futures.
+
+use futures::future::{AbortHandle, BoxFuture, abortable};
+use hubbub_hub::{Client, PendingCommand};
+use hubbub_runtime::{rt, supervisor};
+use hubbub_services::fair_queue::Flow;
+use hubbub_services::pool::{Ticket, WorkerPool};
+use hubbub_shared::protocol::error::ProtocolError;
+use parking_lot::Mutex;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A handle to blocking work, such as password hashing, that runs on a worker pool. Dropping the
+/// handle cancels the work.
+pub struct BlockingTask<T> {
+    result: Arc<Mutex<Option<T>>>,
+    _ticket: Ticket,
+}
+
+impl<T: Send + 'static> BlockingTask<T> {
+    /// Runs `work` on `pool`, which serves tenants round-robin. Fails with `too-many` if its queue
+    /// is full.
+    pub fn start(
+        pool: &WorkerPool,
+        client: &Arc<Client>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<BlockingTask<T>, ProtocolError> {
+        /// Starts high to avoid collisions with the ids of service requests.
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1 << 63);
+        let flow = Flow {
+            caller: client.tenant().id,
+            is_long: false,
+        };
+        let result = Arc::<Mutex<Option<T>>>::default();
+        let (slot, pending) = (result.clone(), PendingCommand::new(client));
+
+        let ticket = pool.submit(
+            flow,
+            NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            move |canceled| {
+                // This closure stores the result itself. Mark the job as canceled, so that the pool
+                // does not treat the closure's return value as a service response.
+                canceled.set();
+                match supervisor::isolate(work) {
+                    Some(value) => *slot.lock() = Some(value),
+                    // The work panicked, so close the connection that is waiting for its result.
+                    None => pending.client().outbox.fail(),
+                }
+                drop(pending);
+                Ok(String::new())
+            },
+        )?;
+        Ok(BlockingTask {
+            result,
+            _ticket: ticket,
+        })
+    }
+
+    /// Takes the result, or returns `None` if the work has not finished.
+    pub fn take(&self) -> Option<T> {
+        self.result.lock().take()
+    }
+}
+
+/// A handle to a spawned future that a client's next command waits for. The connection is woken
+/// when the future completes.
+pub struct ClientTask<T> {
+    output: Arc<Mutex<Option<T>>>,
+    abort: Option<AbortHandle>,
+}
+
+impl<T: Send + 'static> ClientTask<T> {
+    /// Spawns a task that is canceled when the handle is dropped.
+    pub fn spawn(
+        client: &Arc<Client>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> ClientTask<T> {
+        let (output, task) = store_output(Box::pin(future));
+        let abort = Some(spawn_pending(client, task));
+        ClientTask { output, abort }
+    }
+
+    /// Spawns a task that runs to completion even if the handle is dropped.
+    pub fn detached(
+        client: &Arc<Client>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> ClientTask<T> {
+        let (output, task) = store_output(Box::pin(future));
+        spawn_pending(client, task);
+        ClientTask {
+            output,
+            abort: None,
+        }
+    }
+
+    /// Returns `true` if the output is available.
+    pub fn is_ready(&self) -> bool {
+        self.output.lock().is_some()
+    }
+
+    /// Takes the output, or returns `None` if the task has not finished.
+    pub fn take(&self) -> Option<T> {
+        self.output.lock().take()
+    }
+}
+
+/// Returns a slot, and a task that stores the output of `future` in it.
+fn store_output<T: Send + 'static>(
+    future: BoxFuture<'static, T>,
+) -> (Arc<Mutex<Option<T>>>, BoxFuture<'static, ()>) {
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    let task = async move {
+        let value = future.await;
+        *slot.lock() = Some(value);
+    };
+    (output, Box::pin(task))
+}
+
+/// Spawns `task` as a pending command of `client`.
+fn spawn_pending(client: &Arc<Client>, task: BoxFuture<'static, ()>) -> AbortHandle {
+    let ((task, abort), pending) = (abortable(task), PendingCommand::new(client));
+    rt::spawn(async move {
+        let _ = task.await;
+        drop(pending);
+    });
+    abort
+}
+
+impl<T> Drop for ClientTask<T> {
+    fn drop(&mut self) {
+        if let Some(abort) = &self.abort {
+            abort.abort();
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The `edit` and `redact` commands.
+//!
+//! Both rewrite the stored message and its copies, and reply once every server has updated its
+//! history cache and notified its subscribers.
+
+use super::copies::Original;
+use super::derived::{AlertContent, Cascade, Source, tombstone, tombstone_headers};
+use super::parse_id;
+use crate::clients::direct::charge_storage;
+use crate::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
+use hubbub_auth::AccessControl;
+use hubbub_engine::{Engine, Hint, attachments};
+use hubbub_hub::quota::exceeded;
+use hubbub_hub::{Login, Principal, Timestamp, check_size};
+use hubbub_shared::encoding::PayloadBuf;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::amendment::{DELETED_BY, EDITED};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::{is_direct_channel, other_participant};
+use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_store::repository::{amendments, channels, lock_hub};
+use hubbub_store::{Error, Record, Transaction};
+use std::sync::Arc;
+
+/// The bytes that the first edit of a message may add even if its channel is full.
+const MAX_CORRECTION_BYTES: usize = 16;
+
+/// A request to change one message, with the state that its transaction needs.
+struct Amendment {
+    channel: String,
+    id: MessageId,
+    /// The new payload, or `None` to delete the message.
+    payload: Option<PayloadBuf<'static>>,
+    access: Arc<AccessControl>,
+    login: Option<Arc<Login>>,
+    name: ClientName,
+    /// The owner of the caller's attachments.
+    tenant: String,
+    at: Timestamp,
+    limits: Limits,
+}
+
+pub(crate) fn edit(call: Call<'_>) -> Result<Outcome> {
+    let payload =
+        payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
+    check_size(payload, None, &call.server.hub.limits)?;
+    amend(call, Some(payload.to_buf()))
+}
+
+pub(crate) fn redact(call: Call<'_>) -> Result<Outcome> {
+    amend(call, None)
+}
+
+fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome> {
+    let (server, caller, command) = (call.server, &*call.caller, call.command);
+    let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
+    let id = parse_id(command, "message_id")?;
+    let id = id.ok_or_else(|| command.missing_argument("message_id"))?;
+
+    let is_deletion = payload.is_none();
+    let is_moderator = is_deletion && server.access.is_admin(caller.login.as_deref());
+    if !is_moderator {
+        let access = &server.access;
+        caller.authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
+        let own = caller.principal().account().map_or("", |id| &id.name);
+        match other_participant(&channel, own) {
+            // One can always take a direct message back.
+            Some(_) if is_deletion => {}
+            Some(to) => caller.authorize(Permission::Write, SubjectKind::Person, &to, access)?,
+            None => caller.authorize(Permission::Write, SubjectKind::Channel, &channel, access)?,
+        }
+    }
+    if is_inbox(&channel) {
+        return Err(no_such_message(id));
+    }
+    if let Some(payload) = &payload
+        && is_direct_channel(&channel)
+        && !charge_storage(&call, payload.get().len())
+    {
+        return Err(exceeded("stored direct messages"));
+    }
+
+    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
+    let amendment = Arc::new(Amendment {
+        channel: channel.clone(),
+        id,
+        payload,
+        access: server.access.clone(),
+        login: caller.login.clone(),
+        name: caller.name.clone(),
+        tenant: attachments::owner(server.tenant_of(caller)),
+        at: call.turn.timestamp,
+        limits: server.hub.limits.clone(),
+    });
+    let (tenant, subject) = (
+        server.tenant_of(caller).id,
+        format!("message/{channel}/{id}"),
+    );
+    let actor = caller.actor();
+    let retained = server.retained_channels.get().cloned();
+    let committed = async move {
+        // If the flush fails, a message can exist without being in the database.
+        let flushed = sync.flush_channels(&engine, vec![channel.clone()]).await;
+        let not_found = flushed.err().unwrap_or_else(|| no_such_message(id));
+
+        // On PostgreSQL, locking a channel creates its row.
+        let name = channel.clone();
+        let stored = engine
+            .store
+            .query(tenant, move |sql| channels::get(sql, &name));
+        if !stored.await?.has_messages {
+            return Err(not_found);
+        }
+
+        if let Some(retained) = retained {
+            retained.flush_all_servers().await;
+        }
+        amendment.commit(&engine, tenant, not_found).await?;
+        if is_moderator {
+            actor.log(&subject, "deleted");
+        }
+        engine.hints.broadcast(Hint::Retained);
+        let source = Source::Message(id, amendment.payload.clone());
+        let result = amendment.cascade(source).run(&engine, tenant).await;
+        sync.propagate(&engine).await;
+        result
+    };
+    spawn_then(call.into_context(), committed, move |_, committed| {
+        committed?;
+        let verb = if is_deletion { "deleted" } else { "edited" };
+        reply_done(format!("{verb} message {id}"))
+    })
+}
+
+impl Amendment {
+    /// Changes the message, its copies and the later messages of its alert.
+    async fn commit(
+        self: &Arc<Self>,
+        engine: &Engine,
+        tenant: u64,
+        not_found: ProtocolError,
+    ) -> Result<()> {
+        let write = |has_cascaded| {
+            let amendment = self.clone();
+            let not_found = not_found.clone();
+            engine
+                .store
+                .transact_channels(vec![self.channel.clone()], move |sql| {
+                    amendment.write(sql, &not_found, has_cascaded)
+                })
+        };
+
+        if let Some(content) = write(false).await?? {
+            self.cascade(Source::Alert(self.id, content))
+                .run(engine, tenant)
+                .await?;
+            write(true).await??;
+        }
+        if self.payload.is_none() {
+            // This frees the contents of the attachment.
+            engine.store.request_cleanup();
+        }
+        Ok(())
+    }
+
+    fn cascade(&self, source: Source) -> Cascade {
+        Cascade {
+            channel: self.channel.clone(),
+            source,
+            by: self.name.clone(),
+        }
+    }
+
+    /// Changes the copies of the message, and then the message itself.
+    ///
+    /// The messages that repeat the content of an alert are recognized by that content. Until the
+    /// change `has_cascaded` to them, such a message is therefore left as it is, so that the command
+    /// can be repeated after a failure, and its content is returned.
+    fn write(
+        &self,
+        sql: &mut dyn Transaction,
+        not_found: &ProtocolError,
+        has_cascaded: bool,
+    ) -> std::result::Result<Result<Option<AlertContent>>, Error> {
+        sql.flush_channel(&self.channel)?;
+        let page = amendments::get(sql, &self.channel, self.id)?;
+        let Some((_, old)) = page.iter().next() else {
+            return Ok(Err(not_found.clone()));
+        };
+        let headers = match self.authorize(&old).and_then(|()| self.new_headers(&old)) {
+            Ok(headers) => headers,
+            Err(error) => return Ok(Err(error)),
+        };
+
+        let is_deletion = self.payload.is_none();
+        let new = match &self.payload {
+            Some(payload) => Record {
+                payload: payload.get(),
+                headers: headers.as_json(),
+                ..old
+            },
+            None => tombstone(&old, &headers),
+        };
+        // A busy channel is always full, and must still allow correcting a typo.
+        let growth = new.payload.len().saturating_sub(old.payload.len());
+        let is_edited = Headers::trusted(old.headers).get(EDITED).is_some();
+        let allowance = if is_edited { 0 } else { MAX_CORRECTION_BYTES };
+        if growth > allowance
+            && !channels::has_room(sql, &self.channel, growth, self.limits.history_bytes)?
+        {
+            let message = "the channel's history has no room for a longer text; send a new message";
+            return Ok(Err(ProtocolError::new(Code::TooLarge, message)));
+        }
+
+        lock_hub(sql)?;
+        let original = Original {
+            channel: &self.channel,
+            id: self.id,
+            item: old.item(),
+        };
+        if is_deletion {
+            let owner = Some(self.tenant.as_str()).filter(|_| !self.is_admin());
+            original.delete_copies(sql, owner)?;
+        } else {
+            original.edit_copies(sql, new.payload)?;
+        }
+        original.clear_monitor(sql)?;
+
+        if !has_cascaded && let Some(content) = AlertContent::of(&original.item, old.from) {
+            return Ok(Ok(Some(content)));
+        }
+        amendments::rewrite(sql, &self.channel, self.id, [&old, &new], is_deletion)?;
+        Ok(Ok(None))
+    }
+
+    fn is_admin(&self) -> bool {
+        self.access.is_admin(self.login.as_deref())
+    }
+
+    fn authorize(&self, message: &Record<'_>) -> Result<()> {
+        if self.payload.is_none() && self.is_admin() || self.is_sender(message) {
+            return Ok(());
+        }
+        Err(ProtocolError::denied(
+            DenialReason::AccessDenied,
+            "only its sender can edit a message, and only its sender or an admin can delete it",
+        ))
+    }
+
+    /// Returns `true` if the caller has sent `message`. Once a hub has accounts, a name proves that
+    /// only if it is reserved for the caller's account.
+    fn is_sender(&self, message: &Record<'_>) -> bool {
+        let login = self.login.as_deref();
+        let has_same_name = self.name.as_str().eq_ignore_ascii_case(message.from);
+        match login.map_or(&Principal::Anonymous, |login| &login.principal) {
+            Principal::Account(id, _) => {
+                let is_reserved = ClientName::parse(message.from)
+                    .is_ok_and(|from| matches!(self.access.check_name(&from, login), Ok(true)));
+                // An older message is from an earlier user of the name.
+                let created_ms = self
+                    .access
+                    .cache()
+                    .account(&id.name)
+                    .map(|own| own.created_ms);
+                is_reserved && created_ms.is_some_and(|created_ms| created_ms <= message.at_ms)
+            }
+            Principal::Operator => has_same_name,
+            _ => has_same_name && !self.access.has_accounts(),
+        }
+    }
+
+    fn new_headers(&self, old: &Record<'_>) -> Result<Headers<'static>> {
+        let Some(payload) = &self.payload else {
+            return Ok(tombstone_headers(self.id, old, &self.name));
+        };
+
+        let mut headers = Headers::trusted(old.headers).into_owned();
+        let is_alert = AlertState::from_headers(old.headers).is_some();
+        if headers.get(DELETED_BY).is_some() && old.payload.is_empty() {
+            return Err(ProtocolError::bad_argument(
+                "a deleted message cannot be edited",
+            ));
+        }
+        if is_alert || headers.is_base64() {
+            return Err(ProtocolError::bad_argument(
+                "alerts and binary messages cannot be edited; send a new message instead",
+            ));
+        }
+        headers.set(EDITED, self.at.as_str());
+        // The new header must not take the message beyond the limits that its readers enforce.
+        Headers::parse_stored(headers.as_json().unwrap_or("{}"))?;
+        check_size(payload.get(), headers.as_json(), &self.limits)?;
+        Ok(headers)
+    }
+}
+
+fn no_such_message(id: MessageId) -> ProtocolError {
+    ProtocolError::new(
+        Code::BadArgument,
+        format!("the channel has no stored message {id}; search shows the ids of messages"),
+    )
+}

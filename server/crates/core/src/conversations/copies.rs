@@ -1,0 +1,212 @@
+//! Applies an edit or a deletion to the copies of a message in other tables: queued jobs, an alert,
+//! a monitor, the retained MQTT message and an attachment.
+
+use hubbub_paging::alerts::monitor;
+use hubbub_paging::alerts::transition::{DELETED_TEXT, stored_text};
+use hubbub_paging::delivery::job::{Delivery, alert_job_key, message_job_key, truncate};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::notification::Notification;
+use hubbub_shared::message::{Headers, Item};
+use hubbub_shared::names::direct::is_direct_channel;
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_store::repository::mqtt::retained::{self, Retained};
+use hubbub_store::repository::mqtt::session_queue;
+use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::{self, alerts, attachment, envelope, monitors};
+use hubbub_store::{Error, Sql};
+use serde_json::{Map, Value};
+
+/// An edit may grow a queued copy to this size. Its queue's quota was checked for the original.
+const MAX_GROWN_BYTES: usize = 16 << 10;
+
+/// A stored message, as it was before the change.
+pub(super) struct Original<'a> {
+    pub channel: &'a str,
+    pub id: MessageId,
+    pub item: Item<'a>,
+}
+
+impl Original<'_> {
+    /// Gives the copies the payload `new`.
+    pub(super) fn edit_copies(&self, sql: &mut dyn Sql, new: Payload<'_>) -> Result<(), Error> {
+        let old = self.item.payload.to_text();
+        for job in self.jobs(sql)? {
+            let (_, message) = envelope::decode::<Map<String, Value>>(&job)?;
+            // A copy may be shortened or have a link appended. Otherwise its text was withheld.
+            let text = message.payload.get().to_text();
+            let raw = self.item.payload.as_bytes();
+            if text.starts_with(&*old) || raw.starts_with(&job.payload) {
+                let payload = fit_edit(new, job.payload.len());
+                replace_content(
+                    sql,
+                    &job,
+                    Item {
+                        payload,
+                        ..message.item()
+                    },
+                )?;
+            }
+        }
+
+        let queued = Item::new(fit_edit(new, self.item.payload.len())).to_message();
+        session_queue::edit_message(
+            sql,
+            self.channel,
+            &format!("{}/", self.id),
+            &queued.to_bytes(),
+        )?;
+
+        if let Some(copy) = self.retained_copy(sql)? {
+            let message = Item {
+                payload: new,
+                ..copy.message.item()
+            }
+            .to_message();
+            let now_ms = repository::now_ms(sql)?;
+            retained::import(
+                sql,
+                self.channel,
+                Some(&Retained { message, ..copy }),
+                now_ms,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the copies. The attachment is deleted only if it is charged to `owner`, or to
+    /// anybody if that is `None`, because a message can name any URL.
+    pub(super) fn delete_copies(
+        &self,
+        sql: &mut dyn Sql,
+        owner: Option<&str>,
+    ) -> Result<(), Error> {
+        self.delete_jobs(sql)?;
+        self.clear_alert(sql)?;
+        if self.retained_copy(sql)?.is_some() {
+            retained::delete(sql, self.channel)?;
+        }
+
+        let headers = Headers::trusted(self.item.headers);
+        if let Some(file) = Notification::from_headers(&headers).attachment
+            && let Some((_, name)) = file.url.rsplit_once("/file/")
+        {
+            let uploaded_to = Some(self.channel).filter(|name| !is_direct_channel(name));
+            attachment::delete_upload(sql, name, uploaded_to, owner)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the copies that wait in routes, inboxes, consumer groups and MQTT sessions.
+    pub(super) fn delete_jobs(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        for job in self.jobs(sql)? {
+            if Delivery::of(&job).is_some_and(|delivery| delivery.more > 0) {
+                // The notification also stands for other messages.
+                clear_content(sql, &job)?;
+            } else {
+                queue::ack(sql, &[job.lease])?;
+            }
+        }
+        session_queue::remove_message(sql, self.channel, &format!("{}/", self.id))
+    }
+
+    /// Returns the message's jobs in routes, inboxes and consumer groups.
+    fn jobs(&self, sql: &mut dyn Sql) -> Result<Vec<Job>, Error> {
+        let keys = [message_job_key(self.id), self.id.to_string()];
+        queue::find_by_keys(sql, self.channel, &keys)
+    }
+
+    fn retained_copy(&self, sql: &mut dyn Sql) -> Result<Option<Retained>, Error> {
+        let original = self.item.to_message();
+        let is_copy = |copy: &Retained| copy.message.to_bytes() == original.to_bytes();
+        Ok(retained::get(sql, self.channel)?.filter(is_copy))
+    }
+
+    /// Removes the text from a failure that has not opened the monitor's alert yet.
+    pub(super) fn clear_monitor(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        if let Some(failure) = monitor::reported_failure(&self.item)
+            && let Some(mut monitor) = monitors::get(sql, self.channel)?
+            && monitor.failure == Some(failure)
+        {
+            monitor.failure = Some(DELETED_TEXT.to_owned());
+            monitors::update(sql, &monitor)?;
+        }
+        Ok(())
+    }
+
+    /// If the message has opened an alert or repeated it, removes the text from the alert and from
+    /// its queued notifications. The alert keeps its state, and the text of any other report.
+    pub(super) fn clear_alert(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        let headers = Headers::trusted(self.item.headers);
+        let is_opening = AlertState::from_headers(self.item.headers) == Some(AlertState::Open);
+        let id = headers.get(alert::ID).and_then(|id| id.parse().ok());
+        let Some(id) = id.filter(|_| is_opening) else {
+            return Ok(());
+        };
+        let Some(mut alert) = alerts::get(sql, id)?.filter(|alert| alert.channel == self.channel)
+        else {
+            return Ok(());
+        };
+
+        let text = stored_text(self.item.payload);
+        if alert.payload == text {
+            let headers = without_content(alert.headers.as_deref());
+            alert.headers = headers.as_json().map(str::to_owned);
+            (alert.payload, alert.is_json) = (DELETED_TEXT.to_owned(), false);
+        }
+        // Stored messages lack the members, so any report may have supplied them.
+        alert.members.clear();
+        alerts::update(sql, &alert)?;
+
+        let reasons = [
+            DeliveryReason::Opened,
+            DeliveryReason::Acked,
+            DeliveryReason::Resolved,
+        ];
+        let keys = reasons.map(|reason| alert_job_key(id, reason));
+        for job in queue::find_by_keys(sql, self.channel, &keys)? {
+            if job.payload == text.as_bytes() {
+                clear_content(sql, &job)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Shortens an edited payload for a copy that had `old_bytes`.
+fn fit_edit(new: Payload<'_>, old_bytes: usize) -> Payload<'_> {
+    truncate(new, MAX_GROWN_BYTES.max(old_bytes))
+}
+
+/// Returns the headers that control the delivery of a message, without those that people read.
+fn without_content(headers: Option<&str>) -> Headers<'static> {
+    let mut kept = Headers::default();
+    Headers::trusted(headers).for_each(|name, value| {
+        if ["priority", alert::STATE, alert::KEY, alert::ID, alert::HOPS].contains(&name) {
+            kept.append(name, &value);
+        }
+    });
+    kept
+}
+
+fn clear_content(sql: &mut dyn Sql, job: &Job) -> Result<(), Error> {
+    let (_, message) = envelope::decode::<Map<String, Value>>(job)?;
+    let headers = without_content(message.headers.as_json());
+    let item = Item {
+        headers: headers.as_json(),
+        ..Item::new(Payload::Text(DELETED_TEXT))
+    };
+    replace_content(sql, job, item)
+}
+
+fn replace_content(sql: &mut dyn Sql, job: &Job, item: Item<'_>) -> Result<(), Error> {
+    let (fields, _) = envelope::decode::<Map<String, Value>>(job)?;
+    let payload = item.payload.as_bytes();
+    queue::set_content(
+        sql,
+        job.lease.job,
+        &envelope::encode(&fields, item),
+        payload,
+    )
+}

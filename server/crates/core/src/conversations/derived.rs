@@ -1,0 +1,265 @@
+//! Applies an edit or a deletion to *derived messages*: those in which the hub has repeated another
+//! message. They are its dead letters, and the later messages of its alert.
+//!
+//! Their number is unbounded, so the reader thread finds them and each page is one transaction.
+
+use super::copies::Original;
+use crate::context::Result;
+use hubbub_engine::{Engine, Failure};
+use hubbub_paging::alerts::{monitor, transition};
+use hubbub_paging::delivery::job::truncate;
+use hubbub_shared::encoding::{Payload, PayloadBuf};
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::amendment::{DELETED_BY, SOURCE_ID};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::{Headers, Item};
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+use hubbub_store::repository::amendments;
+use hubbub_store::{Error, Record, Transaction};
+use std::collections::BTreeSet;
+
+/// How much earlier than its message a dead letter can appear to be, if another server has sent it.
+const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
+
+/// A change to the messages that are derived from those of one channel.
+#[derive(Clone)]
+pub(crate) struct Cascade {
+    pub channel: String,
+    pub source: Source,
+    /// The name that the tombstones record.
+    pub by: ClientName,
+}
+
+/// The edited or deleted content.
+#[derive(Clone)]
+pub(crate) enum Source {
+    /// All messages of the channel.
+    Channel,
+    /// One message, with its new payload if it was edited.
+    Message(MessageId, Option<PayloadBuf<'static>>),
+    /// The content that a message has given to an alert.
+    Alert(MessageId, AlertContent),
+}
+
+/// The text and the title of an alert, as its later messages repeat them.
+#[derive(Clone)]
+pub(crate) struct AlertContent {
+    key: String,
+    /// The id of the occurrence. For a ping, the first message that repeats it supplies this.
+    alert_id: Option<String>,
+    /// The name under which the hub repeats the text. It is known once `alert_id` is.
+    sender: String,
+    text: String,
+    title: String,
+}
+
+/// The change to a derived message.
+enum Action<'a> {
+    Delete,
+    Edit(Payload<'a>),
+    /// The message is its publisher's own, but has inherited the title of its alert.
+    RemoveTitle,
+}
+
+impl Cascade {
+    /// Changes the derived messages. The source's other copies must have been changed already, so
+    /// that no further ones appear.
+    ///
+    /// # Errors
+    /// `storage` if the database fails. Running the cascade again completes it.
+    pub(crate) async fn run(mut self, engine: &Engine, tenant: u64) -> Result<()> {
+        let mut after = match &self.source {
+            Source::Channel => 0,
+            Source::Message(id, _) => MessageId::hlc_at(id.unix_ms() - MAX_CLOCK_SKEW_MS),
+            Source::Alert(id, _) => id.hlc,
+        };
+        loop {
+            let (channel, name, value) = match &self.source {
+                Source::Channel => (None, "channel", self.channel.clone()),
+                Source::Message(id, _) => (None, SOURCE_ID, id.to_string()),
+                Source::Alert(_, content) => {
+                    (Some(self.channel.clone()), alert::KEY, content.key.clone())
+                }
+            };
+            let find = engine.store.query(tenant, move |sql| {
+                amendments::find_by_header(sql, channel.as_deref(), name, &value, after)
+            });
+            let page = find.await?;
+            let Some((_, last)) = page.last() else {
+                return Ok(());
+            };
+            after = last.hlc;
+
+            let channels: BTreeSet<_> = page.iter().map(|(channel, _)| channel.clone()).collect();
+            let write = move |sql: &mut dyn Transaction| {
+                // The transaction may run again.
+                let mut cascade = self.clone();
+                for (channel, id) in &page {
+                    cascade.apply(sql, channel, *id)?;
+                }
+                Ok(cascade)
+            };
+            let channels = Vec::from_iter(channels);
+            self = engine.store.transact_channels(channels, write).await?;
+        }
+    }
+
+    /// Changes a message and its copies, if it is derived from the source.
+    fn apply(
+        &mut self,
+        sql: &mut dyn Transaction,
+        channel: &str,
+        id: MessageId,
+    ) -> std::result::Result<(), Error> {
+        sql.flush_channel(channel)?;
+        let page = amendments::get(sql, channel, id)?;
+        let Some((_, old)) = page.iter().next() else {
+            return Ok(());
+        };
+        let item = old.item();
+        let original = Original { channel, id, item };
+
+        match self.source.action(&self.channel, &original, old.from) {
+            None => Ok(()),
+            Some(Action::Delete) => {
+                let headers = tombstone_headers(id, &old, &self.by);
+                amendments::rewrite(sql, channel, id, [&old, &tombstone(&old, &headers)], true)?;
+                original.delete_jobs(sql)?;
+                original.clear_alert(sql)
+            }
+            Some(Action::Edit(new)) => {
+                // Unlimited growth would evict other dead letters.
+                let payload = truncate(new, old.payload.len().max(MAX_SHORT_TEXT_BYTES));
+                amendments::rewrite(sql, channel, id, [&old, &Record { payload, ..old }], false)?;
+                original.edit_copies(sql, payload)
+            }
+            Some(Action::RemoveTitle) => {
+                let mut headers = Headers::trusted(old.headers);
+                headers.remove("title");
+                let headers = headers.as_json();
+                amendments::rewrite(sql, channel, id, [&old, &Record { headers, ..old }], false)?;
+                original.delete_jobs(sql)
+            }
+        }
+    }
+}
+
+impl Source {
+    /// Returns what happens to `message`, or `None` unless it is derived from this source in
+    /// `channel`.
+    fn action(
+        &mut self,
+        channel: &str,
+        message: &Original<'_>,
+        sender: &str,
+    ) -> Option<Action<'_>> {
+        let headers = Headers::trusted(message.item.headers);
+        let source_id = Failure::source_in(channel, message.channel, &headers);
+        if source_id.is_none() && message.channel != channel {
+            return None;
+        }
+        match self {
+            Source::Message(id, _) if source_id != Some(*id) => None,
+            Source::Message(_, Some(payload)) => Some(Action::Edit(payload.get())),
+            Source::Message(_, None) | Source::Channel => Some(Action::Delete),
+            Source::Alert(_, content) => content.action(&message.item, sender, source_id.is_some()),
+        }
+    }
+}
+
+impl AlertContent {
+    /// Returns the content of a message that opens an alert or reports a failure to a monitor.
+    pub(super) fn of(item: &Item<'_>, sender: &str) -> Option<AlertContent> {
+        let headers = Headers::trusted(item.headers);
+        if AlertState::from_headers(item.headers) == Some(AlertState::Open) {
+            let text = item.payload.to_text();
+            return Some(AlertContent {
+                key: headers.get(alert::KEY)?.into(),
+                alert_id: Some(headers.get(alert::ID)?.into()),
+                sender: sender.to_owned(),
+                text: text[..text.floor_char_boundary(transition::MAX_STORED_BYTES)].to_owned(),
+                title: headers.get("title").unwrap_or_default().into(),
+            });
+        }
+        Some(AlertContent {
+            key: alert::HEARTBEAT_KEY.to_owned(),
+            alert_id: None,
+            sender: String::new(),
+            text: monitor::failure_alert_text(&monitor::reported_failure(item)?),
+            title: String::new(),
+        })
+    }
+
+    fn action(
+        &mut self,
+        item: &Item<'_>,
+        sender: &str,
+        is_dead_letter: bool,
+    ) -> Option<Action<'static>> {
+        let headers = Headers::trusted(item.headers);
+        let text = item.payload.to_text();
+        let Some(state) = AlertState::from_headers(item.headers) else {
+            // This is the form of a notification that a route has given up on.
+            return (is_dead_letter && text == self.text).then_some(Action::Delete);
+        };
+        let alert_id = headers.get(alert::ID)?;
+        if self.alert_id.as_ref().is_some_and(|own| *own != alert_id) {
+            return None;
+        }
+
+        if state == AlertState::Open {
+            // The hub sends a duplicate only for a monitor. Any other is its publisher's own text,
+            // as is the same text from another sender.
+            let is_from_other = sender != self.sender && !is_dead_letter;
+            let is_own = self.alert_id.is_some()
+                && (is_from_other || headers.get(alert::DUPLICATE).is_some());
+            if is_own || text != self.text {
+                return None;
+            }
+            if self.alert_id.is_none() {
+                self.alert_id = Some(alert_id.into());
+                sender.clone_into(&mut self.sender);
+            }
+            return Some(Action::Delete);
+        }
+        if text.starts_with(transition::change_prefix(state))
+            && text.ends_with(&format!(": {}", self.text))
+        {
+            return Some(Action::Delete);
+        }
+        // The alert may have shortened the title.
+        let title = headers.get("title").filter(|title| !title.is_empty())?;
+        let is_inherited = self.title.starts_with(&*title);
+        is_inherited.then_some(Action::RemoveTitle)
+    }
+}
+
+/// Returns the headers of the tombstone of the message `old`, which `by` has deleted.
+pub(super) fn tombstone_headers(
+    id: MessageId,
+    old: &Record<'_>,
+    by: &ClientName,
+) -> Headers<'static> {
+    // ntfy's apps remove the notification that `sequence` names. An alert must stay.
+    let old_headers = Headers::trusted(old.headers);
+    let sequence = match old_headers.get("sequence") {
+        Some(sequence) if AlertState::from_headers(old.headers).is_none() => sequence,
+        _ => id.to_string().into(),
+    };
+
+    let mut headers = Headers::default();
+    headers.append("event", "message_delete");
+    headers.append("sequence", &sequence);
+    headers.append(DELETED_BY, by.as_str());
+    headers
+}
+
+pub(super) fn tombstone<'a>(old: &Record<'a>, headers: &'a Headers<'_>) -> Record<'a> {
+    Record {
+        payload: Payload::Text(""),
+        headers: headers.as_json(),
+        reply: None,
+        ..*old
+    }
+}

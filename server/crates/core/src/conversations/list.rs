@@ -1,0 +1,289 @@
+//! The `conversations` command, which counts unread messages and mentions.
+
+use super::too_many_conversations;
+use crate::context::{Call, Outcome, RequestContext, Result, spawn_then};
+use hubbub_auth::{AccessControl, account_key, changes_channel};
+use hubbub_hub::{Hub, Login};
+use hubbub_persistence::Store;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::{DIRECT_PREFIX, is_direct_channel, other_participant};
+use hubbub_shared::names::{Pattern, fold_case};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Value;
+use hubbub_shared::protocol::conversation::{ConversationInfo, ConversationsReply};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::{
+    MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS, MAX_COUNTED_CHANNELS,
+};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::sort;
+use hubbub_store::repository::conversations::{self, Conversation};
+use hubbub_store::repository::unread::{self, Staged};
+use hubbub_store::repository::{amendments, search};
+use hubbub_store::{Error, Sql};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The number of channels that one query counts. The queries of other tenants can run in between.
+const CHANNELS_PER_QUERY: usize = 256;
+
+pub(crate) fn conversations(call: Call<'_>) -> Result<Outcome> {
+    let only = call.command.text("channel")?;
+    let only = only.as_deref().map(Pattern::parse).transpose()?;
+    let markers = match call.command.value("markers") {
+        None | Some(Value::Json("null")) => Vec::new(),
+        Some(Value::Text(raw) | Value::Json(raw)) => {
+            let history = &call.server.hub.channels.history;
+            parse_markers(raw, history.next_id(call.turn.now.unix_ms, 1))?
+        }
+    };
+    reply(call.into_context(), only, markers)
+}
+
+/// Parses the conversations that a device keeps itself. A null marker stands for `now`.
+fn parse_markers(json: &str, now: MessageId) -> Result<Vec<Conversation>> {
+    let markers: BTreeMap<String, Option<MessageId>> =
+        serde_json::from_str(json).map_err(|_| {
+            ProtocolError::bad_argument(
+                r#"markers must map channels to message ids or null, as in {"ops":"Ve5QRQ800H39"}"#,
+            )
+        })?;
+    let patterns = markers.keys().filter(|name| is_pattern(name)).count();
+    if markers.len() > MAX_CONVERSATIONS || patterns > MAX_CONVERSATION_PATTERNS {
+        return Err(too_many_conversations());
+    }
+
+    let conversation = |(name, marker): (String, Option<MessageId>)| {
+        Ok(Conversation {
+            channel: Pattern::parse(&name)?.to_string(),
+            read: marker.unwrap_or(now),
+            notify: Default::default(),
+        })
+    };
+    markers.into_iter().map(conversation).collect()
+}
+
+/// Replies with the conversations of the caller's account, or with `markers` if it has none. With
+/// `only`, the reply is limited to that conversation.
+pub(super) fn reply(
+    ctx: RequestContext<'_>,
+    only: Option<Pattern>,
+    markers: Vec<Conversation>,
+) -> Result<Outcome> {
+    let RequestContext { server, caller, .. } = ctx;
+    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
+    let account = server.access.personal_account(caller.login.as_deref());
+    let mut reply = ConversationsReply::default();
+    if let Some(account) = account {
+        let key = account_key(account);
+        reply.changes = Some(changes_channel(account));
+        reply.direct = vec![
+            format!("{DIRECT_PREFIX}{key}.*"),
+            format!("{DIRECT_PREFIX}*.{key}"),
+        ];
+    }
+    let counter = Arc::new(Counter {
+        hub: server.hub.clone(),
+        access: server.access.clone(),
+        login: caller.login.clone(),
+        name: account
+            .map_or(caller.name.as_str(), |id| &id.name)
+            .to_owned(),
+    });
+    let (account, tenant) = (
+        account.map(|id| fold_case(&id.name)),
+        server.tenant_of(caller).id,
+    );
+
+    let count = async move {
+        let store = &engine.store;
+        let mut list = match account {
+            Some(key) => {
+                store
+                    .query(tenant, move |sql| conversations::list(sql, &key))
+                    .await?
+            }
+            None => markers,
+        };
+        list.retain(|Conversation { channel, .. }| {
+            only.as_ref().is_none_or(|only| only.as_str() == channel) && counter.can_read(channel)
+        });
+        let names = list.iter().map(|conversation| conversation.channel.clone());
+        // A count that lacks the newest messages is better than an error, which would leave the
+        // device without its conversations.
+        let _ = sync.flush_channels(&engine, names.collect()).await;
+
+        counter.count_all(store, tenant, list).await
+    };
+    spawn_then(ctx, count, move |_, rows: Result<Vec<ConversationInfo>>| {
+        reply.conversations = rows?;
+        Ok(Outcome::Reply(Reply::Conversations(reply)))
+    })
+}
+
+/// A conversation with those of its channels that one query counts.
+struct Part {
+    conversation: Conversation,
+    channels: Vec<String>,
+}
+
+/// Counts messages on behalf of one caller.
+struct Counter {
+    hub: Arc<Hub>,
+    access: Arc<AccessControl>,
+    login: Option<Arc<Login>>,
+    /// The name by which the caller is mentioned.
+    name: String,
+}
+
+impl Counter {
+    fn can_read(&self, channel: &str) -> bool {
+        let login = self.login.as_deref();
+        (self.access).allows(login, Permission::Read, SubjectKind::Channel, channel)
+    }
+
+    /// Counts the conversations in batches, and returns them sorted by channel.
+    async fn count_all(
+        self: Arc<Self>,
+        store: &Store,
+        tenant: u64,
+        list: Vec<Conversation>,
+    ) -> Result<Vec<ConversationInfo>> {
+        let (patterns, channels): (Vec<_>, Vec<_>) = list
+            .into_iter()
+            .partition(|conversation| is_pattern(&conversation.channel));
+        let whole = |conversation: &Conversation| Part {
+            channels: vec![conversation.channel.clone()],
+            conversation: conversation.clone(),
+        };
+        let mut rows = Vec::new();
+        for batch in channels.chunks(CHANNELS_PER_QUERY) {
+            let parts = batch.iter().map(whole).collect();
+            rows.extend(self.clone().query(store, tenant, parts).await?);
+        }
+
+        for conversation in patterns {
+            let (this, pattern) = (self.clone(), conversation.clone());
+            let (mut names, revision) = store
+                .query(tenant, move |sql| this.channels_of(sql, &pattern))
+                .await?;
+            let mut total: Option<ConversationInfo> = None;
+            while total.is_none() || !names.is_empty() {
+                let part = Part {
+                    channels: names.split_off(names.len().saturating_sub(CHANNELS_PER_QUERY)),
+                    conversation: conversation.clone(),
+                };
+                for row in self.clone().query(store, tenant, vec![part]).await? {
+                    total = Some(total.map_or(row.clone(), |total| sum(total, &row)));
+                }
+            }
+            rows.extend(total.map(|total| ConversationInfo { revision, ..total }));
+        }
+        sort::by(&mut rows, |a, b| a.channel.cmp(&b.channel));
+        Ok(rows)
+    }
+
+    async fn query(
+        self: Arc<Self>,
+        store: &Store,
+        tenant: u64,
+        parts: Vec<Part>,
+    ) -> Result<Vec<ConversationInfo>> {
+        let counted = store.query(tenant, move |reader| {
+            let mut rows = Vec::new();
+            reader.snapshot(&mut |sql| self.count(sql, &parts).map(|new| rows = new))?;
+            Ok(rows)
+        });
+        counted.await
+    }
+
+    fn count(
+        &self,
+        sql: &mut dyn Sql,
+        parts: &[Part],
+    ) -> std::result::Result<Vec<ConversationInfo>, Error> {
+        let all: Vec<_> = parts
+            .iter()
+            .flat_map(|part| part.channels.clone())
+            .collect();
+        let staged = Staged::load(sql, &all)?;
+
+        // The channels to search for mentions, each with the index of its conversation.
+        let (mut rows, mut markers, mut indexes) = (Vec::new(), Vec::new(), Vec::new());
+        for Part {
+            conversation,
+            channels,
+        } in parts
+        {
+            let Conversation { channel, read, .. } = conversation;
+            let mut unread = unread::count(sql, channels, *read)?;
+            staged.add_to(&mut unread, channels, *read);
+            let mut row = ConversationInfo {
+                channel: channel.clone(),
+                with: other_participant(channel, &self.name).map(|name| self.account_name(&name)),
+                private: self.hub.channels.matcher.is_private(channel),
+                notify: conversation.notify,
+                read: *read,
+                last: unread.last,
+                unread: unread.count,
+                mentions: 0,
+                revision: unread.revision,
+            };
+            if row.unread > 0 && is_direct_channel(channel) {
+                let own = unread::count_from(sql, channel, *read, &self.name)?;
+                row.unread = row.unread.saturating_sub(own);
+                row.mentions = row.unread;
+            } else if row.unread > 0 {
+                markers.extend(channels.iter().map(|name| (name.as_str(), *read)));
+                indexes.resize(markers.len(), rows.len());
+            }
+            rows.push(row);
+        }
+
+        if !markers.is_empty() {
+            let mentions = search::count_mentions(sql, &fold_case(&self.name), &markers)?;
+            for (index, count) in indexes.into_iter().zip(mentions) {
+                rows[index].mentions += count;
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Returns the channels in which a pattern may have unread messages, and the revision of all
+    /// the channels that it matches.
+    fn channels_of(
+        &self,
+        sql: &mut dyn Sql,
+        Conversation { channel, read, .. }: &Conversation,
+    ) -> std::result::Result<(Vec<String>, u64), Error> {
+        let Ok(pattern) = Pattern::parse(channel) else {
+            return Ok(Default::default());
+        };
+        let matcher = &self.hub.channels.matcher;
+        let accept = |name: &str| pattern.matches(name) && !matcher.is_private(name);
+        let prefix = pattern.literal_prefix();
+        let names = unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)?;
+        Ok((names, amendments::revision(sql, prefix, accept)?))
+    }
+
+    /// Restores the capitalization of a case-folded account name.
+    fn account_name(&self, folded: &str) -> String {
+        let cache = self.access.cache();
+        let account = cache.account(folded);
+        account.map_or(folded, |account| &account.name).to_owned()
+    }
+}
+
+/// Adds up the counts of two parts of a conversation.
+fn sum(a: ConversationInfo, b: &ConversationInfo) -> ConversationInfo {
+    ConversationInfo {
+        last: a.last.max(b.last),
+        unread: a.unread + b.unread,
+        mentions: a.mentions + b.mentions,
+        ..a
+    }
+}
+
+fn is_pattern(name: &str) -> bool {
+    name.contains(['*', '>'])
+}

@@ -1,0 +1,167 @@
+//! The commands that let a person's devices share their conversations, and that change messages.
+
+pub(super) mod amend;
+mod copies;
+pub(super) mod derived;
+pub(super) mod list;
+pub(super) mod scrollback;
+
+use super::context::{Call, Outcome, Result, reply_done, spawn_then};
+use hubbub_auth::account_key;
+use hubbub_hub::AccountId;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::{self, is_personal_channel};
+use hubbub_shared::names::{Pattern, fold_case, is_inbox, quote};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::conversation::{ConversationChange, NotifyLevel};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
+use hubbub_store::repository::conversations;
+
+/// How far a read marker may be ahead of this server's clock, in milliseconds. A marker further
+/// ahead would hide messages that have yet to be sent.
+const MAX_MARKER_LEAD_MS: i64 = 10_000;
+
+pub(super) fn conversation(call: Call<'_>) -> Result<Outcome> {
+    let account = fold_case(&require_account(&call)?.name);
+    let pattern = Pattern::parse(&call.command.required("channel")?)?;
+    if call.command.choice("action", &["add", "remove"])? == Some("add") {
+        return add(call, account, pattern);
+    }
+
+    let (key, channel) = (account.clone(), pattern.to_string());
+    let store = &call.server.engine()?.store;
+    let removed = store.transact(move |sql| conversations::remove(sql, &key, pattern.as_str()));
+    spawn_then(call.into_context(), removed, move |ctx, removed| {
+        removed?;
+        let summary = format!("removed {channel} from your conversations");
+        let change = ConversationChange::Removed { channel };
+        ctx.server
+            .announce_conversation(&account, &change, ctx.turn);
+        reply_done(summary)
+    })
+}
+
+fn add(call: Call<'_>, account: Box<str>, pattern: Pattern) -> Result<Outcome> {
+    let (server, channel) = (call.server, pattern.to_string());
+    let access = &server.access;
+    (call.caller).authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
+    // A conversation with a deleted account can only be reopened.
+    let may_create = !is_inbox(&channel)
+        && (!is_personal_channel(&channel) || is_between_accounts(&call, &channel));
+    let notify = call.command.choice("notify", &NotifyLevel::NAMES)?;
+    let notify = notify.and_then(NotifyLevel::parse);
+    let read = parse_marker(&call, "read")?;
+
+    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
+    let (key, name) = (account.clone(), channel.clone());
+    let added = async move {
+        // If this fails, the conversation merely starts with its newest messages unread.
+        let _ = sync.flush_channels(&engine, vec![name.clone()]).await;
+        let transaction = engine.store.transact(move |sql| {
+            let is_added = if may_create {
+                conversations::add(sql, &key, &name, read)?
+            } else {
+                conversations::reopen(sql, &key, &name)?
+            };
+            if let Some(level) = notify {
+                conversations::set_notify(sql, &key, &name, level)?;
+            }
+            Ok(is_added)
+        });
+        transaction.await
+    };
+    spawn_then(call.into_context(), added, move |ctx, is_added| {
+        if !is_added? {
+            return Err(if may_create {
+                too_many_conversations()
+            } else {
+                ProtocolError::bad_argument(format!(
+                    "{} is not a conversation; the people command lists the direct ones",
+                    quote(&channel)
+                ))
+            });
+        }
+        let change = ConversationChange::Updated { channel };
+        ctx.server
+            .announce_conversation(&account, &change, ctx.turn);
+        list::reply(ctx, Some(pattern), Vec::new())
+    })
+}
+
+pub(super) fn read(call: Call<'_>) -> Result<Outcome> {
+    let account = fold_case(&require_account(&call)?.name);
+    let channel = Pattern::parse(&call.command.required("channel")?)?.to_string();
+    let history = &call.server.hub.channels.history;
+    let read = parse_marker(&call, "message_id")?
+        .unwrap_or_else(|| history.next_id(call.turn.now.unix_ms, 1));
+
+    let (key, name) = (account.clone(), channel.clone());
+    // A power failure can only make a few read messages unread again.
+    let marked = (call.server.engine()?.store)
+        .transact_without_fsync(move |sql| conversations::mark_read(sql, &key, &name, read));
+    spawn_then(call.into_context(), marked, move |ctx, has_advanced| {
+        let summary = format!("marked {channel} as read");
+        if has_advanced? {
+            let change = ConversationChange::Read { channel, read };
+            ctx.server
+                .announce_conversation(&account, &change, ctx.turn);
+        }
+        reply_done(summary)
+    })
+}
+
+/// Returns the caller's account. Fails with `not-allowed` if the hub stores no conversations for
+/// the caller.
+fn require_account(call: &Call<'_>) -> Result<AccountId> {
+    let account = call
+        .server
+        .access
+        .personal_account(call.caller.login.as_deref());
+    account.cloned().ok_or_else(|| {
+        ProtocolError::denied(
+            DenialReason::LoginRequired,
+            "the hub stores conversations only for accounts; log in with a password or an \
+             unrestricted token",
+        )
+    })
+}
+
+/// Returns `true` if `channel` is the direct conversation of two existing accounts.
+fn is_between_accounts(call: &Call<'_>, channel: &str) -> bool {
+    let cache = call.server.access.cache();
+    let exists = |key: &str| {
+        let account = direct::key_name(key).and_then(|name| cache.account(&name));
+        account.is_some_and(|account| account_key(&account.id()) == key)
+    };
+    direct::participants(channel).is_some_and(|[a, b]| a <= b && exists(a) && exists(b))
+}
+
+/// Parses an optional message id.
+fn parse_id(command: &Command<'_>, name: &str) -> Result<Option<MessageId>> {
+    command.text(name)?.map(|text| text.parse()).transpose()
+}
+
+fn parse_marker(call: &Call<'_>, name: &str) -> Result<Option<MessageId>> {
+    let now_ms = call
+        .server
+        .hub
+        .channels
+        .history
+        .clock_ms(call.turn.now.unix_ms);
+    match parse_id(call.command, name)? {
+        Some(id) if id.unix_ms() > now_ms + MAX_MARKER_LEAD_MS => Err(ProtocolError::bad_argument(
+            format!("{id} lies in the future; pass the id of a message that you have received"),
+        )),
+        marker => Ok(marker),
+    }
+}
+
+fn too_many_conversations() -> ProtocolError {
+    let message = format!(
+        "you can follow at most {MAX_CONVERSATIONS} channels, of which \
+         {MAX_CONVERSATION_PATTERNS} may be patterns; remove one first"
+    );
+    ProtocolError::new(Code::TooMany, message)
+}

@@ -1,0 +1,317 @@
+//! Commands for consumer groups with acknowledgments. [`crate::groups::tasks`] dispatches their jobs.
+
+pub(crate) mod create;
+pub(crate) mod dead_letters;
+pub(crate) mod tasks;
+
+use self::create::{JoinFn, PendingJoin};
+use super::context::{Call, Outcome, Result, reply_done, scatter_gather, spawn_then};
+use hubbub_auth::Visibility;
+use hubbub_cluster::peers::hints::Hint;
+use hubbub_cluster::rpc::PeerRequest;
+use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
+use hubbub_hub::{ConsumerConfig, PendingCommand, Principal, is_server_local};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::direct::is_personal_channel;
+use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
+use hubbub_shared::protocol::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
+use hubbub_shared::{duration, sort};
+use hubbub_store::repository::groups as repository;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// The default ack timeout, as documented in the protocol.
+const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The default number of delivery attempts, as documented in the protocol.
+const DEFAULT_ATTEMPTS: u64 = 5;
+/// The largest allowed value of `attempts`.
+const MAX_ATTEMPTS: u64 = 1_000_000;
+
+/// Parses the consumer options of `subscribe`. Returns `None` unless `ack=on` is set.
+pub(super) fn parse_consumer_config(
+    command: &Command<'_>,
+    has_group: bool,
+) -> Result<Option<ConsumerConfig>> {
+    let number = |name: &str, default: u64, max: u64| match command.number(name)? {
+        Some(number) if !(1..=max).contains(&number) => Err(ProtocolError::bad_argument(format!(
+            "{name} must be a number from 1 to {max}, not {number}"
+        ))),
+        number => Ok(number.unwrap_or(default)),
+    };
+
+    if command.flag("ack")? != Some(true) {
+        let ack_option = ["in_flight", "wait", "attempts"]
+            .into_iter()
+            .find(|name| command.value(name).is_some());
+        return match ack_option {
+            Some(name) => Err(ProtocolError::bad_argument(format!(
+                "{name} requires ack=on"
+            ))),
+            None => Ok(None),
+        };
+    }
+    if !has_group {
+        return Err(ProtocolError::bad_argument("ack=on requires group=NAME"));
+    }
+    Ok(Some(ConsumerConfig {
+        max_in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
+        // `wait` is the protocol's name for the ack timeout.
+        ack_timeout: parse_duration(command, "wait")?
+            .filter(|wait| !wait.is_zero())
+            .unwrap_or(DEFAULT_ACK_TIMEOUT),
+        max_attempts: number("attempts", DEFAULT_ATTEMPTS, MAX_ATTEMPTS)? as u32,
+    }))
+}
+
+/// Creates the groups that a `subscribe` names, if necessary, and then calls `join`.
+pub(super) fn create_and_join(
+    call: Call<'_>,
+    mut keys: Vec<GroupKey>,
+    backfill_after: Option<u64>,
+    join: JoinFn,
+) -> Result<Outcome> {
+    keys.sort();
+    keys.dedup();
+    let Some((_, group)) = keys.first() else {
+        return join(call.into_context());
+    };
+    if validate_channel_name(&format!("$dead.{group}")).is_err() {
+        let message = format!(
+            "invalid group name {}: it must be valid in a channel name, because dead letters are \
+             published to $dead.GROUP",
+            quote(group)
+        );
+        return Err(ProtocolError::new(Code::BadName, message));
+    }
+
+    call.caller.client()?;
+    for (pattern, _) in &keys {
+        if is_personal_channel(pattern.as_str()) {
+            let message = "direct conversations cannot have groups with ack=on";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
+            let message = format!(
+                "{pattern} cannot have groups with ack=on, because its messages are not stored"
+            );
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+    }
+    PendingJoin {
+        keys,
+        backfill_after,
+        join,
+    }
+    .run(call.into_context())
+}
+
+/// Parses an optional duration argument, such as `30s`.
+fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
+    let Some(text) = command.text(name)? else {
+        return Ok(None);
+    };
+    match duration::parse(&text) {
+        Ok(value) if value <= MAX_JOB_TIME => Ok(Some(value)),
+        _ => {
+            let message = format!(
+                "{name} must be a duration of at most a day, such as 30s or 5m, not {}",
+                quote(&text)
+            );
+            Err(ProtocolError::bad_argument(message))
+        }
+    }
+}
+
+/// Acknowledges a delivery, or requeues its job if `retry_after` is given. The reply is sent after
+/// the commit, and its text starts with `action`.
+///
+/// JSON clients may pipeline these commands, so that they share a commit.
+fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
+    let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
+    let on_commit: OnCommit = {
+        let (hub, client, pending) = (
+            call.server.hub.clone(),
+            client.clone(),
+            PendingCommand::new(client),
+        );
+        let (id, delivery) = (call.command.id.map(str::to_owned), delivery.to_string());
+        let reply = Reply::Done(Done::new(format!("{action} {delivery}")));
+        Box::new(move |result, turn| {
+            match result {
+                Ok(true) => hub.send(&client, &Outgoing::Ok(id.as_deref(), &reply), 0, turn),
+                Ok(false) => {
+                    hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn)
+                }
+                Err(_) => {
+                    let message = "the database has not stored this acknowledgment yet; the \
+                                   server will retry, but the message may be redelivered";
+                    hub.send_error(
+                        &client,
+                        id.as_deref(),
+                        &ProtocolError::new(Code::Storage, message),
+                        turn,
+                    )
+                }
+            };
+            // During a graceful shutdown, the server watches this counter to detect that a reply
+            // has been sent.
+            hub.counters.deferred_replies.add(1);
+            drop(pending);
+        })
+    };
+    call.server
+        .hub
+        .groups
+        .deliveries
+        .complete(client, &delivery, retry_after, on_commit)?;
+    Ok(Outcome::Deferred)
+}
+
+pub(super) fn ack(call: Call<'_>) -> Result<Outcome> {
+    complete(call, None, "acknowledged")
+}
+
+pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
+    let delay = parse_duration(call.command, "delay")?.unwrap_or_default();
+    complete(call, Some(delay), "rejected")
+}
+
+/// Restarts the ack timeout of a job that is still being processed.
+pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
+    let delivery = call.command.required("delivery")?;
+    call.server.hub.groups.deliveries.extend_deadline(
+        call.caller.client()?,
+        &delivery,
+        call.turn.now.instant,
+    )?;
+    reply_done(format!("extended the ack timeout of {delivery}"))
+}
+
+/// Lists the groups and their job counts from the database. Member counts are gathered from all
+/// servers.
+pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
+    let Ok(engine) = call.server.engine() else {
+        return Ok(Outcome::Reply(Reply::Groups(GroupsReply::default())));
+    };
+    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
+    let read = engine
+        .store
+        .query(call.server.tenant_of(call.caller).id, move |sql| {
+            let mut rows = Vec::new();
+            for group in repository::all(sql)?
+                .into_iter()
+                .filter(|group| visibility.includes(SubjectKind::Channel, &group.pattern))
+            {
+                let (waiting, in_flight) = repository::count_jobs(sql, group.queue)?;
+                let info = GroupInfo {
+                    group: group.name,
+                    channel: group.pattern,
+                    members: 0,
+                    waiting,
+                    in_flight,
+                };
+                rows.push((group.queue, info));
+            }
+            Ok(rows)
+        });
+
+    spawn_then(call.into_context(), read, |ctx, rows| {
+        let mut rows: HashMap<GroupId, GroupInfo> = rows?.into_iter().collect();
+        let targets = ctx.server.cluster.all_targets();
+        scatter_gather(ctx, &PeerRequest::GroupMembers, targets, move |gathered| {
+            let responses = gathered.responses.iter().flatten();
+            let remote = responses.filter_map(|response| {
+                serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok()
+            });
+            for (id, members) in remote.flatten().chain(gathered.hub.groups.member_counts()) {
+                if let Some(row) = rows.get_mut(&id) {
+                    row.members += members as u64;
+                }
+            }
+            let mut groups: Vec<_> = rows.into_values().collect();
+            sort::by(&mut groups, |a, b| {
+                (&a.group, &a.channel).cmp(&(&b.group, &b.channel))
+            });
+            Ok(Reply::Groups(GroupsReply {
+                groups,
+                missing: gathered.missing,
+            }))
+        })
+    })
+}
+
+/// Deletes a group with its jobs, or retries its dead letters.
+pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let is_delete = command.choice("action", &["delete", "retry"])? == Some("delete");
+    let key: GroupKey = (
+        Pattern::parse(&command.required("channel")?)?,
+        command.required("group")?.into(),
+    );
+    let engine = server.engine()?.clone();
+    let Some(group) = server.hub.groups.find(&key) else {
+        let message = format!(
+            "{} has no group {} with ack=on; use groups to list them",
+            key.0,
+            quote(&key.1)
+        );
+        return Err(ProtocolError::bad_argument(message));
+    };
+    let login = caller.login.as_deref();
+    server.authorize_join(login, &key)?;
+
+    if !is_delete {
+        let tenant = server.tenant_of(caller).id;
+        let private = server.access.private.clone();
+        let retry = async move { engine.retry_dead_letters(group, &private, tenant).await };
+        return spawn_then(call.into_context(), retry, |_, retried| {
+            Ok(Outcome::Reply(Reply::Retry(RetryReply {
+                retried: retried? as u64,
+            })))
+        });
+    }
+
+    // All anonymous clients share one identity, so none of them counts as the owner.
+    let principal = caller.principal();
+    let is_owner = *principal != Principal::Anonymous
+        && server
+            .group_owner(&key)
+            .is_some_and(|owner| owner.namespace() == principal.namespace());
+    if server.access.has_accounts() && !is_owner && !server.access.is_admin(login) {
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "only the owner of a group or an admin can delete it",
+        ));
+    }
+    let id = group.id;
+    let actor = caller.actor();
+    let object = format!("group/{}/{}", key.0, key.1);
+    let delete = async move {
+        engine
+            .store
+            .transact(move |sql| repository::delete(sql, id))
+            .await?;
+        actor.log(&object, "deleted");
+        engine.hints.broadcast(Hint::Groups);
+        Ok(())
+    };
+    spawn_then(
+        call.into_context(),
+        delete,
+        move |ctx, deleted: Result<()>| {
+            deleted?;
+            let hub = &ctx.server.hub;
+            hub.groups.remove(&group, &hub.channels, ctx.turn);
+            reply_done(format!("deleted the group {} of {}", key.1, key.0))
+        },
+    )
+}

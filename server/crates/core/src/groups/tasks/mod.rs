@@ -1,0 +1,323 @@
+//! Background tasks for consumer groups, run by every server.
+//!
+//! The tasks refresh the group cache, dispatch and retry jobs, publish dead letters, backfill new
+//! groups, enforce quotas and delete unused groups.
+
+mod dispatcher;
+mod quota;
+
+use crate::{Result, Server, group_definition};
+use dispatcher::{Dispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
+use futures::channel::oneshot;
+use futures::future::{join_all, pending};
+use hubbub_cluster::peers::hints::Hint;
+use hubbub_engine::{ClaimOutcome, Consumer, Engine, FlushScope, POLL_INTERVAL, Poller};
+use hubbub_hub::groups::GroupId;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Now, TurnContext};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::Code;
+use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
+use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
+use hubbub_store::repository::queue::{ClaimLimits, Job};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Interval at which each group's last-used time is stored and unused groups are deleted.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Maximum number of jobs that one transaction purges from deleted groups, which takes roughly 10
+/// ms.
+const PURGE_BATCH: usize = 1_000;
+/// The limits on claiming one batch of dead letters. Delivering a batch takes roughly a
+/// millisecond.
+const DEAD_LETTER_CLAIM: ClaimLimits = ClaimLimits {
+    max_jobs: 256,
+    max_bytes: 1 << 20,
+    lease_duration: LEASE_DURATION,
+};
+
+/// A handle to the running tasks.
+pub struct GroupTasks {
+    context: TaskContext,
+    stop: async_channel::Sender<()>,
+    stopped: oneshot::Receiver<()>,
+}
+
+#[derive(Clone)]
+struct TaskContext {
+    server: Arc<Server>,
+    writer: Arc<Writer>,
+    engine: Engine,
+}
+
+impl GroupTasks {
+    /// Loads the groups and starts the tasks. Must be called before anything is published. Returns
+    /// `None` if there is no shared database.
+    ///
+    /// # Errors
+    /// Fails with `storage` if the groups cannot be read.
+    pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
+        let Ok(engine) = server.engine() else {
+            return Ok(None);
+        };
+        let context = TaskContext {
+            server: server.clone(),
+            writer: writer.clone(),
+            engine: engine.clone(),
+        };
+        context.reload().await?;
+
+        let (stop, stop_signal) = async_channel::bounded(1);
+        let (sender, stopped) = oneshot::channel();
+        let dispatcher = Dispatcher::new(server.clone(), writer.clone(), engine.clone());
+        rt::spawn(async move {
+            dispatcher.run(stop_signal).await;
+            let _ = sender.send(());
+        });
+        let (wake_maintenance, maintenance) = async_channel::bounded(1);
+        rt::spawn(context.clone().poll_database(wake_maintenance));
+        rt::spawn(context.clone().maintain(maintenance));
+        rt::spawn(context.clone().expire_unused_groups());
+        rt::spawn(context.clone().enforce_quota());
+        Ok(Some(GroupTasks {
+            context,
+            stop,
+            stopped,
+        }))
+    }
+
+    /// Catches up with the cluster. Call this after the server has connected to its peers and
+    /// before it accepts clients.
+    pub async fn on_peers_connected(&self) {
+        let TaskContext { server, engine, .. } = &self.context;
+        // Notifications of group changes were missed until now, so reload the groups. If this
+        // fails, the next poll reloads them.
+        let _ = self.context.reload().await;
+        // Start this task only now, because dead letters must also reach the subscribers on other
+        // servers.
+        rt::spawn(self.context.clone().relay_dead_letters());
+
+        let peers = server.cluster.all_targets();
+        if peers.servers.is_empty()
+            && peers.missing.is_empty()
+            && !server.hub.groups.all().is_empty()
+        {
+            // There are no peers, so any leases (time-limited claims on jobs) probably belong to a
+            // crashed server. Shorten them to free those jobs sooner. If that server is in fact
+            // running, it still has time to renew them.
+            let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
+            drop(
+                engine
+                    .store
+                    .transact_without_fsync(move |sql| groups::shorten_leases(sql, reduction)),
+            );
+        }
+    }
+
+    /// Commits the outcomes of the remaining deliveries and publishes their dead letters. Call it
+    /// after all clients are closed.
+    pub async fn stop(self) {
+        self.stop.close();
+        let _ = self.stopped.await;
+        if self.context.server.hub.groups.all().is_empty() {
+            return;
+        }
+
+        let consumer = self.context.engine.queue(DEAD_LETTER_QUEUE).consumer();
+        while let Ok(ClaimOutcome::Jobs(jobs)) = consumer.try_claim(DEAD_LETTER_CLAIM).await {
+            if !self.context.publish_dead_letters(&consumer, jobs).await {
+                break;
+            }
+        }
+    }
+}
+
+impl TaskContext {
+    /// Reloads the group cache and re-authorizes the members of groups whose owner changed.
+    async fn reload(&self) -> Result<()> {
+        let read_at = Instant::now();
+        // Read the version first. If the rows are newer, the next poll reloads them.
+        let read = self.engine.store.query(Tenant::default().id, |sql| {
+            Ok((
+                groups::version(sql)?,
+                groups::all(sql)?
+                    .into_iter()
+                    .map(group_definition)
+                    .collect(),
+            ))
+        });
+        let (version, snapshot) = read.await?;
+
+        let (hub, mut turn) = (&self.server.hub, TurnContext::new(Now::read()));
+        let previous_owners: Vec<_> = hub
+            .groups
+            .all()
+            .into_iter()
+            .map(|group| (group.owner(), group))
+            .collect();
+        hub.groups
+            .reload(version, snapshot, read_at, &hub.channels, &mut turn);
+        for (_, group) in previous_owners
+            .iter()
+            .filter(|(owner, group)| *owner != group.owner())
+        {
+            for member in group.members() {
+                self.server.reauthorize(&member, &mut turn);
+                self.writer.yield_if_needed(&mut turn).await;
+            }
+        }
+        self.writer.finish_turn(turn).await;
+        Ok(())
+    }
+
+    /// Polls the database for jobs whose leases have expired, and for changes that this server was
+    /// not notified of. Also stores the time of each group's last use.
+    async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
+        let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
+        let mut poller = Poller::new(&self.engine, Hint::Groups);
+        let mut use_stored_at = HashMap::<GroupId, Instant>::new();
+        loop {
+            let active: Vec<_> = cache
+                .member_counts()
+                .into_iter()
+                .map(|(group, _)| group)
+                .collect();
+            let poll = store.query(Tenant::default().id, move |sql| {
+                let due = if active.is_empty() {
+                    Vec::new()
+                } else {
+                    groups::with_due_jobs(sql, &active)?
+                };
+                Ok((groups::status(sql)?, due))
+            });
+            if let Ok((status, due)) = poll.await {
+                if cache.version() != Some(status.version) {
+                    let _ = self.reload().await;
+                    // Flush buffered messages, because a new group's backfill reads only from the
+                    // database.
+                    if status.needs_maintenance {
+                        store.flush(&FlushScope::All).await;
+                    }
+                }
+                for hint in due.into_iter().map(Hint::Queue) {
+                    hints.notify_local(&hint);
+                }
+                if status.needs_maintenance {
+                    let _ = wake_maintenance.try_send(());
+                }
+            }
+
+            use_stored_at.retain(|_, at| at.elapsed() < EXPIRY_INTERVAL);
+            let not_recently_stored = cache
+                .all()
+                .into_iter()
+                .filter(|group| !use_stored_at.contains_key(&group.id));
+            let used: Vec<_> = not_recently_stored
+                .filter(|group| group.check_and_reset_activity())
+                .map(|group| group.id)
+                .collect();
+            if !used.is_empty() {
+                use_stored_at.extend(used.iter().map(|group| (*group, Instant::now())));
+                drop(store.transact_without_fsync(move |sql| groups::touch(sql, &used)));
+            }
+            poller.wait(None, pending::<()>()).await;
+        }
+    }
+
+    /// Resumes backfills, and purges the jobs of deleted groups.
+    async fn maintain(self, wakeups: async_channel::Receiver<()>) {
+        while wakeups.recv().await.is_ok() {
+            while self.maintain_once().await == Ok(true) {}
+        }
+    }
+
+    /// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
+    /// any work.
+    async fn maintain_once(&self) -> Result<bool> {
+        let (store, tenant) = (&self.engine.store, Tenant::default().id);
+        let now_hlc = MessageId::hlc_at(
+            self.server
+                .hub
+                .channels
+                .history
+                .clock_ms(Now::read().unix_ms),
+        );
+        let backfills = store
+            .query(tenant, move |sql| groups::backfills(sql, now_hlc))
+            .await?;
+        let has_backfills = !backfills.is_empty();
+        for backfill in backfills {
+            self.engine
+                .advance_backfill(backfill, &self.server.access.private, tenant)
+                .await?;
+        }
+        Ok(store
+            .transact_without_fsync(|sql| groups::purge(sql, PURGE_BATCH))
+            .await?
+            || has_backfills)
+    }
+
+    async fn relay_dead_letters(self) {
+        let consumer = self.engine.queue(DEAD_LETTER_QUEUE).consumer();
+        loop {
+            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTER_CLAIM).await)
+                .await;
+        }
+    }
+
+    /// Publishes dead letters that were claimed from the staging queue. Returns `false` if any must
+    /// be retried.
+    async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
+        let (mut receipts, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
+        for job in &jobs {
+            self.writer.yield_if_needed(&mut turn).await;
+            let receipt = self.server.publish_dead_letter(job, &mut turn);
+            receipts.push(async move { receipt?.await });
+        }
+        self.writer.finish_turn(turn).await;
+
+        let (mut corrupt, mut failed) = (Vec::new(), Vec::new());
+        for (job, result) in jobs.iter().zip(join_all(receipts).await) {
+            match result {
+                Ok(_) => {}
+                Err(error) if error.code == Code::Internal => {
+                    log::error!(job = job.lease.job; "deleting a dead letter: {error}");
+                    corrupt.push(job.lease);
+                }
+                Err(_) => failed.push(job.lease),
+            }
+        }
+
+        // If the ack or nack fails, the jobs become due again when their leases expire.
+        let is_complete = failed.is_empty();
+        let _ = consumer.ack(corrupt).await;
+        let _ = consumer.nack(failed, POLL_INTERVAL).await;
+        is_complete
+    }
+
+    /// Periodically deletes unused groups. The first pass is delayed by one interval, so that
+    /// workers can reconnect after a long downtime.
+    async fn expire_unused_groups(self) {
+        loop {
+            rt::sleep(EXPIRY_INTERVAL).await;
+            if !self.engine.store.may_expire() || self.server.hub.groups.all().is_empty() {
+                continue;
+            }
+
+            let expired = self
+                .engine
+                .store
+                .transact_without_fsync(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
+            for group in expired.await.unwrap_or_default() {
+                log::info!(
+                    group = group.name.as_str(), channel = group.pattern.as_str();
+                    "deleted an unused group"
+                );
+                self.engine.hints.broadcast(Hint::Groups);
+            }
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Commands that list and delete MQTT's retained messages and persistent sessions.
+
+use super::context::{Call, Outcome, Result, RetainedChannels, Server, reply_done, spawn_then};
+use futures::TryFutureExt;
+use hubbub_auth::Visibility;
+use hubbub_engine::Hint;
+use hubbub_hub::Timestamp;
+use hubbub_persistence::Store;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Headers;
+use hubbub_shared::names::{Pattern, quote, validate_channel_name};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
+use hubbub_shared::protocol::reply::{
+    Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply,
+};
+use hubbub_store::repository::mqtt::{retained, sessions};
+use std::sync::Arc;
+
+/// Estimated upper bound on the size of one row in a list reply, in bytes.
+const ROW_BYTES: usize = 512;
+/// The number of retained messages that one query lists.
+const PAGE_ROWS: usize = 1_000;
+
+pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
+    let pattern = Pattern::parse(call.command.text("match")?.as_deref().unwrap_or(">"))?;
+    let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
+    let (store, tenant) = (store(call.server)?, call.server.tenant_of(call.caller).id);
+    let (store, limit) = (store.clone(), max_rows(&call)?);
+    let index = index(call.server)?;
+
+    let list = async move {
+        let is_exact = !pattern.has_wildcards();
+        let mut channels = index.find(pattern, visibility, limit + 1).await;
+        let mut list = RetainedReply {
+            truncated: channels.len() > limit,
+            ..RetainedReply::default()
+        };
+        channels.truncate(limit);
+
+        // The queries of other tenants can run between pages.
+        for page in channels.chunks(PAGE_ROWS) {
+            let page = page.to_vec();
+            let rows = store.query(tenant, move |sql| {
+                let mut rows = Vec::new();
+                for row in retained::summaries(sql, &page)? {
+                    let content = if is_exact {
+                        retained::get(sql, &row.channel)?
+                    } else {
+                        None
+                    };
+                    rows.push(retained_info(row, content, limit * ROW_BYTES));
+                }
+                Ok(rows)
+            });
+            list.retained.extend(rows.await?);
+        }
+        Ok(list)
+    };
+    spawn_then(call.into_context(), list, |_, list: Result<_>| {
+        Ok(Outcome::Reply(Reply::Retained(list?)))
+    })
+}
+
+/// Describes a retained message, with its whole `content` or else with its preview. A payload
+/// is omitted if it takes more than `max_bytes` as JSON.
+fn retained_info(
+    row: retained::Summary,
+    content: Option<retained::Retained>,
+    max_bytes: usize,
+) -> RetainedInfo {
+    let (data, headers) = match content {
+        Some(retained::Retained { message, .. }) => {
+            (message.payload.get().to_json(), message.headers)
+        }
+        None => (
+            row.preview.and_then(|text| Payload::Text(&text).to_json()),
+            Headers::default(),
+        ),
+    };
+    RetainedInfo {
+        channel: row.channel,
+        bytes: row.bytes,
+        at: format_time(row.updated_ms),
+        expires_at: row.expires_ms.map(format_time),
+        data: data.filter(|json| json.get().len() <= max_bytes),
+        headers,
+    }
+}
+
+pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
+    let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
+    let text = format!("deleted the retained message of {channel}");
+    let not_found = ProtocolError::bad_argument(format!(
+        "{channel} has no retained message; use retained to list them"
+    ));
+    let (store, index) = (store(call.server)?.clone(), index(call.server)?);
+    let audit = audit_deletion(&call, format!("retained/{channel}"));
+    let deleted = async move {
+        index.flush_all_servers().await;
+        let delete = store.transact(move |sql| retained::delete(sql, &channel));
+        delete.await.inspect(audit)
+    };
+    spawn_then(call.into_context(), deleted, move |ctx, deleted| {
+        let existed = deleted?;
+        // Notify all servers even if the database had no retained message, because a server that
+        // did not respond may hold one that it has not written yet.
+        ctx.server.cluster.peers.hints.broadcast(Hint::Retained);
+        if !existed {
+            return Err(not_found);
+        }
+        reply_done(text)
+    })
+}
+
+pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
+    let (name, limit) = (
+        call.command.text("name")?.map(|name| name.into_owned()),
+        max_rows(&call)?,
+    );
+    let tenant = call.server.tenant_of(call.caller).id;
+    let rows = store(call.server)?.query(tenant, move |sql| {
+        let info = |row: sessions::Session| SessionInfo {
+            id: row.fence.session.to_string(),
+            // Truncate the client id, which may be up to 65,535 bytes long.
+            client_id: row.identity.client_id.chars().take(ROW_BYTES / 4).collect(),
+            name: row.identity.name,
+            subscriptions: row.subscriptions.len() as u64,
+            queued: row.queued,
+            expires_at: row.disconnected_ms.map(|disconnected_ms| {
+                format_time(disconnected_ms + 1000 * i64::from(row.identity.expiry_s))
+            }),
+        };
+        Ok(sessions::list(sql, name.as_deref(), limit + 1)?
+            .into_iter()
+            .map(info)
+            .collect::<Vec<_>>())
+    });
+
+    spawn_then(call.into_context(), rows, move |_, rows| {
+        let mut sessions = rows?;
+        let truncated = sessions.len() > limit;
+        sessions.truncate(limit);
+        Ok(Outcome::Reply(Reply::Sessions(SessionsReply {
+            sessions,
+            truncated,
+        })))
+    })
+}
+
+pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
+    let text = call.command.required("session_id")?;
+    let not_found = ProtocolError::bad_argument(format!("session {} does not exist", quote(&text)));
+    let Ok(id) = text.parse() else {
+        return Err(not_found);
+    };
+    let deleted = store(call.server)?
+        .transact(move |sql| sessions::delete(sql, id))
+        .inspect_ok(audit_deletion(&call, format!("session/{id}")));
+    spawn_then(call.into_context(), deleted, move |ctx, existed| {
+        if !existed? {
+            return Err(not_found);
+        }
+        ctx.server.cluster.peers.hints.broadcast(Hint::Sessions);
+        reply_done(format!("discarded session {id}"))
+    })
+}
+
+/// Returns a function that is told whether `object` existed, and if so logs its deletion.
+fn audit_deletion(call: &Call<'_>, object: String) -> impl FnOnce(&bool) + use<> {
+    let actor = call.caller.actor();
+    move |existed: &bool| {
+        if *existed {
+            actor.log(&object, "deleted");
+        }
+    }
+}
+
+/// Returns this server's database. If it is not shared with the cluster, it holds only this
+/// server's MQTT state.
+fn store(server: &Server) -> Result<&Arc<Store>> {
+    server.store.as_ref().ok_or_else(no_database)
+}
+
+fn index(server: &Server) -> Result<Arc<dyn RetainedChannels>> {
+    let index = server.retained_channels.get().cloned();
+    index.ok_or_else(no_database)
+}
+
+fn no_database() -> ProtocolError {
+    ProtocolError::new(Code::Storage, "this server has no database")
+}
+
+/// Returns how many rows fit into the caller's outbox.
+fn max_rows(call: &Call<'_>) -> Result<usize> {
+    Ok((call.caller.client()?.outbox.reply_capacity() / ROW_BYTES).min(MAX_LIST_ROWS))
+}
+
+fn format_time(unix_ms: i64) -> String {
+    Timestamp::from_unix_ms(unix_ms).as_str().to_owned()
+}

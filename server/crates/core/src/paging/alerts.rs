@@ -1,0 +1,487 @@
+//! The `alert` and `alerts` commands.
+//!
+//! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
+//! replies with the alert's new state.
+
+use super::{arguments, lists};
+use crate::context::{Call, Caller, Outcome, RequestContext, Result, Server, spawn_then};
+use crate::publish::effects::AlertAuthor;
+use crate::publish::{PublishFuture, parse_headers};
+use hubbub_auth::AccessControl;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Login, Now, TurnContext};
+use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
+use hubbub_paging::delivery::{RouteTable, Routes, authorize_ack};
+use hubbub_runtime::logging::audit::Actor;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::names::{ClientName, Pattern, quote};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::repository::alerts::{self, Alert, AlertId};
+use hubbub_store::{Error, Sql};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The length to which lists shorten the text of an alert, in bytes.
+const LIST_TEXT_BYTES: usize = 300;
+/// The number of notifications that the timeline of an alert shows.
+const TIMELINE_ROWS: usize = 200;
+
+/// Identifies one occurrence of an alert.
+#[derive(Clone)]
+enum Selector {
+    Id(AlertId),
+    /// The latest occurrence with this channel and key.
+    Key(String, String),
+}
+
+impl Selector {
+    fn find(&self, sql: &mut dyn Sql) -> std::result::Result<Option<Alert>, Error> {
+        match self {
+            Selector::Id(id) => alerts::get(sql, *id),
+            Selector::Key(channel, key) => alerts::latest(sql, channel, key),
+        }
+    }
+}
+
+/// Renders alerts for one caller.
+struct Viewer {
+    routes: Arc<Routes>,
+    login: Option<Arc<Login>>,
+}
+
+impl Viewer {
+    fn new(server: &Server, login: &Option<Arc<Login>>) -> Viewer {
+        Viewer {
+            routes: server.routes.clone(),
+            login: login.clone(),
+        }
+    }
+
+    fn access(&self) -> &AccessControl {
+        &self.routes.access
+    }
+
+    fn has(&self, permission: Permission, channel: &str) -> bool {
+        self.access().allows(
+            self.login.as_deref(),
+            permission,
+            SubjectKind::Channel,
+            channel,
+        )
+    }
+
+    fn is_person(&self, name: Option<&str>) -> bool {
+        let account = self.login.as_deref().and_then(Login::account);
+        account
+            .zip(name)
+            .is_some_and(|(account, name)| account.eq_ignore_ascii_case(name))
+    }
+
+    /// Describes an alert with its timeline. A caller who may only publish to the channel learns
+    /// its state, but not its content or its recipients.
+    fn describe_fully(
+        &self,
+        sql: &mut dyn Sql,
+        alert: &Alert,
+    ) -> std::result::Result<AlertInfo, Error> {
+        let mut info = describe(alert, &self.routes.table(), usize::MAX);
+        if !self.has(Permission::Read, &alert.channel) {
+            (info.title, info.text) = (None, String::new());
+            return Ok(info);
+        }
+
+        let is_admin = self.access().is_admin(self.login.as_deref());
+        for delivery in alerts::deliveries(sql, alert.id, TIMELINE_ROWS)? {
+            let details = delivery.details;
+            info.deliveries.push(DeliveryInfo {
+                route: details.route as u64,
+                kind: details.kind,
+                reason: details.reason,
+                state: delivery.state,
+                queued_at: lists::time(delivery.queued_ms),
+                updated_at: lists::time(delivery.updated_ms),
+                attempts: delivery.attempts,
+                error: (delivery.error)
+                    .filter(|_| is_admin || self.is_person(details.person.as_deref())),
+                person: details.person,
+            });
+        }
+        Ok(info)
+    }
+}
+
+/// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
+pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize) -> AlertInfo {
+    let text = transition::payload(alert).to_text();
+    let end = text.floor_char_boundary(max_text_bytes);
+    let silenced_until = table.silenced_until(&alert.channel, Now::read().unix_ms);
+    AlertInfo {
+        id: alert.id as u64,
+        channel: alert.channel.clone(),
+        key: alert.key.clone(),
+        state: alert.state(),
+        title: Headers::trusted(alert.headers.as_deref())
+            .get("title")
+            .map(Into::into),
+        text: format!(
+            "{}{}",
+            &text[..end],
+            if end < text.len() { "…" } else { "" }
+        ),
+        priority: alert.priority,
+        count: alert.open_count,
+        opened_by: alert.opened_by.clone(),
+        opened_at: lists::time(alert.opened_ms),
+        acked_by: alert.acked_by.clone(),
+        acked_at: alert.acked_ms.map(lists::time),
+        acked_until: alert.acked_until_ms.map(lists::time),
+        resolved_by: alert.resolved_by.clone(),
+        resolved_at: alert.resolved_ms.map(lists::time),
+        silenced_until: silenced_until
+            .filter(|_| alert.resolved_ms.is_none())
+            .map(lists::time),
+        deliveries: Vec::new(),
+    }
+}
+
+pub(crate) fn alert(call: Call<'_>) -> Result<Outcome> {
+    let channel = arguments::channel(call.command)?;
+    call.server.engine()?;
+    match call.command.choice("action", &["open", "ack", "resolve"])? {
+        Some("open") => open(call, channel),
+        Some("ack") => change(call, channel, AlertState::Acked),
+        _ => change(call, channel, AlertState::Resolved),
+    }
+}
+
+/// Lists alerts, or shows one with its timeline.
+pub(crate) fn alerts(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let pattern = arguments::pattern(command)?;
+    let states: &[bool] = match command.choice("state", &["unresolved", "resolved", "all"])? {
+        Some("resolved") => &[true],
+        Some("all") => &[false, true],
+        _ => &[false],
+    };
+    let selector = match (command.number("alert_id")?, command.text("key")?, &pattern) {
+        (Some(id), ..) => Some(Selector::Id(id as AlertId)),
+        (None, Some(key), Some(channel)) if !channel.has_wildcards() => Some(Selector::Key(
+            channel.to_string(),
+            normalize_key(&key).into_owned(),
+        )),
+        (None, Some(_), _) => {
+            return Err(ProtocolError::bad_argument(
+                "a key requires one channel, as in: alerts ops db1-disk",
+            ));
+        }
+        (None, None, _) => None,
+    };
+    let Ok(engine) = server.engine() else {
+        return Ok(Outcome::Reply(Reply::Alerts(AlertsReply::default())));
+    };
+
+    let (viewer, max_bytes) = (
+        Viewer::new(server, &caller.login),
+        lists::max_bytes(caller)?,
+    );
+    let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
+        let mut alerts = match selector {
+            Some(selector) => show(sql, &viewer, &selector)?.into_iter().collect(),
+            None => list(sql, &viewer, pattern.as_ref(), states)?,
+        };
+        let truncated = lists::truncate(&mut alerts, max_bytes);
+        Ok(AlertsReply { alerts, truncated })
+    });
+    spawn_then(call.into_context(), read, |_, list| {
+        Ok(Outcome::Reply(Reply::Alerts(list?)))
+    })
+}
+
+fn show(
+    sql: &mut dyn Sql,
+    viewer: &Viewer,
+    selector: &Selector,
+) -> std::result::Result<Option<AlertInfo>, Error> {
+    let is_visible = |alert: &Alert| {
+        viewer.has(Permission::Read, &alert.channel)
+            || viewer.has(Permission::Write, &alert.channel)
+    };
+    let alert = selector.find(sql)?.filter(is_visible);
+    alert
+        .map(|alert| viewer.describe_fully(sql, &alert))
+        .transpose()
+}
+
+/// Lists the readable alerts. `states` holds, for each kind to list, whether it is resolved.
+fn list(
+    sql: &mut dyn Sql,
+    viewer: &Viewer,
+    pattern: Option<&Pattern>,
+    states: &[bool],
+) -> std::result::Result<Vec<AlertInfo>, Error> {
+    let accept = |channel: &str| {
+        pattern.is_none_or(|pattern| pattern.matches(channel))
+            && viewer.has(Permission::Read, channel)
+    };
+    let mut ids = Vec::new();
+    for is_resolved in states {
+        let room = lists::READ_ROWS - ids.len();
+        ids.extend(alerts::newest(sql, *is_resolved, room, accept)?);
+    }
+
+    let (table, alerts) = (viewer.routes.table(), alerts::load(sql, &ids)?);
+    Ok(alerts
+        .iter()
+        .map(|alert| describe(alert, &table, LIST_TEXT_BYTES))
+        .collect())
+}
+
+fn open(call: Call<'_>, channel: String) -> Result<Outcome> {
+    let command = call.command;
+    let text = command.required("text")?;
+    let headers = open_headers(call.caller, command)?;
+    let message = Message {
+        payload: Payload::Text(&text).into(),
+        headers,
+        reply: None,
+    };
+
+    let selector = Selector::Key(channel.clone(), key_of(&message.item()));
+    let published =
+        call.server
+            .publish_message(call.caller, &channel, &message, None, call.turn)?;
+    reply_after(call.into_context(), published, selector)
+}
+
+fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
+    if command.value("for").is_some() {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+
+    let mut headers = parse_headers(caller, command)?;
+    headers.set(header::STATE, AlertState::Open.as_str());
+    for (argument, name) in [("key", header::KEY), ("title", "title")] {
+        if let Some(value) = command.text(argument)? {
+            headers.set(name, &value);
+        }
+    }
+    if let Some(priority) = arguments::priority(command)? {
+        headers.set("priority", &priority.to_string());
+    }
+    Ok(headers)
+}
+
+/// Acknowledges or resolves an alert.
+fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let authorize =
+        |permission| caller.authorize(permission, SubjectKind::Channel, &channel, &server.access);
+    // A reader may acknowledge an alert that is assigned to them, which is checked below.
+    let may_write = authorize(Permission::Write);
+    if may_write.is_err() && (state == AlertState::Resolved || authorize(Permission::Read).is_err())
+    {
+        may_write.clone()?;
+    }
+
+    let ack_for_s = arguments::seconds(command, "for", Duration::from_secs(1))?;
+    if ack_for_s.is_some() && state == AlertState::Resolved {
+        return Err(ProtocolError::bad_argument("for applies only to alert ack"));
+    }
+    let key = command.text("key")?.or(command.text("text")?);
+    let selector = match (command.number("alert_id")?, key) {
+        (Some(id), _) => Some(Selector::Id(id as AlertId)),
+        (None, Some(key)) => Some(Selector::Key(
+            channel.clone(),
+            normalize_key(key.trim()).into_owned(),
+        )),
+        (None, None) => None,
+    };
+
+    let viewer = Viewer::new(server, &caller.login);
+    let find = server
+        .engine()?
+        .store
+        .query(server.tenant_of(caller).id, move |sql| {
+            let alert = match find_to_change(sql, &channel, selector.as_ref())? {
+                Ok(alert) => alert,
+                Err(error) => return Ok(Err(error)),
+            };
+            let login = viewer.login.as_deref();
+            let allowed = authorize_ack(sql, viewer.access(), login, &alert.channel, alert.id)?;
+            Ok(allowed.map(|()| alert))
+        });
+    spawn_then(call.into_context(), find, move |ctx, alert| {
+        let alert = alert??;
+        if may_write.is_err() && ack_for_s.is_some() {
+            charge_snooze(&ctx, &alert)?;
+        }
+        let change = Change {
+            tenant: ctx.server.tenant_of(ctx.caller),
+            state,
+            ack_for_s,
+            from: ctx.caller.name.clone(),
+            by: ctx.caller.actor(),
+        };
+        let published = ctx.server.change_alert(&alert, change, ctx.turn)?;
+        reply_after(ctx, published, Selector::Id(alert.id))
+    })
+}
+
+/// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
+/// permanent one, it can be repeated, which would otherwise evict the channel's history.
+fn charge_snooze(ctx: &RequestContext<'_>, alert: &Alert) -> Result<()> {
+    let account = ctx.caller.principal().namespace();
+    let bytes = 2 * transition::message_bytes(alert) as u64;
+    let quota = &ctx.server.snooze_quota;
+    if quota.consume(&account, bytes, ctx.turn.now.instant) {
+        return Ok(());
+    }
+    let message = "you have snoozed too often today; acknowledge the alert without a duration";
+    Err(ProtocolError::new(Code::TooMany, message))
+}
+
+/// Returns the alert of `channel` that `selector` names, or else its only unresolved one.
+fn find_to_change(
+    sql: &mut dyn Sql,
+    channel: &str,
+    selector: Option<&Selector>,
+) -> std::result::Result<Result<Alert>, Error> {
+    let mut found = match selector {
+        Some(selector) => {
+            Vec::from_iter(selector.find(sql)?.filter(|alert| alert.channel == channel))
+        }
+        None => alerts::unresolved_in(sql, channel, 2)?,
+    };
+    let problem = match (found.len(), selector) {
+        (1, _) => return Ok(Ok(found.swap_remove(0))),
+        (0, Some(Selector::Key(_, key))) => format!("no alert with the key {}", quote(key)),
+        (0, Some(Selector::Id(id))) => format!("no alert with the id {id}"),
+        (0, None) => "no unresolved alert".to_owned(),
+        _ => "several unresolved alerts, so name one by its key".to_owned(),
+    };
+    Ok(Err(ProtocolError::bad_argument(format!(
+        "{channel} has {problem}; the alerts command lists them"
+    ))))
+}
+
+/// Replies with the state of an alert, once the message that changes it is committed.
+fn reply_after(
+    ctx: RequestContext<'_>,
+    published: PublishFuture,
+    selector: Selector,
+) -> Result<Outcome> {
+    let store = ctx.server.engine()?.store.clone();
+    let viewer = Viewer::new(ctx.server, &ctx.caller.login);
+    let tenant = ctx.server.tenant_of(ctx.caller).id;
+    let reply = async move {
+        let receivers = published.await?.map_or(0, |published| published.receivers);
+        let read = store.query(tenant, move |sql| {
+            let Some(alert) = selector.find(sql)? else {
+                return Ok(None);
+            };
+            let (table, now_ms) = (viewer.routes.table(), Now::read().unix_ms);
+            Ok(Some(AlertReply {
+                targets: table.alert_target_count(
+                    &alert.channel,
+                    alert.priority,
+                    viewer.access(),
+                    now_ms,
+                ),
+                subscribers: receivers,
+                alert: viewer.describe_fully(sql, &alert)?,
+            }))
+        });
+        read.await?
+            .ok_or_else(|| ProtocolError::bad_argument("the alert was deleted concurrently"))
+    };
+    spawn_then(ctx, reply, |_, reply| {
+        Ok(Outcome::Reply(Reply::Alert(Box::new(reply?))))
+    })
+}
+
+/// An acknowledgment or a resolution that has been authorized.
+pub(super) struct Change {
+    /// The tenant whose rate limit is charged for the bytes of the message.
+    pub tenant: Tenant,
+    pub state: AlertState,
+    /// How long an acknowledgment lasts, in seconds.
+    pub ack_for_s: Option<u64>,
+    /// The publisher of the message.
+    pub from: ClientName,
+    /// The author that the alert and the audit log record.
+    pub by: Actor,
+}
+
+impl Server {
+    /// Publishes the message that acknowledges or resolves one occurrence of an alert. The future
+    /// resolves to `None` if that would have no effect.
+    pub(super) fn change_alert(
+        &self,
+        alert: &Alert,
+        change: Change,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let Change {
+            tenant,
+            state,
+            ack_for_s,
+            from,
+            by,
+        } = change;
+        let mut headers = Headers::default();
+        headers.set("priority", "2");
+        headers.set(header::STATE, state.as_str());
+        headers.set(header::KEY, &alert.key);
+        if let Some(seconds) = ack_for_s {
+            headers.set(header::ACK_FOR, &format!("{seconds}s"));
+        }
+
+        // In clients, this message replaces the one that opened the alert, so it repeats the text.
+        let text = format!(
+            "{}{}: {}",
+            transition::change_prefix(state),
+            by.name,
+            transition::payload(alert).to_text()
+        );
+        let message = Message {
+            payload: Payload::Text(&text).into(),
+            headers,
+            reply: None,
+        };
+
+        self.quotas
+            .charge(tenant, 0, message.byte_len(), turn.now.instant);
+
+        let reload = transition::reloader(alert);
+        let has_effect = move |current: AlertState| match current {
+            AlertState::Open => true,
+            AlertState::Acked => state == AlertState::Resolved || ack_for_s.is_some(),
+            AlertState::Resolved => false,
+        };
+        let author = AlertAuthor {
+            tenant: Some(tenant),
+            actor: Some(by),
+            precondition: Some(Arc::new(move |sql| {
+                Ok(reload(sql)?.is_some_and(|alert| has_effect(alert.state())))
+            })),
+        };
+        let channel = self.hub.channels.open(&alert.channel, turn.now)?;
+        self.publish_authorized(&channel, &from, message.item(), author, None, turn)
+    }
+}

@@ -1,0 +1,373 @@
+//! The `heartbeat` and `heartbeats` commands.
+
+use super::{arguments, lists};
+use crate::auth::ownership::{already_owned, outranks};
+use crate::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
+use hubbub_auth::{AccessControl, Visibility, new_ping_key};
+use hubbub_engine::Hint;
+use hubbub_hub::quota::{Tenant, exceeded};
+use hubbub_hub::{Hub, Login, Now, Principal};
+use hubbub_paging::alerts::schedule::CronSchedule;
+use hubbub_paging::alerts::{make_durable, monitor};
+use hubbub_paging::delivery::hours::time_zone;
+use hubbub_runtime::rt;
+use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::repository::monitors::{self, Monitor, TIMER_QUEUE};
+use hubbub_store::repository::usage::{self, Resource, Usage};
+use hubbub_store::repository::{self, alerts, lock_hub};
+use hubbub_store::{Error, Transaction};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The defaults of healthchecks.io, in seconds.
+const DEFAULT_EVERY_S: u64 = 86_400;
+const DEFAULT_GRACE_S: u64 = 3_600;
+
+/// The characters that are escaped in a URL's path segment (RFC 3986, section 2.3).
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+pub(crate) fn heartbeat(call: Call<'_>) -> Result<Outcome> {
+    let channel = arguments::channel(call.command)?;
+    match call.command.choice("action", &["add", "delete"])? {
+        Some("add") => add(call, channel),
+        _ => delete(call, channel),
+    }
+}
+
+/// Lists the monitors of the channels that the caller may read.
+pub(crate) fn heartbeats(call: Call<'_>) -> Result<Outcome> {
+    let Call { server, caller, .. } = &call;
+    let pattern = arguments::pattern(call.command)?;
+    let Ok(engine) = server.engine() else {
+        return Ok(Outcome::Reply(
+            Reply::Heartbeats(HeartbeatsReply::default()),
+        ));
+    };
+
+    let visibility = Visibility::new(&server.access, caller.login.clone());
+    let max_bytes = lists::max_bytes(caller)?;
+    let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
+        let channels: Vec<String> = monitors::channels(sql)?
+            .into_iter()
+            .filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)))
+            .filter(|name| visibility.includes(SubjectKind::Channel, name))
+            .take(lists::READ_ROWS)
+            .collect();
+        let (resumed_ms, now_ms) = (monitors::resumed_ms(sql)?, repository::now_ms(sql)?);
+        let mut by_channel: HashMap<_, _> = monitors::load(sql, &channels)?
+            .iter()
+            .map(|monitor| {
+                (
+                    monitor.channel.clone(),
+                    describe(monitor, resumed_ms, now_ms),
+                )
+            })
+            .collect();
+
+        let mut heartbeats = channels
+            .iter()
+            .filter_map(|name| by_channel.remove(name))
+            .collect();
+        let truncated = lists::truncate(&mut heartbeats, max_bytes);
+        Ok(HeartbeatsReply {
+            heartbeats,
+            truncated,
+        })
+    });
+    spawn_then(call.into_context(), read, |_, list| {
+        Ok(Outcome::Reply(Reply::Heartbeats(list?)))
+    })
+}
+
+/// The caller of a command that changes a monitor.
+struct Editor {
+    /// The value that is stored as the owner of the caller's monitors.
+    owner: String,
+    tenant: Tenant,
+    access: Arc<AccessControl>,
+    login: Option<Arc<Login>>,
+}
+
+impl Editor {
+    fn new(server: &Server, caller: &Caller) -> Editor {
+        Editor {
+            owner: caller.principal().without_credential().to_json(),
+            tenant: server.tenant_of(caller),
+            access: server.access.clone(),
+            login: caller.login.clone(),
+        }
+    }
+
+    fn check_owner(&self, monitor: &Monitor) -> Result<()> {
+        let is_trusted = self.access.is_open() || self.access.is_admin(self.login.as_deref());
+        if is_trusted || monitor.owner == self.owner {
+            return Ok(());
+        }
+        let message = format!(
+            "only the owner of the monitor of {} or an admin can change it",
+            monitor.channel
+        );
+        Err(ProtocolError::new(Code::NotAllowed, message))
+    }
+}
+
+/// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
+/// non-admin, who knows its ping URL and can change it.
+pub(crate) fn check_reuse(
+    access: &AccessControl,
+    login: Option<&Login>,
+    existing: &Monitor,
+) -> Result<()> {
+    let owner = serde_json::from_str(&existing.owner).unwrap_or(Principal::Anonymous);
+    if !outranks(access, login, &owner) {
+        return Ok(());
+    }
+    Err(already_owned(
+        &format!("the monitor of {}", existing.channel),
+        &owner.to_string(),
+        "to replace it, use heartbeat delete first",
+    ))
+}
+
+fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
+    let Call { server, caller, .. } = &call;
+    server.check_private_owner(caller, &channel)?;
+    let editor = Editor::new(server, caller);
+    let requested = Monitor {
+        channel,
+        owner: editor.owner.clone(),
+        tenant: editor.tenant.to_string(),
+        ping_key: new_ping_key()?,
+        ..parse_schedule(call.command)?
+    };
+
+    let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
+    let channel_sync = server.channel_sync.clone();
+    let actor = caller.actor();
+    let added = async move {
+        let requested = match requested.cron {
+            Some(_) => rt::unblock(move || resolve_cron(requested)).await?,
+            None => requested,
+        };
+        let channels = vec![requested.channel.clone()];
+        let write = engine
+            .store
+            .transact_channels(channels, move |sql| write(sql, &hub, &editor, &requested));
+        let added = write.await??;
+        let change = if added.is_new { "added" } else { "set" };
+        actor.log(&format!("monitor/{}", added.monitor.channel), change);
+
+        engine
+            .hints
+            .broadcast(Hint::NamedQueue(TIMER_QUEUE.to_owned()));
+        // Only durable messages count as signs of life, so every server must know that the channel
+        // is durable.
+        if added.is_new {
+            channel_sync.propagate(&engine, true).await?;
+        }
+        Ok(added)
+    };
+    spawn_then(call.into_context(), added, |ctx, added: Result<Added>| {
+        let (
+            Added {
+                monitor,
+                info,
+                is_new,
+            },
+            server,
+        ) = (added?, ctx.server);
+        // The key outlives any token, so a restricted token must not obtain it.
+        let is_restricted = server.access.is_restricted(ctx.caller.login.as_deref());
+        let ping_url = format!(
+            "{}/v1/ping/{}/{}",
+            server.routes.sender().hub_url(),
+            if is_restricted {
+                "TOKEN"
+            } else {
+                &monitor.ping_key
+            },
+            utf8_percent_encode(&monitor.channel, RESERVED)
+        );
+        let (table, now_ms) = (server.routes.table(), ctx.turn.now.unix_ms);
+        Ok(Outcome::Reply(Reply::Heartbeat(Box::new(HeartbeatReply {
+            heartbeat: info,
+            created: is_new,
+            ping_url,
+            targets: table.alert_target_count(
+                &monitor.channel,
+                monitor.priority,
+                &server.access,
+                now_ms,
+            ),
+        }))))
+    })
+}
+
+/// Returns a monitor with the schedule and priority of `heartbeat add`. A cron expression is not
+/// validated yet.
+fn parse_schedule(command: &Command<'_>) -> Result<Monitor> {
+    let second = Duration::from_secs(1);
+    let every_s = arguments::seconds(command, "every", second)?;
+    let (cron, tz) = (command.text("cron")?, command.text("tz")?);
+    if every_s.is_some() && cron.is_some() || cron.is_none() && tz.is_some() {
+        return Err(ProtocolError::bad_argument(
+            "give either an interval, as in every=1d, or a cron expression with an optional time \
+             zone, as in cron=\"30 2 * * *\" tz=Europe/Berlin",
+        ));
+    }
+
+    Ok(Monitor {
+        every_s: every_s.or(cron.is_none().then_some(DEFAULT_EVERY_S)),
+        cron: cron.map(|cron| cron.split_whitespace().collect::<Vec<_>>().join(" ")),
+        tz: tz.map(Into::into),
+        grace_s: arguments::seconds(command, "grace", second)?
+            .unwrap_or(every_s.map_or(DEFAULT_GRACE_S, |every_s| every_s.min(DEFAULT_GRACE_S))),
+        priority: arguments::priority(command)?.unwrap_or(DEFAULT_ALERT_PRIORITY),
+        ..Monitor::default()
+    })
+}
+
+/// Validates a monitor's cron expression, and normalizes its time zone. This can block.
+fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
+    let (zone, name) = time_zone(monitor.tz.as_deref())?;
+    CronSchedule::validate(
+        monitor.cron.as_deref().unwrap_or_default(),
+        zone,
+        Now::read().unix_ms,
+    )?;
+    Ok(Monitor {
+        tz: Some(name),
+        ..monitor
+    })
+}
+
+/// The result of [`write()`].
+struct Added {
+    monitor: Monitor,
+    info: HeartbeatInfo,
+    is_new: bool,
+}
+
+/// Creates a monitor, or replaces the schedule of the channel's existing one.
+fn write(
+    sql: &mut dyn Transaction,
+    hub: &Hub,
+    editor: &Editor,
+    requested: &Monitor,
+) -> std::result::Result<Result<Added>, Error> {
+    lock_hub(sql)?;
+    let now_ms = repository::now_ms(sql)?;
+    let existing = monitors::get(sql, &requested.channel)?;
+    let is_new = existing.is_none();
+
+    let monitor = if let Some(existing) = existing {
+        let reusable = check_reuse(&editor.access, editor.login.as_deref(), &existing);
+        if let Err(error) = editor.check_owner(&existing).and(reusable) {
+            return Ok(Err(error));
+        }
+        // Adding the same monitor again, as configuration management does, must not reset its clock.
+        let is_same_schedule = (&existing.every_s, &existing.cron, &existing.tz)
+            == (&requested.every_s, &requested.cron, &requested.tz);
+        let monitor = Monitor {
+            every_s: requested.every_s,
+            cron: requested.cron.clone(),
+            tz: requested.tz.clone(),
+            grace_s: requested.grace_s,
+            priority: requested.priority,
+            armed_ms: if is_same_schedule {
+                existing.armed_ms
+            } else {
+                now_ms
+            },
+            ..existing
+        };
+        monitors::update(sql, &monitor)?;
+        monitor
+    } else {
+        let Usage { total, own } = usage::get(sql, Resource::Monitors, &requested.tenant)?;
+        if total >= MAX_MONITORS
+            || editor.tenant.is_limited() && own >= MAX_MONITORS_PER_TENANT
+            || !editor.tenant.may_hold(own + 1, total, MAX_MONITORS)
+        {
+            return Ok(Err(exceeded("heartbeat monitors")));
+        }
+        if let Err(error) = make_durable(sql, hub, &requested.channel, editor.tenant)? {
+            return Ok(Err(error));
+        }
+        // The new monitor takes over the alert of a deleted one, so that a heartbeat resolves it.
+        let alert = alerts::latest(sql, &requested.channel, HEARTBEAT_KEY)?;
+        let monitor = Monitor {
+            created_ms: now_ms,
+            armed_ms: now_ms,
+            is_down: alert.is_some_and(|alert| alert.resolved_ms.is_none()),
+            ..requested.clone()
+        };
+        monitors::create(sql, &monitor)?;
+        monitor
+    };
+
+    let resumed_ms = monitors::resumed_ms(sql)?;
+    monitor::set_timer(sql, &monitor, resumed_ms, now_ms)?;
+    Ok(Ok(Added {
+        info: describe(&monitor, resumed_ms, now_ms),
+        monitor,
+        is_new,
+    }))
+}
+
+/// Deletes a monitor. Its alert, if it has one, stays until somebody resolves it.
+fn delete(call: Call<'_>, channel: String) -> Result<Outcome> {
+    let editor = Editor::new(call.server, call.caller);
+    let summary = format!("deleted the monitor of {channel}");
+    let actor = call.caller.actor();
+    let object = format!("monitor/{channel}");
+    let delete = call
+        .server
+        .engine()?
+        .store
+        .transact_channels(vec![channel.clone()], move |sql| {
+            lock_hub(sql)?;
+            let Some(monitor) = monitors::get(sql, &channel)? else {
+                let message =
+                    format!("{channel} has no monitor; the heartbeats command lists them");
+                return Ok(Err(ProtocolError::bad_argument(message)));
+            };
+            if let Err(error) = editor.check_owner(&monitor) {
+                return Ok(Err(error));
+            }
+            monitors::delete(sql, &channel).map(Ok)
+        });
+    let deleted = async move { delete.await?.inspect(|()| actor.log(&object, "deleted")) };
+    spawn_then(call.into_context(), deleted, |_, deleted| {
+        deleted?;
+        reply_done(summary)
+    })
+}
+
+fn describe(monitor: &Monitor, resumed_ms: i64, now_ms: i64) -> HeartbeatInfo {
+    HeartbeatInfo {
+        channel: monitor.channel.clone(),
+        state: monitor::state(monitor, now_ms),
+        every_s: monitor.every_s,
+        cron: monitor.cron.clone(),
+        tz: monitor.tz.clone(),
+        grace_s: monitor.grace_s,
+        priority: monitor.priority,
+        owner: lists::owner_name(&monitor.owner),
+        last_success_at: monitor.success_ms.map(lists::time),
+        deadline: monitor::deadline_ms(monitor, resumed_ms).map(lists::time),
+        created_at: lists::time(monitor.created_ms),
+    }
+}

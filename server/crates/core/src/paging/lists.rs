@@ -1,0 +1,40 @@
+//! Helpers for building the replies of this module.
+
+use crate::context::{Caller, Result};
+use hubbub_hub::{Principal, Timestamp};
+use hubbub_shared::protocol::limits::DEFAULT_LIST_ROWS;
+use serde::Serialize;
+
+/// The number of rows to read for a list. The extra one shows whether the list is truncated.
+pub(super) const READ_ROWS: usize = DEFAULT_LIST_ROWS + 1;
+
+/// Returns the size in bytes that a list for `caller` may have.
+pub(super) fn max_bytes(caller: &Caller) -> Result<usize> {
+    Ok(caller.client()?.outbox.reply_capacity())
+}
+
+/// Shortens a list to [`DEFAULT_LIST_ROWS`] rows and about `max_bytes`, but keeps its first row.
+/// Returns `true` if any row was removed.
+pub(super) fn truncate<T: Serialize>(rows: &mut Vec<T>, max_bytes: usize) -> bool {
+    let mut bytes = 0;
+    let fitting = rows.iter().take(DEFAULT_LIST_ROWS).take_while(|row| {
+        bytes += serde_json::to_string(row).map_or(0, |json| json.len());
+        bytes <= max_bytes
+    });
+    let fitting = fitting.count().max(1);
+
+    let is_truncated = fitting < rows.len();
+    rows.truncate(fitting);
+    is_truncated
+}
+
+/// Formats milliseconds since the Unix epoch as RFC 3339.
+pub(super) fn time(unix_ms: i64) -> String {
+    Timestamp::from_unix_ms(unix_ms).to_string()
+}
+
+/// Returns the account name in a stored principal, if it has one.
+pub(super) fn owner_name(json: &str) -> Option<String> {
+    let principal: Principal = serde_json::from_str(json).ok()?;
+    Some(principal.account()?.name.to_string())
+}

@@ -1,0 +1,739 @@
+//! The `route`, `routes` and `pushkey` commands.
+
+use super::{arguments, lists, route_test};
+use crate::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
+use hubbub_auth::AccessControl;
+use hubbub_engine::{Engine, Hint};
+use hubbub_hub::{Login, Now, Principal, is_server_local};
+use hubbub_notify::{Network, new_signing_secret};
+use hubbub_paging::delivery::hours::{Hours, time_zone};
+use hubbub_paging::delivery::{Endpoint, Route, RouteTable, Routes, SigningKeys, Source, Wakeups};
+use hubbub_runtime::logging::audit::Actor;
+use hubbub_runtime::rt;
+use hubbub_shared::names::direct::is_personal_channel;
+use hubbub_shared::names::{Pattern, fold_case, is_inbox, overlap};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::{
+    PushKeyReply, RouteConditions, RouteInfo, RouteReply, RouteState, RoutesReply,
+};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_ROUTES, MAX_ROUTES_PER_ACCOUNT, MAX_ROUTES_PER_PERSON, MAX_TIMED_ROUTES_PER_ACCOUNT,
+    MIN_ALERT_REPEAT,
+};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::repository::routes::{self, Definition, RouteId, StoredRoute};
+use hubbub_store::repository::{alerts, lock_hub};
+use hubbub_store::{Error, Sql};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an alert is repeated by default, in seconds.
+const DEFAULT_UNTIL_S: u64 = 3 * 3_600;
+/// The maximum number of repeats per route, which bounds the rows of an alert's timeline.
+const MAX_REPEATS: u64 = 1_000;
+
+pub(crate) fn route(call: Call<'_>) -> Result<Outcome> {
+    call.server.engine()?;
+    require_manager(call.server, call.caller)?;
+    match call
+        .command
+        .choice("action", &["add", "delete", "test", "retry"])?
+    {
+        Some("add") => add(call),
+        Some("delete") => delete(call),
+        Some("test") => {
+            let route = find(&call)?.swap_remove(0);
+            route_test::run(call, route)
+        }
+        _ => retry(call),
+    }
+}
+
+/// Lists the routes that the caller owns or that name the caller, or all routes for an admin.
+pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
+    let Call { server, caller, .. } = &call;
+    require_manager(server, caller)?;
+    let filter = call.command.text("match")?;
+    let filter = filter.as_deref().map(Source::parse).transpose()?;
+    let Ok(engine) = server.engine() else {
+        return Ok(Outcome::Reply(Reply::Routes(RoutesReply::default())));
+    };
+
+    let (cache, login) = (server.routes.clone(), caller.login.clone());
+    let max_bytes = lists::max_bytes(caller)?;
+    let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
+        let table = cache.current_table(sql)?;
+        let ids: Vec<_> = table
+            .routes()
+            .filter(|route| can_manage(&cache.access, login.as_deref(), route))
+            .filter(|route| filter.as_ref().is_none_or(|filter| matches(route, filter)))
+            .map(|route| route.id)
+            .take(lists::READ_ROWS)
+            .collect();
+        let mut routes = describe(sql, &table, &cache.access, &ids)?;
+        let truncated = lists::truncate(&mut routes, max_bytes);
+        Ok(RoutesReply { routes, truncated })
+    });
+    spawn_then(call.into_context(), read, |_, list| {
+        Ok(Outcome::Reply(Reply::Routes(list?)))
+    })
+}
+
+/// Returns the hub's VAPID public key, and generates it on first use.
+pub(crate) fn push_key(call: Call<'_>) -> Result<Outcome> {
+    let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let key = async move {
+        if cache.table().vapid_key.is_none() {
+            let keys = rt::unblock(SigningKeys::generate).await;
+            let store = engine.store.transact(move |sql| {
+                lock_hub(sql)?;
+                keys.store(sql)
+            });
+            store.await?;
+            cache.refresh(&engine).await?;
+        }
+        let key = cache.table().vapid_key.as_ref().map(|key| key.public_key());
+        key.ok_or_else(|| ProtocolError::new(Code::Internal, "the stored push key is corrupt"))
+    };
+    spawn_then(call.into_context(), key, |_, key| {
+        Ok(Outcome::Reply(Reply::PushKey(PushKeyReply { key: key? })))
+    })
+}
+
+/// Checks that the caller may own routes. A route has all permissions of its owner's account, so a
+/// restricted token must not create one.
+fn require_manager(server: &Server, caller: &Caller) -> Result<()> {
+    let login = caller.login.as_deref();
+    if *caller.principal() == Principal::Anonymous {
+        if !server.access.has_accounts() {
+            return server.access.require_admin(login, "managing routes");
+        }
+        let message = "routes belong to accounts; log in first";
+        return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+    }
+    if server.access.is_restricted(login) {
+        let message = "a restricted token cannot manage routes; log in with a password";
+        return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
+    }
+    Ok(())
+}
+
+fn can_manage(access: &AccessControl, login: Option<&Login>, route: &Route) -> bool {
+    let is_involved = |Login { principal, .. }: &Login| {
+        route.is_for(principal) || route.owner.principal.namespace() == principal.namespace()
+    };
+    access.is_admin(login) || login.is_some_and(is_involved)
+}
+
+/// Returns `true` if a route's source overlaps `filter`, or the route names the same person.
+fn matches(route: &Route, filter: &Source) -> bool {
+    match (filter, &route.source) {
+        (Source::Person(name), _) => route.person() == Some(name),
+        (Source::Channels(filter), Source::Channels(source)) => {
+            overlap(filter.as_str(), source.as_str()).is_some()
+        }
+        (Source::Channels(_), Source::Person(_)) => false,
+    }
+}
+
+/// Returns the routes that a command names, by id or by source and target. There is at least one.
+fn find(call: &Call<'_>) -> Result<Vec<Arc<Route>>> {
+    let (command, table) = (call.command, call.server.routes.table());
+    let (source, target) = (command.text("source")?, command.text("target")?);
+    let id = command.number("route_id")?.map(|id| id as RouteId);
+
+    let mut found: Vec<_> = match (
+        id.or_else(|| source.as_deref()?.parse().ok()),
+        &source,
+        &target,
+    ) {
+        (_, Some(source), Some(target)) => {
+            let source = Source::parse(source)?.to_string();
+            let fingerprint = Endpoint::parse(target)?.fingerprint();
+            let is_named = |route: &&Arc<Route>| {
+                route.definition.source == source && route.definition.fingerprint == fingerprint
+            };
+            table.routes().filter(is_named).cloned().collect()
+        }
+        (Some(id), ..) => table.get(id).cloned().into_iter().collect(),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "expected a route's id, such as 12, or its source and target",
+            ));
+        }
+    };
+
+    found.retain(|route| can_manage(&call.server.access, call.caller.login.as_deref(), route));
+    if found.is_empty() {
+        return Err(ProtocolError::bad_argument(
+            "no such route; the routes command lists yours",
+        ));
+    }
+    Ok(found)
+}
+
+fn describe(
+    sql: &mut dyn Sql,
+    table: &RouteTable,
+    access: &AccessControl,
+    ids: &[RouteId],
+) -> std::result::Result<Vec<RouteInfo>, Error> {
+    let mut rows = Vec::new();
+    for stored in routes::load(sql, ids)? {
+        let Some(route) = table.get(stored.id) else {
+            continue;
+        };
+        let mut status = stored.status;
+        // A route without permission or a target makes no attempts, so it has no stored error.
+        let now_ms = Now::read().unix_ms;
+        if !stored.definition.is_ended
+            && let Err(reason) = table.check_route(route, access, now_ms)
+        {
+            (status.is_failing, status.error, status.error_ms) = (true, Some(reason), Some(now_ms));
+        }
+
+        rows.push(RouteInfo {
+            id: route.id as u64,
+            source: route.source.to_string(),
+            kind: route.endpoint.kind().to_owned(),
+            target: route.endpoint.masked(),
+            owner: lists::owner_name(&stored.definition.owner),
+            conditions: route.conditions.clone(),
+            waiting: routes::count_jobs(sql, route.id)?,
+            last_success_at: status.success_ms.map(lists::time),
+            last_error: status.error,
+            last_error_at: status.error_ms.map(lists::time),
+            state: if stored.definition.is_ended {
+                RouteState::Ended
+            } else if status.is_failing {
+                RouteState::Failing
+            } else {
+                RouteState::Ok
+            },
+            created_at: lists::time(stored.created_ms),
+        });
+    }
+    Ok(rows)
+}
+
+/// An authorized `route add`.
+struct NewRoute {
+    login: Arc<Login>,
+    source: Source,
+    endpoint: Endpoint,
+    /// The target as it was entered.
+    target: String,
+    conditions: RouteConditions,
+    /// The case-folded name and the serial number of the account that the route names.
+    person: Option<(Box<str>, u64)>,
+    is_admin: bool,
+}
+
+fn add(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let source = Source::parse(&command.required("source")?)?;
+    let target = command.required("target")?.into_owned();
+    let endpoint = Endpoint::parse(&target)?;
+    let route = NewRoute {
+        login: caller
+            .login
+            .clone()
+            .expect("only logged-in callers manage routes"),
+        person: authorize_add(server, caller, &source, &endpoint)?,
+        conditions: parse_conditions(command)?,
+        is_admin: server.access.is_admin(caller.login.as_deref()),
+        source,
+        endpoint,
+        target,
+    };
+
+    let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
+    let added = route.commit(engine, cache, server.tenant_of(caller).id, caller.actor());
+    spawn_then(call.into_context(), added, |ctx, reply| {
+        let mut reply = reply?;
+        let source = &reply.route.source;
+        if let Some(owner) = ctx.server.outranked_private_owner(ctx.caller, source) {
+            let note = format!("the private channel {source} belongs to {owner}");
+            reply.warning = Some(match reply.warning {
+                Some(warning) => format!("{note}; {warning}"),
+                None => note,
+            });
+        }
+        Ok(Outcome::Reply(Reply::Route(Box::new(reply))))
+    })
+}
+
+/// Checks that the caller may add a route, and that the route can work. Returns the account that it
+/// names.
+fn authorize_add(
+    server: &Server,
+    caller: &Caller,
+    source: &Source,
+    endpoint: &Endpoint,
+) -> Result<Option<(Box<str>, u64)>> {
+    let (access, login) = (&server.access, caller.login.as_deref());
+    let is_caller = |name: &str| {
+        let account = caller.principal().account();
+        account.is_some_and(|account| account.name.eq_ignore_ascii_case(name))
+    };
+
+    if let Source::Channels(pattern) = source {
+        if is_personal_channel(pattern.as_str()) {
+            let message = "direct conversations cannot have routes; use the source person:NAME";
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
+            let message =
+                format!("{pattern} cannot have routes, because its messages are not stored");
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        // Each channel is authorized again when one of its messages is sent.
+        if !(pattern.has_wildcards() && access.may_read_some_channels(login, pattern.as_str())) {
+            caller.authorize(
+                Permission::Read,
+                SubjectKind::Channel,
+                pattern.as_str(),
+                access,
+            )?;
+        }
+    }
+
+    let person = match (source, endpoint) {
+        (Source::Person(_), Endpoint::Person(_)) => {
+            return Err(ProtocolError::bad_argument(
+                "a route from a person must lead out of the hub, such as to mailto:ann@example.org",
+            ));
+        }
+        (Source::Channels(_), Endpoint::Person(name)) => {
+            if !is_caller(name) {
+                caller.authorize(Permission::Write, SubjectKind::Person, name, access)?;
+            }
+            Some(name)
+        }
+        (Source::Channels(_), Endpoint::External(target)) if target.is_device() => {
+            return Err(ProtocolError::bad_argument(
+                "a device belongs to a person; use person:NAME as the source",
+            ));
+        }
+        (Source::Person(name), Endpoint::External(target))
+            if target.is_device() && is_caller(name) =>
+        {
+            Some(name)
+        }
+        (Source::Person(name), Endpoint::External(_)) => {
+            access.require_admin(
+                login,
+                "a route from a person, other than to your own device,",
+            )?;
+            Some(name)
+        }
+        (Source::Channels(_), Endpoint::External(_)) => {
+            access.require_admin(login, "a route out of the hub")?;
+            None
+        }
+    };
+
+    if let Some(target) = endpoint.target() {
+        let network = if access.is_admin(login) {
+            Network::Any
+        } else {
+            Network::Public
+        };
+        let checked = server.routes.sender().check(target, network);
+        checked.map_err(|error| ProtocolError::bad_argument(error.0))?;
+    }
+    let find_account = |name: &str| {
+        let serial = access.cache().account(name).map(|account| account.serial);
+        Ok((
+            fold_case(name),
+            serial.ok_or_else(|| no_such_account(name))?,
+        ))
+    };
+    person.map(|name| find_account(name)).transpose()
+}
+
+fn no_such_account(name: &str) -> ProtocolError {
+    let message = format!("there is no account named {name}; only accounts can have routes");
+    ProtocolError::new(Code::NoSuchClient, message)
+}
+
+/// Parses the conditions of `route add`. The hours and the time zone are not validated yet.
+fn parse_conditions(command: &Command<'_>) -> Result<RouteConditions> {
+    let repeat_s = arguments::seconds(command, "repeat", MIN_ALERT_REPEAT)?;
+    let until_s = arguments::seconds(command, "until", MIN_ALERT_REPEAT)?;
+    let until_s = match (repeat_s, until_s) {
+        (None, None) => None,
+        (Some(repeat_s), None) => Some(DEFAULT_UNTIL_S.max(repeat_s)),
+        (Some(repeat_s), Some(until_s)) if (1..=MAX_REPEATS).contains(&(until_s / repeat_s)) => {
+            Some(until_s)
+        }
+        _ => {
+            return Err(ProtocolError::bad_argument(format!(
+                "until requires repeat, and must allow 1 to {MAX_REPEATS} repeats, as in repeat=5m \
+                 until=3h"
+            )));
+        }
+    };
+
+    Ok(RouteConditions {
+        priority: arguments::priority(command)?,
+        hours: command.text("hours")?.map(Into::into),
+        tz: command.text("tz")?.map(Into::into),
+        after_s: arguments::seconds(command, "after", Duration::ZERO)?,
+        repeat_s,
+        until_s,
+    })
+}
+
+/// Validates and normalizes the hours and the time zone. This may read files.
+fn resolve_hours(mut conditions: RouteConditions) -> Result<RouteConditions> {
+    let (zone, name) = time_zone(conditions.tz.as_deref())?;
+    match &conditions.hours {
+        Some(hours) => {
+            conditions.hours = Some(Hours::parse(hours, zone)?.to_string());
+            conditions.tz = Some(name);
+        }
+        None if conditions.tz.is_some() => {
+            let message = "tz requires hours, as in hours=8-22 tz=Europe/Berlin";
+            return Err(ProtocolError::bad_argument(message));
+        }
+        None => {}
+    }
+    Ok(conditions)
+}
+
+impl NewRoute {
+    async fn commit(
+        mut self,
+        engine: Engine,
+        cache: Arc<Routes>,
+        tenant: u64,
+        actor: Actor,
+    ) -> Result<RouteReply> {
+        if self.conditions.hours.is_some() || self.conditions.tz.is_some() {
+            let conditions = std::mem::take(&mut self.conditions);
+            self.conditions = rt::unblock(move || resolve_hours(conditions)).await?;
+        }
+        // This also seeds the generator of the route's secret, off the executor.
+        let keys = rt::unblock(SigningKeys::generate).await;
+        let definition = self.definition();
+        let secret = definition.secret.clone();
+        let summary = format!(
+            "from {} to {} {}",
+            self.source,
+            self.endpoint.masked(),
+            definition.conditions
+        );
+
+        let access = cache.access.clone();
+        let write = engine
+            .store
+            .transact(move |sql| self.write(sql, &definition, &keys, &access));
+        let (id, created) = write.await??;
+        let verb = if created { "added" } else { "set" };
+        actor.log(&format!("route/{id}"), &format!("{verb} {summary}"));
+        cache.propagate(&engine).await;
+        engine
+            .hints
+            .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
+
+        let read = engine.store.query(tenant, move |sql| {
+            let table = cache.current_table(sql)?;
+            let info = describe(sql, &table, &cache.access, &[id])?.pop();
+            let warning = table
+                .get(id)
+                .and_then(|route| warning(route, &table, &cache.access));
+            Ok(info.map(|route| (route, warning)))
+        });
+        let (route, warning) = read
+            .await?
+            .ok_or_else(|| ProtocolError::bad_argument("the route was deleted concurrently"))?;
+        Ok(RouteReply {
+            route,
+            created,
+            secret: secret.filter(|_| created),
+            warning,
+        })
+    }
+
+    fn definition(&self) -> Definition {
+        let (target, principal) = (self.endpoint.target(), &self.login.principal);
+        let is_device = target.is_some_and(|target| target.is_device());
+        Definition {
+            owner: principal.without_credential().to_json(),
+            source: self.source.to_string(),
+            target: self.target.clone(),
+            fingerprint: self.endpoint.fingerprint(),
+            person: self.person.as_ref().map(|(name, _)| name.to_string()),
+            conditions: serde_json::to_string(&self.conditions)
+                .expect("conditions serialize to JSON"),
+            secret: target
+                .filter(|target| target.is_signed())
+                .map(|_| new_signing_secret()),
+            is_device,
+            token: principal.token().filter(|_| is_device).map(str::to_owned),
+            is_ended: false,
+        }
+    }
+
+    /// Creates the route, or updates the one that it replaces. Returns the id, and whether it is new.
+    fn write(
+        &self,
+        sql: &mut dyn Sql,
+        definition: &Definition,
+        keys: &SigningKeys,
+        access: &AccessControl,
+    ) -> std::result::Result<Result<(RouteId, bool)>, Error> {
+        lock_hub(sql)?;
+        if let Err(error) = access.validate_login(&self.login, None, Now::read().unix_ms) {
+            return Ok(Err(error));
+        }
+        if let Some((name, serial)) = &self.person
+            && !routes::account_exists(sql, name, *serial)?
+        {
+            return Ok(Err(no_such_account(name)));
+        }
+
+        let (same, others): (Vec<_>, Vec<_>) =
+            routes::with_fingerprint(sql, &definition.fingerprint)?
+                .into_iter()
+                .partition(|stored| self.replaces(stored, definition));
+        if !self.is_admin && is_timed(&self.conditions) {
+            let mut timed = routes::owned_by(sql, &definition.owner)?;
+            timed.retain(|route| {
+                is_timed(&stored_conditions(&route.definition))
+                    && same.iter().all(|replaced| replaced.id != route.id)
+            });
+            if timed.len() >= MAX_TIMED_ROUTES_PER_ACCOUNT {
+                let message = format!(
+                    "an account may own at most {MAX_TIMED_ROUTES_PER_ACCOUNT} routes with after or \
+                     repeat; use a pattern as the source, or delete some with route delete"
+                );
+                return Ok(Err(ProtocolError::new(Code::TooMany, message)));
+            }
+        }
+
+        let result = match same.first() {
+            Some(existing) => {
+                let updated = Definition {
+                    owner: existing.definition.owner.clone(),
+                    secret: existing.definition.secret.clone(),
+                    ..definition.clone()
+                };
+                if updated == existing.definition {
+                    return Ok(Ok((existing.id, false)));
+                }
+                routes::update(sql, existing.id, &updated)?;
+                (existing.id, false)
+            }
+            None => {
+                if let Err(error) = self.check_quota(sql, definition)? {
+                    return Ok(Err(error));
+                }
+                keys.store(sql)?;
+                (routes::create(sql, definition)?, true)
+            }
+        };
+
+        if definition.is_device {
+            // A browser that somebody else has logged in to must not receive the previous person's
+            // messages.
+            routes::delete(
+                sql,
+                &others.iter().map(|other| other.id).collect::<Vec<_>>(),
+            )?;
+        }
+        page_open_alerts(sql, &self.source)?;
+        Ok(Ok(result))
+    }
+
+    /// Returns `true` if this route takes the place of a stored one with the same destination. The
+    /// steps of an escalation are distinct routes.
+    fn replaces(&self, stored: &StoredRoute, definition: &Definition) -> bool {
+        let stored = &stored.definition;
+        let is_same_step = stored_conditions(stored).after_s == self.conditions.after_s;
+        stored.source == definition.source
+            && (definition.is_device || stored.owner == definition.owner && is_same_step)
+    }
+
+    fn check_quota(
+        &self,
+        sql: &mut dyn Sql,
+        definition: &Definition,
+    ) -> std::result::Result<Result<()>, Error> {
+        // The last tenth of the capacity is reserved for admins.
+        let capacity = if self.is_admin {
+            MAX_ROUTES
+        } else {
+            MAX_ROUTES / 10 * 9
+        };
+        let message = if routes::count(sql)? >= capacity {
+            format!("the hub has reached its limit of {capacity} routes")
+        } else if !self.is_admin
+            && routes::count_owned(sql, &definition.owner)? >= MAX_ROUTES_PER_ACCOUNT
+        {
+            format!("an account may own at most {MAX_ROUTES_PER_ACCOUNT} routes")
+        } else if matches!(self.source, Source::Person(_))
+            && routes::count_from_person(sql, definition)? >= MAX_ROUTES_PER_PERSON
+        {
+            format!("a person may have at most {MAX_ROUTES_PER_PERSON} devices and other targets")
+        } else {
+            return Ok(Ok(()));
+        };
+        Ok(Err(ProtocolError::new(
+            Code::TooMany,
+            message + "; delete some with route delete",
+        )))
+    }
+}
+
+/// Makes the alerts that are already open reach the routes from `source` now.
+fn page_open_alerts(sql: &mut dyn Sql, source: &Source) -> std::result::Result<(), Error> {
+    let patterns = match source {
+        Source::Channels(pattern) => vec![pattern.clone()],
+        Source::Person(name) => {
+            let to_person = Endpoint::Person(name.clone()).fingerprint();
+            routes::with_fingerprint(sql, &to_person)?
+                .iter()
+                .filter_map(|route| Pattern::parse(&route.definition.source).ok())
+                .collect()
+        }
+    };
+    alerts::expedite_timers(sql, &patterns)
+}
+
+fn stored_conditions(definition: &Definition) -> RouteConditions {
+    serde_json::from_str(&definition.conditions).unwrap_or_default()
+}
+
+/// Returns `true` if a route delays or repeats alerts.
+fn is_timed(conditions: &RouteConditions) -> bool {
+    conditions.after_s.unwrap_or(0) > 0 || conditions.repeat_s.is_some()
+}
+
+/// Explains why a new route cannot reach anyone yet.
+fn warning(route: &Route, table: &RouteTable, access: &AccessControl) -> Option<String> {
+    if let Err(reason) = route.authorize_source(access, Now::read().unix_ms) {
+        return Some(format!("{reason}, so the route sends nothing"));
+    }
+    for (prefix, url) in [
+        ("slack", "https://hooks.slack.com/"),
+        ("discord", "https://discord.com/api/webhooks/"),
+    ] {
+        if route.definition.target.starts_with(url) {
+            return Some(format!(
+                "this service needs its own format; use {prefix}:{url}… as the target"
+            ));
+        }
+    }
+    let person = route
+        .person()
+        .filter(|_| table.paths_through(route).is_empty())?;
+    Some(format!(
+        "{person} has no device or address yet; enable notifications in the web client, or add a \
+         route from person:{person}"
+    ))
+}
+
+fn delete(call: Call<'_>) -> Result<Outcome> {
+    let mut found = find(&call)?;
+    // An on-call rotation deletes routes by name, and must not remove a step of the escalation.
+    if call.command.text("target")?.is_some() {
+        let after_s = arguments::seconds(call.command, "after", Duration::ZERO)?.unwrap_or(0);
+        let other = found[0].id;
+        found.retain(|route| route.conditions.after_s.unwrap_or(0) == after_s);
+        if found.is_empty() {
+            return Err(ProtocolError::bad_argument(format!(
+                "route {other} has a different delay; to delete it, use route delete {other}"
+            )));
+        }
+    }
+    let ids: Vec<_> = found.iter().map(|route| route.id).collect();
+    let names = ids
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
+
+    let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let actor = call.caller.actor();
+    let deleted = async move {
+        let delete = engine.store.transact(move |sql| {
+            lock_hub(sql)?;
+            routes::delete(sql, &ids)
+        });
+        delete.await?;
+        for route in found {
+            let change = format!(
+                "deleted from {} to {}",
+                route.source,
+                route.endpoint.masked()
+            );
+            actor.log(&format!("route/{}", route.id), &change);
+        }
+        cache.propagate(&engine).await;
+        Ok(())
+    };
+    spawn_then(
+        call.into_context(),
+        deleted,
+        move |_, deleted: Result<()>| {
+            deleted?;
+            reply_done(format!("deleted route {names}"))
+        },
+    )
+}
+
+/// Sends a route's waiting deliveries now, along with the open alerts that it has failed to send.
+/// Enables the route if it has ended.
+fn retry(call: Call<'_>) -> Result<Outcome> {
+    let route = find(&call)?.swap_remove(0);
+    let id = route.id;
+    // The operator's routes have more permissions than the person whom they name.
+    if route.definition.is_ended && route.owner.principal == Principal::Operator {
+        let login = call.caller.login.as_deref();
+        call.server
+            .access
+            .require_admin(login, "enabling this route")?;
+    }
+
+    let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let actor = call.caller.actor();
+    let retried = async move {
+        let write = engine.store.transact(move |sql| {
+            lock_hub(sql)?;
+            if let Some(StoredRoute { mut definition, .. }) = routes::load(sql, &[id])?.pop()
+                && std::mem::take(&mut definition.is_ended)
+            {
+                routes::update(sql, id, &definition)?;
+            }
+            routes::retry_now(sql, id)?;
+            alerts::reset_failed_deliveries(sql, id)?;
+            page_open_alerts(sql, &route.source)?;
+            routes::count_jobs(sql, id)
+        });
+        let waiting = write.await?;
+        actor.log(&format!("route/{id}"), "retried");
+        cache.propagate(&engine).await;
+
+        let mut wakeups = Wakeups::default();
+        wakeups.add_route(id, 0, false);
+        wakeups.add_queue(alerts::TIMER_QUEUE);
+        cache.wake(wakeups);
+        Ok(waiting)
+    };
+    spawn_then(
+        call.into_context(),
+        retried,
+        move |_, waiting: Result<u64>| {
+            reply_done(format!("retrying route {id}: {} waiting", waiting?))
+        },
+    )
+}

@@ -1,0 +1,202 @@
+//! The `silence` and `silences` commands.
+
+use super::{arguments, lists};
+use crate::auth::revocation::SILENCE_PERMISSIONS;
+use crate::context::{Call, Outcome, Result, spawn_then, validate_short_text};
+use hubbub_auth::Visibility;
+use hubbub_engine::Hint;
+use hubbub_hub::quota::{Tenant, exceeded};
+use hubbub_persistence::acl;
+use hubbub_shared::names::{Pattern, overlap};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::repository::silences::{self, Silence};
+use hubbub_store::repository::{self, alerts, lock_hub};
+use hubbub_store::{Error, Sql};
+use std::time::Duration;
+
+/// Sets, changes or lifts the silence of a channel or pattern.
+pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let pattern = Pattern::parse(&command.required("channel")?)?;
+    // A sensor that may only publish must not stop the notifications of others.
+    caller.authorize(
+        Permission::Read,
+        SubjectKind::Channel,
+        pattern.as_str(),
+        &server.access,
+    )?;
+    let seconds = if command.required("for")?.eq_ignore_ascii_case("off") {
+        None
+    } else {
+        arguments::seconds(command, "for", Duration::from_secs(1))?
+    };
+
+    let tenant = server.tenant_of(caller);
+    let actor = caller.actor();
+    let object = format!("silence/{pattern}");
+    let principal = caller.principal().clone();
+    let template = Silence {
+        pattern: pattern.to_string(),
+        tenant: tenant.to_string(),
+        author: actor.name.clone(),
+        principal: principal.to_json(),
+        reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
+        since_ms: 0,
+        until_ms: 0,
+    };
+    let name = template.pattern.clone();
+    let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
+    let access = server.access.clone();
+    let visibility = Visibility::new(&access, caller.login.clone());
+    let write = engine.store.transact(move |sql| {
+        lock_hub(sql)?;
+        // A revocation that has committed in the meantime could not lift this silence.
+        let newer = acl::load_if_changed(sql, &access)?;
+        let access = newer.as_ref().unwrap_or(&access);
+        let now_ms = repository::now_ms(sql)?;
+        if !access.still_allows(&principal, SILENCE_PERMISSIONS, pattern.as_str(), now_ms) {
+            let message = format!("a silence requires read-write access to {pattern}");
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
+
+        let replaced = silences::current(sql)?
+            .into_iter()
+            .find(|old| old.pattern == template.pattern && old.author != template.author);
+        let result = match seconds {
+            Some(seconds) => set(sql, &template, seconds, tenant)?.map(Some),
+            None => lift(sql, &pattern)?.map(|()| None),
+        };
+        if result.is_ok() {
+            // The silence may now end earlier than the timers of its alerts expect.
+            alerts::expedite_timers(sql, std::slice::from_ref(&pattern))?;
+        }
+        Ok(result.map(|silence| (silence, replaced)))
+    });
+
+    let committed = async move {
+        let (silence, mut replaced) = write.await??;
+        let mut change = match &silence {
+            Some(silence) => format!("set until {}", lists::time(silence.until_ms)),
+            None => "lifted".to_owned(),
+        };
+        if let Some(replaced) = &mut replaced {
+            change = format!("{change}; {}", describe_replaced(replaced));
+            visibility.redact_names([&mut replaced.author]);
+        }
+        actor.log(&object, &change);
+        cache.propagate(&engine).await;
+        engine
+            .hints
+            .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
+        Ok((silence, replaced.as_ref().map(describe_replaced)))
+    };
+    spawn_then(
+        call.into_context(),
+        committed,
+        move |_, result: Result<_>| {
+            let (silence, warning) = result?;
+            let Some(silence) = silence else {
+                let summary = format!("lifted the silence of {name}");
+                return Ok(Outcome::Reply(Reply::Done(Done { summary, warning })));
+            };
+            Ok(Outcome::Reply(Reply::Silences(SilencesReply {
+                silences: vec![describe(&silence)],
+                warning,
+                truncated: false,
+            })))
+        },
+    )
+}
+
+/// Lists the silences that cover a channel which the caller may read.
+pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
+    let (access, login) = (&call.server.access, call.caller.login.as_deref());
+    let table = call.server.routes.table();
+    let mut silences: Vec<_> = table
+        .silences(call.turn.now.unix_ms)
+        .filter(|(pattern, _)| access.may_read_some_channels(login, pattern.as_str()))
+        .filter(|(pattern, _)| {
+            pattern.has_wildcards() || access.can_see(login, SubjectKind::Channel, pattern.as_str())
+        })
+        .map(|(_, silence)| describe(silence))
+        .collect();
+
+    let truncated = lists::truncate(&mut silences, lists::max_bytes(call.caller)?);
+    Ok(Outcome::Reply(Reply::Silences(SilencesReply {
+        silences,
+        warning: None,
+        truncated,
+    })))
+}
+
+fn set(
+    sql: &mut dyn Sql,
+    template: &Silence,
+    seconds: u64,
+    tenant: Tenant,
+) -> std::result::Result<Result<Silence>, Error> {
+    let mut others = silences::current(sql)?;
+    others.retain(|other| other.pattern != template.pattern);
+    let own = others
+        .iter()
+        .filter(|other| other.tenant == template.tenant)
+        .count();
+    if others.len() >= MAX_SILENCES
+        || tenant.is_limited() && own >= MAX_SILENCES_PER_TENANT
+        || !tenant.may_hold(own + 1, others.len(), MAX_SILENCES)
+    {
+        return Ok(Err(exceeded("silences")));
+    }
+
+    let now_ms = repository::now_ms(sql)?;
+    let silence = Silence {
+        since_ms: now_ms,
+        until_ms: now_ms + seconds as i64 * 1000,
+        ..template.clone()
+    };
+    silences::put(sql, &silence)?;
+    Ok(Ok(silence))
+}
+
+fn lift(sql: &mut dyn Sql, pattern: &Pattern) -> std::result::Result<Result<()>, Error> {
+    if silences::delete(sql, pattern.as_str())? {
+        return Ok(Ok(()));
+    }
+
+    let is_covering = |other: &Silence| overlap(&other.pattern, pattern.as_str()) == Some(true);
+    let message = match silences::current(sql)?.into_iter().find(is_covering) {
+        Some(other) => format!(
+            "{pattern} has no silence of its own; lift that of {}",
+            other.pattern
+        ),
+        None => format!("{pattern} is not silenced; the silences command lists what is"),
+    };
+    Ok(Err(ProtocolError::bad_argument(message)))
+}
+
+fn describe(silence: &Silence) -> SilenceInfo {
+    SilenceInfo {
+        channel: silence.pattern.clone(),
+        by: silence.author.clone(),
+        reason: silence.reason.clone(),
+        since: lists::time(silence.since_ms),
+        until: lists::time(silence.until_ms),
+    }
+}
+
+fn describe_replaced(silence: &Silence) -> String {
+    let until = lists::time(silence.until_ms);
+    format!(
+        "this ends the silence that {} had set until {until}",
+        silence.author
+    )
+}

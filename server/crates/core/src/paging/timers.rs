@@ -1,0 +1,200 @@
+//! What the hub does when the timer of an alert or a heartbeat monitor fires.
+//!
+//! A first transaction handles the timers that need no message. Each of the others stays leased
+//! until the transaction of its message, which checks the state again and sets the timer anew.
+
+use crate::context::{Result, Server};
+use crate::publish::PublishFuture;
+use crate::publish::effects::{AlertAuthor, Precondition};
+use hubbub_hub::TurnContext;
+use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
+use hubbub_paging::alerts::monitor::{self, Step};
+use hubbub_paging::alerts::transition;
+use hubbub_paging::delivery::Wakeups;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::names::ClientName;
+use hubbub_store::repository::alerts::{self, Alert};
+use hubbub_store::repository::monitors::{self, Monitor};
+use hubbub_store::repository::queue::{self, Job};
+use hubbub_store::repository::{self, lock_hub};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long one batch of alert timers may occupy the database. The rest return to their queue.
+const TIME_BUDGET: Duration = Duration::from_millis(20);
+
+/// A message that the hub publishes because a timer has fired.
+pub struct TimerMessage {
+    channel: String,
+    from: ClientName,
+    message: Message<'static>,
+    precondition: Precondition,
+}
+
+impl Server {
+    /// Creates the pages that are due for the alerts of `timers`, and deletes expired alerts.
+    /// Returns the messages that reopen alerts whose acknowledgment has expired.
+    pub async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
+        let (store, routes) = (&self.engine()?.store, self.routes.clone());
+        let may_expire = store.may_expire();
+        let handle = store.transact_without_fsync(move |sql| {
+            lock_hub(sql)?;
+            let (table, mut wakeups) = (routes.current_table(sql)?, Wakeups::default());
+            let mut pager = Pager {
+                now_ms: repository::now_ms(sql)?,
+                sql,
+                table: &table,
+                access: &routes.access,
+                wakeups: &mut wakeups,
+            };
+
+            let (mut messages, started) = (Vec::new(), Instant::now());
+            for timer in &timers {
+                if started.elapsed() > TIME_BUDGET {
+                    queue::release(pager.sql, &[timer.lease])?;
+                    continue;
+                }
+                let id = timer.key.as_ref().and_then(|key| key.parse().ok());
+                match alerts::get(pager.sql, id.unwrap_or(0))? {
+                    None => drop(queue::ack(pager.sql, &[timer.lease])?),
+                    Some(alert) if transition::is_ack_expired(&alert, pager.now_ms) => {
+                        messages.push(reopening(&alert));
+                    }
+                    Some(alert) if may_expire && expiry_ms(&alert) <= pager.now_ms => {
+                        alerts::delete(pager.sql, &[alert.id])?;
+                    }
+                    Some(mut alert) => pager.advance(&mut alert)?,
+                }
+            }
+            Ok((messages, wakeups))
+        });
+
+        let (messages, wakeups) = handle.await?;
+        self.routes.wake(wakeups);
+        Ok(messages)
+    }
+
+    /// Returns the messages that open or resolve the alerts of the monitors of `timers`, and sets
+    /// the other timers anew.
+    ///
+    /// `outage_ms` is the last time at which this server knows the hub to have been unavailable.
+    pub async fn handle_monitor_timers(
+        &self,
+        timers: Vec<Job>,
+        outage_ms: i64,
+    ) -> Result<Vec<TimerMessage>> {
+        let handle = self.engine()?.store.transact_without_fsync(move |sql| {
+            lock_hub(sql)?;
+            monitors::set_resumed_ms(sql, outage_ms)?;
+            let (resumed_ms, now_ms) = (monitors::resumed_ms(sql)?, repository::now_ms(sql)?);
+
+            let mut messages = Vec::new();
+            for timer in &timers {
+                let Some(monitor) = monitors::get(sql, timer.key.as_deref().unwrap_or_default())?
+                else {
+                    queue::ack(sql, &[timer.lease])?;
+                    continue;
+                };
+                match monitor::next_step(&monitor, resumed_ms, now_ms) {
+                    Step::Wait(until_ms) => {
+                        monitors::set_timer(sql, &monitor.channel, Some(until_ms))?
+                    }
+                    step => messages.push(monitor_message(&monitor, step)),
+                }
+            }
+            Ok(messages)
+        });
+        handle.await
+    }
+
+    /// Publishes a timer's message. If that fails, the timer fires again when its lease expires.
+    pub fn publish_timer_message(
+        &self,
+        TimerMessage {
+            channel,
+            from,
+            message,
+            precondition,
+        }: TimerMessage,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let author = AlertAuthor {
+            tenant: None,
+            actor: None,
+            precondition: Some(precondition),
+        };
+        let channel = self.hub.channels.open(&channel, turn.now)?;
+        self.publish_authorized(&channel, &from, message.item(), author, None, turn)
+    }
+}
+
+/// Returns the message that reopens an alert whose acknowledgment has expired.
+fn reopening(alert: &Alert) -> TimerMessage {
+    let mut headers = Headers::trusted(alert.headers.clone());
+    headers.set(header::STATE, AlertState::Open.as_str());
+
+    let reload = transition::reloader(alert);
+    TimerMessage {
+        channel: alert.channel.clone(),
+        from: ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay()),
+        message: Message {
+            payload: transition::payload(alert).to_buf(),
+            headers,
+            reply: None,
+        },
+        // A change of state has also set the timer. Otherwise it fires when its lease expires.
+        precondition: Arc::new(move |sql| {
+            let now_ms = repository::now_ms(sql)?;
+            Ok(reload(sql)?.is_some_and(|alert| transition::is_ack_expired(&alert, now_ms)))
+        }),
+    }
+}
+
+/// Returns the message that carries out a monitor's `step`.
+fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
+    let (state, condition, priority, text) = match &step {
+        Step::Open(text) => (AlertState::Open, "down", monitor.priority, text.clone()),
+        _ => (
+            AlertState::Resolved,
+            "up",
+            2,
+            "A heartbeat has arrived".to_owned(),
+        ),
+    };
+    let mut headers = Headers::default();
+    headers.set("title", &format!("{} is {condition}", monitor.channel));
+    headers.set("priority", &priority.to_string());
+    headers.set(header::STATE, state.as_str());
+    headers.set(header::KEY, header::HEARTBEAT_KEY);
+
+    let channel = monitor.channel.clone();
+    TimerMessage {
+        channel: channel.clone(),
+        // The text of a failure comes from whoever has reported it.
+        from: if monitor.failure.is_some() {
+            ClientName::relay()
+        } else {
+            ClientName::hub()
+        },
+        message: Message {
+            payload: Payload::Text(&text).to_buf(),
+            headers,
+            reply: None,
+        },
+        precondition: Arc::new(move |sql| {
+            let Some(mut monitor) = monitors::get(sql, &channel)? else {
+                return Ok(false);
+            };
+            let (resumed_ms, now_ms) = (monitors::resumed_ms(sql)?, repository::now_ms(sql)?);
+            let is_current = monitor::next_step(&monitor, resumed_ms, now_ms) == step;
+            if is_current {
+                monitor::complete(&mut monitor, &step);
+                monitors::update(sql, &monitor)?;
+            }
+            monitor::set_timer(sql, &monitor, resumed_ms, now_ms)?;
+            Ok(is_current)
+        }),
+    }
+}

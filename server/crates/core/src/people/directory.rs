@@ -1,0 +1,144 @@
+//! The `people` and `profile` commands.
+
+use super::{admit_change, display_name};
+use crate::auth::commit::commit_then;
+use crate::auth::find_account;
+use crate::context::{Call, Caller, Outcome, Result, Server, run_incrementally};
+use hubbub_auth::records::{Account, Changes, Role};
+use hubbub_auth::{AUTHORIZATION_COST, account_key};
+use hubbub_cluster::rpc::lists::BoundedRows;
+use hubbub_shared::names::direct::direct_channel;
+use hubbub_shared::names::{fold_case, quote};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
+use hubbub_shared::protocol::people::{PeopleReply, PersonInfo};
+use hubbub_shared::protocol::reply::Reply;
+
+/// The approximate encoded size of a row without its display name, in bytes.
+const ROW_BYTES: usize = 200;
+
+/// Lists the accounts that the caller may look up, or shows one that it may look up or message.
+pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
+    if let Some(name) = call.command.text("name")? {
+        return show(call.server, call.caller, &name);
+    }
+
+    let (mut rows, mut last) = (BoundedRows::new(MAX_LIST_ROWS), String::new());
+    run_incrementally(call, move |ctx| {
+        while !rows.truncated {
+            if ctx.turn.should_yield() {
+                return None;
+            }
+            let Some(account) = ctx.server.access.cache().account_after(&last).cloned() else {
+                break;
+            };
+            ctx.turn.consume_budget(AUTHORIZATION_COST);
+            let login = ctx.caller.login.as_deref();
+            if ctx
+                .server
+                .access
+                .can_see(login, SubjectKind::Person, &account.name)
+                && let Some(row) = describe(ctx.server, ctx.caller, &account)
+            {
+                let bytes = ROW_BYTES + row.display_name.as_deref().map_or(0, str::len);
+                rows.push(row, bytes, &ctx.server.hub.limits, ctx.turn);
+            }
+            last = account.name;
+        }
+        Some(Ok(Outcome::Reply(Reply::People(PeopleReply {
+            people: std::mem::take(&mut rows.rows),
+            truncated: rows.truncated,
+        }))))
+    })
+}
+
+/// Shows or sets the display name of an account.
+pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
+    let name = match (
+        call.command.text("account")?,
+        call.caller.principal().account(),
+    ) {
+        (Some(name), _) => name.into_owned(),
+        (None, Some(own)) => own.name.to_string(),
+        (None, None) => {
+            let message = "only accounts have a profile; log in, or add account=NAME";
+            return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
+        }
+    };
+    let Some(text) = call.command.text("display_name")? else {
+        return show(call.server, call.caller, &name);
+    };
+    admit_change(&call)?;
+    let display_name = display_name::parse(&text)?;
+    if let Some(display_name) = &display_name {
+        call.server.check_not_system_name(display_name)?;
+    }
+
+    let shown = name.clone();
+    commit_then(
+        call.into_context(),
+        move |context| {
+            if !context.is_own_account(&name) {
+                let action = "changing another account's profile";
+                context.access.require_admin(context.login, action)?;
+            }
+            let cache = context.access.cache();
+            let account = Account {
+                display_name: display_name.clone(),
+                ..find_account(&cache, &name)?.clone()
+            };
+            if let Some(display_name) = &display_name {
+                cache.check_not_confusable(display_name, Some(&name))?;
+            }
+            Ok(Changes {
+                accounts: [(fold_case(&name).into(), Some(account))].into(),
+                ..Changes::default()
+            })
+        },
+        move |ctx, result| result.and_then(|_| show(ctx.server, ctx.caller, &shown)),
+    )
+}
+
+/// Replies with one account. An account that the caller may not see is reported as missing.
+fn show(server: &Server, caller: &Caller, name: &str) -> Result<Outcome> {
+    let account = server.access.cache().account(name).cloned();
+    let Some(person) = account.and_then(|account| describe(server, caller, &account)) else {
+        let message = format!(
+            "account {} does not exist; the people command lists accounts",
+            quote(name)
+        );
+        return Err(ProtocolError::new(Code::NoSuchClient, message));
+    };
+    Ok(Outcome::Reply(Reply::People(PeopleReply {
+        people: vec![person],
+        truncated: false,
+    })))
+}
+
+/// Returns an account's row, or `None` if the caller may neither look it up nor message it. The ACL
+/// cache must not be locked.
+fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<PersonInfo> {
+    let (access, login, name) = (&server.access, caller.login.as_deref(), &account.name);
+    if !access.can_see(login, SubjectKind::Person, name)
+        && !access.allows(login, Permission::Write, SubjectKind::Person, name)
+    {
+        return None;
+    }
+
+    let local = server.hub.clients.find(name);
+    let online = local.iter().any(|client| !client.is_idle_http())
+        || !server.cluster.locate_client(name).is_empty();
+    let own_id = caller.principal().account();
+    let channel = own_id
+        .filter(|_| !access.is_restricted(login))
+        .map(|own_id| direct_channel(&account_key(own_id), &account_key(&account.id())));
+    Some(PersonInfo {
+        name: name.clone(),
+        display_name: account.display_name.clone(),
+        admin: account.role == Role::Admin,
+        bot: account.password.is_none(),
+        online,
+        channel,
+    })
+}

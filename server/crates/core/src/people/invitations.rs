@@ -1,0 +1,286 @@
+//! The `invite`, `invites`, `signup` and `qr` commands.
+//!
+//! An invitation is a row of the access control tables. `signup` deletes it in the transaction that
+//! creates the account, so it is used once, and only by an attempt that succeeds.
+
+use super::display_name;
+use super::private::add_member;
+use crate::auth::{
+    commit_as_admin, commit_with_password, new_account, parse_account_name, parse_expiry,
+    text_reply,
+};
+use crate::context::{Call, Outcome, Result, reply_done, spawn_then, validate_short_text};
+use hubbub_auth::records::{Account, Changes, Invitation, Role};
+use hubbub_auth::{AccessControl, random_secret, token_id_and_hash};
+use hubbub_hub::Timestamp;
+use hubbub_runtime::rt;
+use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    DEFAULT_INVITATION_TTL, MAX_INVITATION_CHANNELS, MAX_INVITATIONS, MAX_QR_BYTES,
+};
+use hubbub_shared::protocol::people::{InviteInfo, InviteReply, InvitesReply, QrReply};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::sort;
+use qrcode::{Color, QrCode};
+
+/// The start of every invitation's secret.
+const SECRET_PREFIX: &str = "inv_";
+
+pub(crate) fn invite(call: Call<'_>) -> Result<Outcome> {
+    if call.command.choice("action", &["create", "delete"])? == Some("create") {
+        return create(call);
+    }
+
+    let missing = || ProtocolError::bad_argument("specify an id; the invites command lists them");
+    let target = call.command.text("label")?.ok_or_else(missing)?;
+    let id = if target.starts_with(SECRET_PREFIX) {
+        token_id_and_hash(&target).0
+    } else {
+        target.into_owned()
+    };
+    let reply = text_reply(format!("deleted the invitation {id}"));
+    commit_as_admin(call, reply, move |_, cache, changes| {
+        if cache.invitation(&id).is_none() {
+            return Err(ProtocolError::bad_argument(format!(
+                "invitation {} does not exist; the invites command lists them",
+                quote(&id)
+            )));
+        }
+        changes.invitations.insert(id.clone(), None);
+        Ok(())
+    })
+}
+
+fn create(call: Call<'_>) -> Result<Outcome> {
+    let (command, defaults) = (call.command, &call.server.invitation_defaults);
+    let now_ms = call.turn.now.unix_ms;
+    let channels = match command.text("channels")? {
+        Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
+        None => defaults.channels.clone(),
+    };
+    let account = call.caller.principal().account();
+    for channel in &channels {
+        let cache = call.server.access.cache();
+        let is_member = cache
+            .private_channel(channel)
+            .zip(account)
+            .is_some_and(|(private, id)| private.members.contains(&*fold_case(&id.name)));
+        if !is_member {
+            call.server.check_private_owner(call.caller, channel)?;
+        }
+    }
+
+    let token = format!("{SECRET_PREFIX}{}", random_secret()?);
+    let (id, hash) = token_id_and_hash(&token);
+    let invitation = Invitation {
+        hash,
+        label: validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?,
+        channels,
+        issued_by: call.caller.principal().clone(),
+        created_ms: now_ms,
+        expires_ms: parse_expiry(command, "expires", now_ms)?
+            .unwrap_or(now_ms + DEFAULT_INVITATION_TTL.as_millis() as i64),
+    };
+    let base_url = defaults.base_url.as_ref();
+    let reply = Reply::Invite(Box::new(InviteReply {
+        invite: describe(&id, &invitation),
+        url: base_url.map(|base_url| format!("{base_url}/?invite#{token}")),
+        token,
+    }));
+
+    commit_as_admin(call, reply, move |context, cache, changes| {
+        require_admin_account(context.access)?;
+        let (pending, expired): (Vec<_>, Vec<_>) = cache
+            .invitations()
+            .partition(|(_, other)| other.expires_ms > now_ms);
+        if pending.len() >= MAX_INVITATIONS {
+            let message = format!("there are {MAX_INVITATIONS} unused invitations; delete some");
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+
+        let deletions = expired.into_iter().map(|(id, _)| (id.to_owned(), None));
+        changes.invitations.extend(deletions);
+        changes
+            .invitations
+            .insert(id.clone(), Some(invitation.clone()));
+        Ok(())
+    })
+}
+
+pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
+    let cache = call.server.access.cache();
+    let mut pending: Vec<_> = cache
+        .invitations()
+        .filter(|(_, invitation)| invitation.expires_ms > call.turn.now.unix_ms)
+        .collect();
+    sort::by_key(&mut pending, |(_, invitation)| invitation.created_ms);
+
+    let invites = pending
+        .into_iter()
+        .map(|(id, invitation)| describe(id, invitation))
+        .collect();
+    Ok(Outcome::Reply(Reply::Invites(InvitesReply { invites })))
+}
+
+/// Checks an invitation, and creates an account with it if a name and a password are given.
+pub(crate) fn signup(call: Call<'_>) -> Result<Outcome> {
+    let (server, command, now_ms) = (call.server, call.command, call.turn.now.unix_ms);
+    let token = command.required("token")?.into_owned();
+    let found = find(&server.access, &token, now_ms).map(drop);
+    server
+        .passwords
+        .throttle_invitation(call.caller.client()?, &token, found)?;
+
+    let (name, password) = match (command.text("name")?, command.text("password")?) {
+        (Some(name), Some(password)) => (parse_account_name(&name)?, password),
+        (None, None) => return reply_done("the invitation is valid"),
+        _ => {
+            let message = "signup requires both a name and a password: signup TOKEN NAME PASSWORD";
+            return Err(ProtocolError::bad_argument(message));
+        }
+    };
+    let signup = Signup {
+        display_name: display_name::parse(&command.text("display_name")?.unwrap_or_default())?,
+        token,
+        name,
+        now_ms,
+    };
+    server.check_not_system_name(signup.name.as_str())?;
+    if let Some(display_name) = &signup.display_name {
+        server.check_not_system_name(display_name)?;
+    }
+    // Do not hash the password of an attempt that is bound to fail.
+    signup.plan(&server.access, "")?;
+
+    let reply = text_reply(format!("created the account {}; log in next", signup.name));
+    commit_with_password(&password, call, reply, move |context, hash| {
+        signup.plan(context.access, hash)
+    })
+}
+
+pub(crate) fn qr(call: Call<'_>) -> Result<Outcome> {
+    let text = call.command.required("text")?.into_owned();
+    if text.len() > MAX_QR_BYTES {
+        let message = format!("a QR code holds at most {MAX_QR_BYTES} bytes");
+        return Err(ProtocolError::new(Code::TooLarge, message));
+    }
+
+    // Choosing the mask of a large code takes several milliseconds.
+    let encode = rt::unblock(move || QrCode::new(text));
+    spawn_then(call.into_context(), encode, |_, code| {
+        let code = code.map_err(|error| ProtocolError::bad_argument(error.to_string()))?;
+        let to_digit = |module: &Color| if *module == Color::Dark { '1' } else { '0' };
+        let rows = code
+            .to_colors()
+            .chunks(code.width())
+            .map(|row| row.iter().map(to_digit).collect())
+            .collect();
+        Ok(Outcome::Reply(Reply::Qr(QrReply { rows })))
+    })
+}
+
+/// A request for an account.
+struct Signup {
+    token: String,
+    name: ClientName,
+    display_name: Option<String>,
+    now_ms: i64,
+}
+
+impl Signup {
+    /// Returns the changes that exchange the invitation for an account.
+    fn plan(&self, access: &AccessControl, password_hash: &str) -> Result<Changes> {
+        let (name, cache) = (self.name.as_str(), access.cache());
+        let (id, invitation) = find(access, &self.token, self.now_ms)?;
+        require_admin_account(access)?;
+        // Unlike an admin, an invitee may not reuse or imitate the name of any account.
+        if access.check_name(&self.name, None).is_err() {
+            let message = format!("{name} or a similar name is taken; choose another name");
+            return Err(ProtocolError::new(Code::NameTaken, message));
+        }
+        cache.check_not_confusable(name, None)?;
+        if let Some(display_name) = &self.display_name {
+            cache.check_not_confusable(display_name, None)?;
+        }
+
+        let account = Account {
+            role: Role::Member,
+            password: Some(password_hash.to_owned()),
+            display_name: self.display_name.clone(),
+            ..new_account(&cache, name, self.now_ms)?
+        };
+        let key = String::from(fold_case(name));
+        let mut changes = Changes::default();
+        for channel in invitation.channels {
+            if let Some(mut private) = cache.private_channel(&channel).cloned() {
+                add_member(&mut private, &channel, name)?;
+                changes
+                    .private_channels
+                    .insert(channel.clone(), Some(private));
+            }
+            changes.followed.insert((key.clone(), channel));
+        }
+        changes.invitations.insert(id, None);
+        changes.names.insert(key.clone(), None);
+        changes.accounts.insert(key, Some(account));
+        Ok(changes)
+    }
+}
+
+/// Returns the id and the contents of the usable invitation with this secret.
+fn find(access: &AccessControl, token: &str, now_ms: i64) -> Result<(String, Invitation)> {
+    access.find_invitation(token, now_ms).ok_or_else(|| {
+        let message = "this invitation is unknown, was already used or has expired; ask an admin \
+                       for a new one";
+        ProtocolError::denied(DenialReason::InvalidToken, message)
+    })
+}
+
+/// Checks that the hub has an admin account, because the first account must be one.
+fn require_admin_account(access: &AccessControl) -> Result<()> {
+    let cache = access.cache();
+    if cache.accounts().any(|account| account.role == Role::Admin) {
+        return Ok(());
+    }
+    let message = "the first account must be an admin; create yours before you invite others: \
+                   hubbub account add NAME --admin";
+    Err(ProtocolError::new(Code::NotAllowed, message))
+}
+
+fn describe(id: &str, invitation: &Invitation) -> InviteInfo {
+    let issuer = invitation.issued_by.account();
+    InviteInfo {
+        id: id.to_owned(),
+        label: invitation.label.clone(),
+        channels: invitation.channels.clone(),
+        created_by: issuer.map(|issuer| issuer.name.to_string()),
+        expires_at: Timestamp::from_unix_ms(invitation.expires_ms).to_string(),
+    }
+}
+
+/// Parses the comma-separated channels and patterns that a new account starts with.
+pub fn parse_channels(text: &str) -> std::result::Result<Vec<String>, String> {
+    let mut channels = Vec::new();
+    let items = text.split(',').map(str::trim);
+    for item in items.filter(|item| !matches!(*item, "" | "none")) {
+        let channel = Pattern::parse(item)
+            .map_err(|error| error.message)?
+            .to_string();
+        if is_system_channel(&channel) {
+            return Err(format!(
+                "{}: expected a channel such as general",
+                quote(item)
+            ));
+        }
+        if !channels.contains(&channel) {
+            channels.push(channel);
+        }
+        if channels.len() > MAX_INVITATION_CHANNELS {
+            return Err(format!(
+                "expected at most {MAX_INVITATION_CHANNELS} channels"
+            ));
+        }
+    }
+    Ok(channels)
+}

@@ -1,0 +1,538 @@
+//! The `private` and `members` commands.
+
+use super::admit_change;
+use crate::auth::commit::{AclContext, commit_future, commit_then};
+use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, check_unused_then};
+use crate::channels::metadata::ChannelUpdate;
+use crate::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
+use hubbub_auth::AclCache;
+use hubbub_auth::records::{Account, Changes, Invitation, PrivateChannel, Role};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Retention, SubscriberSet};
+use hubbub_paging::delivery::Source;
+use hubbub_shared::names::{
+    fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
+};
+use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind};
+use hubbub_shared::protocol::conversation::ConversationChange;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_LIST_ROWS, MAX_PRIVATE_CHANNELS, MAX_PRIVATE_CHANNELS_PER_ACCOUNT,
+    MAX_PRIVATE_HISTORY_BYTES, MAX_PRIVATE_MEMBERS,
+};
+use hubbub_shared::protocol::people::MembersReply;
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::repository::{alerts, channels, conversations, history, monitors};
+use hubbub_store::{Error, HlcRange, Reader};
+use std::collections::BTreeSet;
+
+/// A change to a private channel.
+#[derive(Clone)]
+struct Request {
+    channel: String,
+    /// The case-folded name of the caller's account, or `None` for the operator.
+    caller: Option<String>,
+    /// The case-folded names of the accounts to add or remove.
+    names: BTreeSet<String>,
+}
+
+/// What the database knows about a channel that is about to become private.
+struct StoredUse {
+    /// Whether the caller is the channel's owner or an admin.
+    is_owner: bool,
+    /// The owner of the channel's heartbeat monitor, as JSON.
+    monitor_owner: Option<String>,
+    /// Whether anybody but the caller has reported an unresolved alert.
+    has_other_alerts: bool,
+    /// Whether a non-admin has chosen the channel's retention.
+    has_user_retention: bool,
+    /// Whether the channel has settings, messages or jobs.
+    has_data: bool,
+    /// The accounts that follow the channel, but will not be members.
+    other_followers: Vec<String>,
+}
+
+pub(crate) fn private(call: Call<'_>) -> Result<Outcome> {
+    let command = call.command;
+    let action = command.choice("action", &["create", "add", "remove", "off"])?;
+    let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
+    if is_system_channel(&channel) || is_inbox(&channel) {
+        let message = "system channels and inboxes cannot be private; use a name such as leads";
+        return Err(ProtocolError::new(Code::BadChannel, message));
+    }
+    let names = command.words("members")?;
+    if names.len() > MAX_PRIVATE_MEMBERS {
+        return Err(too_many_members(&channel));
+    }
+    let request = Request {
+        channel,
+        caller: admit_change(&call)?.map(|name| fold_case(&name).into()),
+        names: names.iter().map(|name| fold_case(name).into()).collect(),
+    };
+
+    let plan = match (action, request.names.is_empty()) {
+        (Some("create"), _) => return create(call.into_context(), request),
+        (Some("add"), false) => Request::add,
+        (Some("remove"), false) => Request::remove,
+        (Some("off"), true) => Request::make_public,
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "expected private add|remove CHANNEL NAME…, or private off CHANNEL",
+            ));
+        }
+    };
+    let (planned, is_removal) = (request.clone(), action == Some("remove"));
+    commit_then(
+        call.into_context(),
+        move |context| plan(&planned, context),
+        move |mut ctx, result| {
+            result?;
+            announce(&mut ctx, &request.channel, &request.names, is_removal);
+            reply_with_members(ctx, request.channel)
+        },
+    )
+}
+
+pub(crate) fn members(call: Call<'_>) -> Result<Outcome> {
+    let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
+    if is_system_channel(&channel) {
+        let message = "system channels have no members; use a name such as general";
+        return Err(ProtocolError::new(Code::BadChannel, message));
+    }
+    reply_with_members(call.into_context(), channel)
+}
+
+/// Adds an account to a private channel, and returns whether it is new there. Fails with `too-many`
+/// if the channel is full.
+pub(super) fn add_member(private: &mut PrivateChannel, channel: &str, name: &str) -> Result<bool> {
+    let is_new = private.members.insert(fold_case(name).into());
+    if private.members.len() > MAX_PRIVATE_MEMBERS {
+        return Err(too_many_members(channel));
+    }
+    Ok(is_new)
+}
+
+/// Finds out whether the channel is in use, in the memory of all servers and in the database, and
+/// then makes it private.
+fn create(ctx: RequestContext<'_>, mut request: Request) -> Result<Outcome> {
+    request.names.extend(request.caller.clone());
+    if request.names.is_empty() {
+        let message = "name the members, as in: private create leads ann bob";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    let context = AclContext {
+        access: &ctx.server.access,
+        login: ctx.caller.login.as_deref(),
+    };
+    request.authorize(context)?;
+    let engine = ctx.server.engine()?.clone();
+
+    check_unused_then(ctx, request.channel.clone(), move |ctx, is_unused| {
+        let privileges = ChannelPrivileges::of(ctx.server, ctx.caller, &request.channel);
+        let queried = request.clone();
+        let tenant = ctx.server.tenant_of(ctx.caller);
+        let access = ctx.server.access.clone();
+        let login = ctx.caller.login.clone();
+        let read = engine.store.query(tenant.id, move |sql| {
+            let channel = channels::get(sql, &queried.channel)?;
+            if let Err(error) = check_takeover(sql, &access, login.as_deref(), &channel)? {
+                return Ok(Err(error));
+            }
+            queried.stored_use(sql, &privileges, tenant).map(Ok)
+        });
+        spawn_then(ctx, read, move |ctx, stored| {
+            commit_creation(ctx, request, is_unused, stored??)
+        })
+    })
+}
+
+/// Makes a channel private, and then permanent and durable. `is_unused` is whether no server has
+/// messages of the channel in memory.
+fn commit_creation(
+    ctx: RequestContext<'_>,
+    request: Request,
+    is_unused: bool,
+    stored: StoredUse,
+) -> Result<Outcome> {
+    let (server, channel) = (ctx.server, &request.channel);
+    let is_free = is_unused
+        && !stored.has_data
+        && stored.other_followers.is_empty()
+        && !request.has_other_subscribers(server);
+    // Privacy would hide other people's alerts from wildcard routes.
+    let caller = ctx.caller.principal().without_credential().to_json();
+    let has_other_monitor = stored
+        .monitor_owner
+        .as_ref()
+        .is_some_and(|owner| *owner != caller);
+    let is_admin = server.access.is_admin(ctx.caller.login.as_deref());
+    let may_claim = is_admin
+        || (stored.is_owner || is_free)
+            && !has_other_monitor
+            && !stored.has_other_alerts
+            && !request.is_configured(server);
+    let (planned, others) = (request.clone(), stored.other_followers.clone());
+    let plan = move |context: AclContext<'_>| planned.create(context, may_claim, &others);
+    let make_private = commit_future(&ctx, Box::new(plan))?;
+
+    // By setting a retention, even the current one, an admin takes the channel over.
+    let retention = match server.hub.channels.retention(channel) {
+        Some(_) if !is_admin => None,
+        Some(current) if !stored.has_user_retention => Some(current),
+        _ => Some(Retention {
+            seconds: None,
+            bytes: Some(MAX_PRIVATE_HISTORY_BYTES),
+        }),
+    };
+    let update = ChannelUpdate {
+        retention: retention.map(Some),
+        is_unused,
+        ..ChannelUpdate::default()
+    };
+    let make_durable = server.update_channel(Some(ctx.caller), channel, update, ctx.turn.now)?;
+
+    // One task does both, so that it completes even if the caller disconnects.
+    let both = async move {
+        make_private.await?;
+        Ok(make_durable.await)
+    };
+    spawn_then(ctx, both, move |mut ctx, result: Result<Result<_>>| {
+        let made_durable = result?;
+        announce(&mut ctx, &request.channel, &request.names, false);
+        // Admins still follow the channel, so let each client find out whether it does.
+        announce(&mut ctx, &request.channel, &stored.other_followers, false);
+        if let Err(error) = made_durable {
+            let (channel, reason) = (&request.channel, &error.message);
+            let message =
+                format!("{channel} is now private, but could not be made durable: {reason}");
+            return Err(ProtocolError::new(error.code, message));
+        }
+        reply_with_members(ctx, request.channel)
+    })
+}
+
+impl Request {
+    /// Plans `private create`. If the channel is already private, this succeeds only if it ends up
+    /// with exactly the requested owner and members.
+    fn create(
+        &self,
+        context: AclContext<'_>,
+        may_claim: bool,
+        other_followers: &[String],
+    ) -> Result<Changes> {
+        let (cache, channel) = (context.access.cache(), &self.channel);
+        self.authorize(context)?;
+        if let Some(private) = cache.private_channel(channel) {
+            if private.owner == self.caller && private.members.is_subset(&self.names) {
+                return self.add(context);
+            }
+            let owner = match private.owner.as_deref() {
+                Some(name)
+                    if context
+                        .access
+                        .can_see(context.login, SubjectKind::Person, name) =>
+                {
+                    name
+                }
+                Some(_) => "another account",
+                None => "the admins",
+            };
+            return Err(already_owned(
+                &format!("the private channel {channel}"),
+                owner,
+                "choose another name, or check its members and use private add",
+            ));
+        }
+        if !may_claim {
+            let message = format!(
+                "{channel} is in use, so you cannot make it private; choose another name, or ask an \
+                 admin"
+            );
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        self.check_quota(context, &cache)?;
+
+        let private = PrivateChannel {
+            owner: self.caller.clone(),
+            members: BTreeSet::new(),
+        };
+        let mut changes = self.add_to(context, private)?;
+        let is_admin = |name: &str| cache.account(name).is_some_and(|a| a.role == Role::Admin);
+        let outsiders = other_followers.iter().filter(|name| !is_admin(name));
+        changes
+            .unfollowed
+            .extend(outsiders.map(|name| (name.clone(), channel.clone())));
+        // An invitation to the public channel must not admit anybody to the private one.
+        for (id, invitation) in cache.invitations() {
+            if invitation.channels.contains(channel) {
+                let mut invitation = Invitation::clone(invitation);
+                invitation.channels.retain(|other| other != channel);
+                changes.invitations.insert(id.to_owned(), Some(invitation));
+            }
+        }
+        Ok(changes)
+    }
+
+    fn add(&self, context: AclContext<'_>) -> Result<Changes> {
+        self.authorize(context)?;
+        self.add_to(context, self.find(context)?)
+    }
+
+    fn remove(&self, context: AclContext<'_>) -> Result<Changes> {
+        let is_leaving = self.names.iter().eq(&self.caller);
+        if !is_leaving {
+            self.authorize(context)?;
+        }
+        let mut private = self.find(context)?;
+        if !is_leaving {
+            self.require_owner(context, &private, "remove other members")?;
+        }
+
+        let mut changes = Changes::default();
+        for name in &self.names {
+            // An admin who removes the owner takes the channel over, even if the owner has left.
+            let is_takeover = !is_leaving && private.owner.as_ref() == Some(name);
+            if is_takeover {
+                private.owner.clone_from(&self.caller);
+            }
+            if !private.members.remove(name) && !is_takeover {
+                let message = format!("{} is not a member of {}", quote(name), self.channel);
+                return Err(ProtocolError::bad_argument(message));
+            }
+            changes
+                .unfollowed
+                .insert((name.clone(), self.channel.clone()));
+        }
+        changes
+            .private_channels
+            .insert(self.channel.clone(), Some(private));
+        Ok(changes)
+    }
+
+    fn make_public(&self, context: AclContext<'_>) -> Result<Changes> {
+        self.authorize(context)?;
+        self.require_owner(context, &self.find(context)?, "make it public")?;
+        Ok(Changes {
+            private_channels: [(self.channel.clone(), None)].into(),
+            ..Changes::default()
+        })
+    }
+
+    /// Returns the changes that store `private` with the requested accounts among its members.
+    fn add_to(&self, context: AclContext<'_>, mut private: PrivateChannel) -> Result<Changes> {
+        let (cache, channel) = (context.access.cache(), &self.channel);
+        let mut changes = Changes::default();
+        let AclContext { access, login } = context;
+        for name in &self.names {
+            // This comes first, so that the error does not reveal whether the account exists.
+            if !access.can_see(login, SubjectKind::Person, name) {
+                access.authorize(login, None, Permission::Write, SubjectKind::Person, name)?;
+            }
+            let Some(account) = cache.account(name) else {
+                let message = format!(
+                    "account {} does not exist; the people command lists accounts",
+                    quote(name)
+                );
+                return Err(ProtocolError::new(Code::NoSuchClient, message));
+            };
+            if !access.rules_allow_reading(account, channel) {
+                let message = format!(
+                    "the rules do not let {name} read {channel}; an admin can change that with: \
+                     allow {name} {channel} read-write"
+                );
+                return Err(ProtocolError::new(Code::NotAllowed, message));
+            }
+            if add_member(&mut private, channel, name)? {
+                changes.followed.insert((name.clone(), channel.clone()));
+            }
+        }
+        changes
+            .private_channels
+            .insert(channel.clone(), Some(private));
+        Ok(changes)
+    }
+
+    /// Checks that the caller may read and write the channel. If it is private, that implies being
+    /// a member or an admin.
+    fn authorize(&self, AclContext { access, login }: AclContext<'_>) -> Result<()> {
+        [Permission::Read, Permission::Write]
+            .into_iter()
+            .try_for_each(|permission| {
+                access.authorize(login, None, permission, SubjectKind::Channel, &self.channel)
+            })
+    }
+
+    fn find(&self, context: AclContext<'_>) -> Result<PrivateChannel> {
+        let channel = &self.channel;
+        let private = context.access.cache().private_channel(channel).cloned();
+        private.ok_or_else(|| {
+            let message = format!("{channel} is not private; see private create {channel} NAME…");
+            ProtocolError::new(Code::NoSuchChannel, message)
+        })
+    }
+
+    fn require_owner(
+        &self,
+        context: AclContext<'_>,
+        private: &PrivateChannel,
+        action: &str,
+    ) -> Result<()> {
+        let is_owner = self.caller.is_some() && self.caller == private.owner;
+        if is_owner || context.access.is_admin(context.login) {
+            return Ok(());
+        }
+        let message = format!(
+            "only the owner of {} or an admin can {action}",
+            self.channel
+        );
+        Err(ProtocolError::new(Code::NotAllowed, message))
+    }
+
+    fn check_quota(&self, context: AclContext<'_>, cache: &AclCache) -> Result<()> {
+        let is_own = |private: &&PrivateChannel| private.owner == self.caller;
+        let message = if cache.private_channels().len() >= MAX_PRIVATE_CHANNELS {
+            format!("the hub has reached its limit of {MAX_PRIVATE_CHANNELS} private channels")
+        } else if !context.access.is_admin(context.login)
+            && cache.private_channels().filter(is_own).count() >= MAX_PRIVATE_CHANNELS_PER_ACCOUNT
+        {
+            format!("you have created {MAX_PRIVATE_CHANNELS_PER_ACCOUNT} private channels")
+        } else {
+            return Ok(());
+        };
+        let hint = "delete one and release its name with private off";
+        Err(ProtocolError::new(
+            Code::TooMany,
+            format!("{message}; {hint}"),
+        ))
+    }
+
+    fn stored_use(
+        &self,
+        sql: &mut dyn Reader,
+        privileges: &ChannelPrivileges,
+        tenant: Tenant,
+    ) -> std::result::Result<StoredUse, Error> {
+        let channel = &self.channel;
+        let stored = channels::get(sql, channel)?;
+        let mut other_followers = conversations::followers(sql, channel)?;
+        other_followers.retain(|name| !self.names.contains(name));
+        Ok(StoredUse {
+            is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
+            monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
+            has_other_alerts: alerts::has_other_reporters(sql, channel, &tenant.to_string())?,
+            has_user_retention: stored.metadata.disk_share.is_some(),
+            // `is_used` overlooks messages that are still in SQLite's staging table.
+            has_data: stored.is_used()
+                || !history::newest(sql, channel, HlcRange::ALL, 1, usize::MAX)?.is_empty()
+                || channels::has_pending_work(sql, channel)?,
+            other_followers,
+        })
+    }
+
+    /// Returns `true` if somebody other than the members subscribes to the channel's exact name.
+    fn has_other_subscribers(&self, server: &Server) -> bool {
+        let (hub, channel) = (&server.hub, self.channel.as_str());
+        let local = hub.channels.find(channel).map(SubscriberSet::Channel);
+        let local = local.map_or(Vec::new(), |set| set.clients(MAX_LIST_ROWS));
+        let is_member = |name: &str| self.names.contains(&*fold_case(name));
+        if local.is_empty() {
+            // The accounts of a peer's subscribers are unknown.
+            hub.channels.is_subscribed(channel)
+        } else {
+            local
+                .iter()
+                .any(|client| !client.account().is_some_and(|name| is_member(&name)))
+        }
+    }
+
+    /// Returns `true` if the hub is set up to use the channel: it is a default channel, it has a
+    /// consumer group or a route, or a script's rules let it only publish there.
+    fn is_configured(&self, server: &Server) -> bool {
+        let (hub, channel) = (&server.hub, self.channel.as_str());
+        let is_member = |name: &str| self.names.contains(&*fold_case(name));
+        let (groups, table) = (hub.groups.all(), server.routes.table());
+        // A pattern that starts with a wildcard expects no particular channel.
+        let expects =
+            |pattern: &str| !pattern.starts_with(['*', '>']) && overlap(pattern, channel).is_some();
+        let is_source =
+            |source: &Source| matches!(source, Source::Channels(name) if expects(name.as_str()));
+        let cache = server.access.cache();
+        let is_publisher = |account: &Account| {
+            cache
+                .rules_of(&account.name)
+                .iter()
+                .any(|Rule { access, subject }| {
+                    *access == Access::Write
+                        && subject.kind == SubjectKind::Channel
+                        && expects(&subject.pattern)
+                })
+        };
+        groups.iter().any(|group| expects(group.pattern().as_str()))
+            || table.routes().any(|route| is_source(&route.source))
+            || cache
+                .accounts()
+                .any(|account| !is_member(&account.name) && is_publisher(account))
+            || server.invitation_defaults.channels.contains(&self.channel)
+    }
+}
+
+/// Notifies the clients of some accounts that a channel has changed among their conversations.
+fn announce<'a>(
+    ctx: &mut RequestContext<'_>,
+    channel: &str,
+    accounts: impl IntoIterator<Item = &'a String>,
+    is_removal: bool,
+) {
+    let channel = channel.to_owned();
+    let change = if is_removal {
+        ConversationChange::Removed { channel }
+    } else {
+        ConversationChange::Updated { channel }
+    };
+    for account in accounts {
+        ctx.server.announce_conversation(account, &change, ctx.turn);
+    }
+}
+
+/// Replies with the members of a private channel, or the followers of a public one.
+fn reply_with_members(ctx: RequestContext<'_>, channel: String) -> Result<Outcome> {
+    let private = ctx.server.access.cache().private_channel(&channel).cloned();
+    if let Some(PrivateChannel { owner, members }) = private {
+        let cache = ctx.server.access.cache();
+        let owner = owner.filter(|owner| members.contains(owner));
+        return Ok(Outcome::Reply(Reply::Members(MembersReply {
+            channel,
+            private: true,
+            owner: owner.and_then(|key| Some(cache.account(&key)?.name.clone())),
+            members: visible_names(&ctx, members),
+        })));
+    }
+
+    let (name, tenant) = (channel.clone(), ctx.server.tenant_of(ctx.caller).id);
+    let store = &ctx.server.engine()?.store;
+    let followers = store.query(tenant, move |sql| conversations::followers(sql, &name));
+    spawn_then(ctx, followers, |ctx, followers| {
+        let followers = BTreeSet::from_iter(followers?);
+        Ok(Outcome::Reply(Reply::Members(MembersReply {
+            channel,
+            members: visible_names(&ctx, followers),
+            ..MembersReply::default()
+        })))
+    })
+}
+
+/// Returns the original spelling of those case-folded account names that the caller may look up.
+fn visible_names(ctx: &RequestContext<'_>, keys: BTreeSet<String>) -> Vec<String> {
+    let access = &ctx.server.access;
+    let cache = access.cache();
+    keys.into_iter()
+        .filter(|key| access.can_see(ctx.caller.login.as_deref(), SubjectKind::Person, key))
+        .filter_map(|key| Some(cache.account(&key)?.name.clone()))
+        .take(MAX_LIST_ROWS)
+        .collect()
+}
+
+fn too_many_members(channel: &str) -> ProtocolError {
+    let message = format!("{channel} may have at most {MAX_PRIVATE_MEMBERS} members");
+    ProtocolError::new(Code::TooMany, message)
+}

@@ -1,0 +1,313 @@
+//! The effects of a durable batch besides storing its messages: changes to alerts, the signals of a
+//! heartbeat monitor, and deliveries on routes. All are written in the batch's transaction.
+
+use hubbub_engine::Envelope;
+use hubbub_engine::channel_sync::ChannelSync;
+use hubbub_hub::quota::{Quotas, Tenant};
+use hubbub_hub::{Channel, Hub, Item, RecordBuffer};
+use hubbub_paging::alerts::escalation::Pager;
+use hubbub_paging::alerts::transition::{self, AlertMessage};
+use hubbub_paging::alerts::{make_durable, monitor};
+use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
+use hubbub_runtime::logging::audit::Actor;
+use hubbub_shared::message::alert::{ACK_FOR, AlertState};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::direct::is_direct_channel;
+use hubbub_shared::names::is_system_channel;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::channels::StoredChannel;
+use hubbub_store::repository::{self, alerts, conversations, lock_hub};
+use hubbub_store::{Error, Transaction};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A check that runs in the transaction of an alert's message, under the hub lock. If it returns
+/// `false`, nothing is published.
+pub(crate) type Precondition =
+    Arc<dyn Fn(&mut dyn Transaction) -> Result<bool, Error> + Send + Sync>;
+
+/// On whose behalf a batch changes alerts.
+#[derive(Clone)]
+pub(crate) struct AlertAuthor {
+    /// The tenant that the changes are charged to, or `None` if a timer has caused them.
+    pub tenant: Option<Tenant>,
+    /// The author that alerts and the audit log record, or `None` for the hub itself.
+    pub actor: Option<Actor>,
+    pub precondition: Option<Precondition>,
+}
+
+impl AlertAuthor {
+    /// Returns the author for an ordinary publish by `tenant`.
+    pub(crate) fn publisher(tenant: Tenant, actor: Option<Actor>) -> AlertAuthor {
+        AlertAuthor {
+            tenant: Some(tenant),
+            actor,
+            precondition: None,
+        }
+    }
+}
+
+/// The components of a server that the effects of a batch involve.
+pub struct EffectContext {
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) channel_sync: Arc<ChannelSync>,
+    pub(crate) quotas: Arc<Quotas>,
+}
+
+/// Returns the state that a message requests for an alert. Messages on system channels, such as
+/// dead letters and replies, change no alert.
+#[inline]
+pub(super) fn alert_state(channel: &str, item: &Item<'_>) -> Option<AlertState> {
+    AlertState::from_headers(item.headers).filter(|_| !is_system_channel(channel))
+}
+
+/// The result of [`Effects::admit`].
+pub(super) enum Admission {
+    Publish,
+    /// The precondition does not hold.
+    Skip,
+    Reject(ProtocolError),
+}
+
+/// The effects of one batch.
+#[derive(Clone)]
+pub(super) struct Effects {
+    context: Arc<EffectContext>,
+    /// Whether a route may take one of the ordinary messages.
+    is_routed: bool,
+    /// The number of messages that change an alert.
+    alert_count: usize,
+    /// Set if the batch changes alerts. It holds the messages as they were published, because the
+    /// transaction changes their headers and may run again.
+    alerts: Option<Box<(RecordBuffer, AlertAuthor)>>,
+    wakeups: Wakeups,
+    /// The objects and changes to write to the audit log after the commit.
+    audit_entries: Vec<(String, String)>,
+    /// The channel's settings, if the transaction has made it durable.
+    new_settings: Option<Box<StoredChannel>>,
+    /// The number of temporary acknowledgments. For each, the hub later publishes the alert again.
+    snoozes: usize,
+    /// The bytes of those later messages, and of the headers that the hub has added to the batch.
+    added_bytes: usize,
+}
+
+impl Effects {
+    /// Determines the effects of `items`, which are packed in `messages`. Alerts are charged to the
+    /// operator unless [`Effects::set_author`] is called.
+    pub(super) fn new(
+        context: &Arc<EffectContext>,
+        channel: &Channel,
+        items: &[Item<'_>],
+        messages: &RecordBuffer,
+    ) -> Effects {
+        let alert_count = items
+            .iter()
+            .filter(|item| alert_state(&channel.name, item).is_some())
+            .count();
+        Effects {
+            context: context.clone(),
+            is_routed: is_direct_channel(&channel.name)
+                || context.routes.jobs_per_message(channel, items) > 0,
+            alert_count,
+            alerts: (alert_count > 0).then(|| {
+                Box::new((
+                    messages.clone(),
+                    AlertAuthor::publisher(Tenant::default(), None),
+                ))
+            }),
+            wakeups: Wakeups::default(),
+            audit_entries: Vec::new(),
+            new_settings: None,
+            snoozes: 0,
+            added_bytes: 0,
+        }
+    }
+
+    /// Returns the number of bytes of messages that take about as long to write as the effects.
+    /// This keeps a transaction with many alerts short.
+    pub(super) fn weight(&self) -> usize {
+        self.alert_count * (16 << 10)
+    }
+
+    pub(super) fn set_author(&mut self, author: impl FnOnce() -> AlertAuthor) {
+        if let Some(alerts) = &mut self.alerts {
+            alerts.1 = author();
+        }
+    }
+
+    /// Decides whether the batch may be published, and makes its channel durable if it changes
+    /// alerts. Must be the first step of the batch's transaction.
+    pub(super) fn admit(
+        &mut self,
+        transaction: &mut dyn Transaction,
+        hub: &Hub,
+        channel: &str,
+    ) -> Result<Admission, Error> {
+        (self.wakeups, self.new_settings) = Default::default();
+        self.snoozes = 0;
+        self.added_bytes = 0;
+        let Some((messages, author)) = self.alerts.as_deref() else {
+            return Ok(Admission::Publish);
+        };
+
+        lock_hub(transaction)?;
+        if let Some(tenant) = author.tenant {
+            let items = messages.iter().map(|(_, record)| record.item);
+            if let Err(error) = transition::check_quota(transaction, channel, items, tenant)? {
+                return Ok(Admission::Reject(error));
+            }
+        }
+        if let Some(precondition) = &author.precondition
+            && !precondition(transaction)?
+        {
+            return Ok(Admission::Skip);
+        }
+
+        Ok(
+            match make_durable(transaction, hub, channel, author.tenant.unwrap_or_default())? {
+                Ok(settings) => {
+                    self.new_settings = settings.map(Box::new);
+                    Admission::Publish
+                }
+                Err(error) => Admission::Reject(error),
+            },
+        )
+    }
+
+    /// Applies the batch's messages to their alerts, except for those whose index `is_duplicate`.
+    /// Returns the messages with their final headers, or `None` if the batch changes no alert.
+    pub(super) fn change_alerts(
+        &mut self,
+        transaction: &mut dyn Transaction,
+        channel: &str,
+        first_id: MessageId,
+        is_duplicate: impl Fn(usize) -> bool,
+    ) -> Result<Option<RecordBuffer>, Error> {
+        let Some((messages, author)) = self.alerts.as_deref() else {
+            return Ok(None);
+        };
+        let records: Vec<_> = messages.iter().map(|(_, record)| record).collect();
+        let Some(first) = records.first() else {
+            return Ok(None);
+        };
+
+        let routes = &self.context.routes;
+        let table = routes.current_table(transaction)?;
+        let mut pager = Pager {
+            now_ms: repository::now_ms(transaction)?,
+            sql: transaction,
+            table: &table,
+            access: &routes.access,
+            wakeups: &mut self.wakeups,
+        };
+        let mut headers = Vec::new();
+        for (index, record) in records.iter().enumerate() {
+            let state = alert_state(channel, &record.item).filter(|_| !is_duplicate(index));
+            let message = state.map(|state| AlertMessage {
+                channel,
+                id: first_id.offset_by(index),
+                sender: record.from,
+                author: author
+                    .actor
+                    .as_ref()
+                    .map_or(record.from, |actor| &actor.name),
+                principal: author.actor.as_ref().map(|actor| &actor.principal),
+                tenant: author.tenant,
+                state,
+                item: &record.item,
+            });
+            let changed = message.map(|message| transition::apply(&mut pager, &message));
+            let changed = changed.transpose()?;
+            if let Some(new) = &changed {
+                let old_len = record.item.headers.map_or(0, str::len);
+                self.added_bytes += new.byte_len().saturating_sub(old_len);
+                if new.get(ACK_FOR).is_some()
+                    && let key = transition::key_of(&record.item)
+                    && let Some(alert) = alerts::latest(pager.sql, channel, &key)?
+                {
+                    self.snoozes += 1;
+                    self.added_bytes += transition::message_bytes(&alert);
+                }
+            }
+            headers.push(changed);
+        }
+
+        self.audit_entries = headers
+            .iter()
+            .flatten()
+            .filter_map(|headers| transition::audit_entry(channel, headers))
+            .collect();
+
+        let items: Vec<_> = std::iter::zip(&records, &headers)
+            .map(|(record, headers)| Item {
+                headers: headers
+                    .as_ref()
+                    .map_or(record.item.headers, |new| new.as_json()),
+                ..record.item.clone()
+            })
+            .collect();
+        Ok(Some(RecordBuffer::pack(
+            first.from,
+            &items,
+            first_id,
+            first.at_ms,
+        )))
+    }
+
+    /// Returns `true` if a route may take one of the batch's ordinary messages.
+    pub(super) fn is_routed(&self) -> bool {
+        self.is_routed
+    }
+
+    /// Passes the batch's new ordinary messages to the channel's routes and to its monitor, or to
+    /// the participants of a direct conversation.
+    pub(super) fn forward(
+        &mut self,
+        transaction: &mut dyn Transaction,
+        channel: &str,
+        is_monitored: bool,
+        messages: &[(Envelope, Item<'_>)],
+    ) -> Result<(), Error> {
+        if messages.is_empty() {
+            return Ok(());
+        }
+        if is_monitored {
+            let items = messages.iter().map(|(_, item)| item);
+            monitor::record_messages(transaction, channel, items, &mut self.wakeups)?;
+        }
+        let routes = &self.context.routes;
+        if is_direct_channel(channel) {
+            conversations::open_direct(transaction, channel)?;
+            let (table, wakeups) = (routes.table(), &mut self.wakeups);
+            enqueue_stored_direct(transaction, &table, channel, messages, wakeups)?;
+        } else if self.is_routed {
+            enqueue_messages(transaction, routes, channel, messages, &mut self.wakeups)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of routes on which the transaction has queued a notification.
+    pub(super) fn route_count(&self) -> u64 {
+        self.wakeups.route_count()
+    }
+
+    /// Writes the audit log, charges the author, updates the caches and wakes the tasks. Call it
+    /// after the commit.
+    pub(super) fn finish(&self) {
+        if let Some((_, author)) = self.alerts.as_deref()
+            && let Some(actor) = &author.actor
+        {
+            for (object, change) in &self.audit_entries {
+                actor.log(object, change);
+            }
+        }
+        if let Some(tenant) = self.alerts.as_deref().and_then(|(_, author)| author.tenant) {
+            let quotas = &self.context.quotas;
+            quotas.charge(tenant, self.snoozes, self.added_bytes, Instant::now());
+        }
+        if let Some(settings) = &self.new_settings {
+            self.context.channel_sync.announce((**settings).clone());
+        }
+        self.context.routes.wake(self.wakeups.clone());
+    }
+}

@@ -1,0 +1,119 @@
+//! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
+
+use super::{ReplayMode, ReplayStart, deliver, replay};
+use crate::context::{Outcome, RequestContext, Result, spawn_then};
+use hubbub_cluster::rpc::lists;
+use hubbub_hub::{Since, Subscription};
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::protocol::event::Message;
+use hubbub_store::HlcRange;
+use hubbub_store::repository::history;
+
+/// Sends the latest message of each subscribed channel, oldest first, and then replays all later
+/// messages. No latest message is sent for wildcard patterns.
+///
+/// # Errors
+/// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be
+/// read.
+pub fn replay_latest(
+    ctx: RequestContext<'_>,
+    subscriptions: Vec<Subscription>,
+    mode: ReplayMode,
+) -> Result<Outcome> {
+    let (server, client) = (ctx.server, ctx.caller.client()?.clone());
+    server.authorize_subscribe(&client, &subscriptions)?;
+    // Mark the current point in the history. The latest messages precede it, and the replay starts
+    // after it.
+    let position = Some(server.hub.channels.tail.lock().position());
+    let start_id = server.hub.channels.history.next_id(ctx.turn.now.unix_ms, 1);
+    let names: Vec<String> = subscriptions
+        .iter()
+        .map(|subscription| subscription.pattern.to_string())
+        .collect();
+
+    // Together, the messages must fit into the client's outbox.
+    let max_bytes = server.hub.limits.max_queue / 2;
+    let mut bytes = 0;
+    let in_memory = |name: &String| {
+        let history = (bytes < max_bytes)
+            .then(|| lists::history(&server.hub, name, 1, Since::Start, ctx.turn).0)??;
+        history
+            .messages
+            .into_iter()
+            .next_back()
+            .inspect(|message| bytes += message.data.get().len())
+    };
+    let mut latest: Vec<Option<Message>> = names.iter().map(in_memory).collect();
+
+    let stored = server.engine().ok().map(|engine| {
+        engine.store.query(client.tenant().id, move |reader| {
+            let (mut messages, mut bytes) = (Vec::new(), 0);
+            for name in &names {
+                let page = history::newest(
+                    reader,
+                    name,
+                    HlcRange {
+                        after: 0,
+                        before: start_id.hlc,
+                    },
+                    1,
+                    max_bytes,
+                )?;
+                bytes += page
+                    .iter()
+                    .map(|(_, record)| record.bytes() as usize)
+                    .sum::<usize>();
+                if bytes > max_bytes {
+                    break;
+                }
+                messages.push(page.iter().next().and_then(|(_, record)| {
+                    hubbub_persistence::to_message(name, &record, start_id.server)
+                }));
+            }
+            Ok(messages)
+        })
+    });
+    let stored = async move {
+        futures::future::OptionFuture::from(stored)
+            .await
+            .transpose()
+    };
+
+    spawn_then(ctx, stored, move |ctx, stored| {
+        ctx.server.authorize_subscribe(&client, &subscriptions)?;
+        for (latest, stored) in latest.iter_mut().zip(stored?.unwrap_or_default()) {
+            *latest = [latest.take(), stored]
+                .into_iter()
+                .flatten()
+                .max_by_key(|message| message.id);
+        }
+        let mut latest: Vec<_> = latest
+            .iter()
+            .zip(&subscriptions)
+            .filter_map(|(message, subscription)| Some((message.as_ref()?, subscription)))
+            .collect();
+        // Skip durable messages that this server had not yet delivered at the start. The replay
+        // will send them.
+        latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
+        latest.sort_by_key(|(message, _)| message.id);
+        for (message, subscription) in latest {
+            deliver(
+                message,
+                None,
+                subscription.number,
+                &client,
+                &ctx.server.hub,
+                ctx.turn,
+            );
+        }
+        replay(
+            ctx,
+            subscriptions,
+            ReplayStart::AfterLocalCursor(Cursor {
+                id: start_id,
+                position,
+            }),
+            mode,
+        )
+    })
+}

@@ -1,0 +1,737 @@
+//! Replay for `subscribe … since=…`: sends a client the messages that it has missed, and then
+//! switches to live delivery.
+//!
+//! A replay has three phases:
+//!
+//! 1. It reads pages from the database and from the memory of all servers until it has caught up.
+//! 2. It subscribes with a [`ReplayBuffer`], which holds back live messages, and reads once more.
+//!    Every message is now in a page, in the buffer, or in both.
+//! 3. It sends the buffered messages and removes the buffer from the subscription.
+//!
+//! With [`ReplayMode::Poll`], the replay stops after the first phase.
+//!
+//! Durable messages are read by *position*, their place in the global order that the database
+//! assigns. A replay sends them only up to the last position that this server has delivered live.
+//! Non-durable messages are read by id, and ids are only approximately ordered across servers.
+
+pub(crate) mod latest;
+pub(crate) mod memory_pages;
+
+use self::memory_pages::MemoryPages;
+use super::Server;
+use super::channels::subscribe_reply;
+use super::context::{Caller, Outcome, RequestContext, Result, run_incrementally};
+use hubbub_cluster::rpc::{PeerRequest, lists};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{
+    Client, Handler, HandlerAction, Hub, Subscription, Timestamp, TurnContext, is_server_local,
+};
+use hubbub_runtime::rt;
+use hubbub_services::{
+    DATABASE_SOURCE, DATABASE_TIMEOUT, GatherOutcome, GatherRequest, GatherTargets,
+    GatheredResponses, Lookup, Page, ReplyTo, database_read_error, message_bytes,
+};
+use hubbub_shared::encoding::{MessageRef, Outgoing};
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
+use hubbub_store::repository::history;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The maximum difference between the clocks from which connected servers generate message ids, in
+/// milliseconds. These clocks are synchronized by each heartbeat, once a second.
+const MAX_SKEW_MS: i64 = 5_000;
+/// Number of attempts to read a page before the database is considered unavailable.
+const MAX_ATTEMPTS: usize = 4;
+
+/// A page, and the names of the servers that did not respond.
+type PageResponse = (Page, Vec<String>);
+
+/// Where a replay starts.
+#[derive(Debug, Clone, Copy)]
+pub enum ReplayStart {
+    /// After the last message that a client received. The client may have received it from another
+    /// server, so the replay allows for clock skew.
+    AfterClientCursor(Cursor),
+    /// After a cursor that this server has just created. No allowance for clock skew is needed.
+    AfterLocalCursor(Cursor),
+    /// At a time, in milliseconds since the Unix epoch.
+    At(i64),
+}
+
+impl ReplayStart {
+    /// Returns the id after which the replay starts.
+    pub fn id(self) -> MessageId {
+        match self {
+            ReplayStart::AfterClientCursor(cursor) | ReplayStart::AfterLocalCursor(cursor) => {
+                cursor.id
+            }
+            ReplayStart::At(at_ms) => MessageId::last_before(at_ms),
+        }
+    }
+
+    /// Returns the HLC value after which a new consumer group is backfilled with history.
+    pub(super) fn backfill_after(self) -> u64 {
+        match self {
+            ReplayStart::AfterClientCursor(Cursor { id, position })
+            | ReplayStart::AfterLocalCursor(Cursor { id, position }) => {
+                position.map_or(id.hlc, |position| id.hlc.min(position))
+            }
+            ReplayStart::At(_) => self.id().hlc,
+        }
+    }
+}
+
+/// Whether a replay continues as a live subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplayMode {
+    /// After the replay, confirm the subscription and deliver live messages.
+    Follow,
+    /// Send the stored messages and then stop, without subscribing.
+    Poll,
+}
+
+/// Sends the caller the messages since `start` that match `subscriptions`, which must not be active
+/// yet.
+///
+/// # Errors
+/// `too-many` if more than [`MAX_REPLAYED_PATTERNS`] patterns have wildcards, `not-allowed` if the
+/// caller may not read all channels, and `storage` if durable messages cannot be read.
+pub fn replay(
+    ctx: RequestContext<'_>,
+    subscriptions: Vec<Subscription>,
+    start: ReplayStart,
+    mode: ReplayMode,
+) -> Result<Outcome> {
+    if subscriptions
+        .iter()
+        .filter(|subscription| subscription.pattern.has_wildcards())
+        .count()
+        > MAX_REPLAYED_PATTERNS
+    {
+        let message = format!(
+            "since supports at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; \
+             subscribe to the others separately"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+    let mut replay = Replay::new(subscriptions, start, mode, ctx.server);
+    run_incrementally(ctx, move |ctx| replay.resume(ctx))
+}
+
+/// A subscription that is catching up.
+struct Replay {
+    subscriptions: Vec<Subscription>,
+    mode: ReplayMode,
+    start: ReplayStart,
+    /// The last message that the client has received. It is used to detect that retention has
+    /// deleted later messages before they could be sent. Cleared once such a gap is reported or
+    /// buffering starts.
+    gap_cursor: Option<Cursor>,
+    /// Whether clock skew must be allowed for. If so, the client may have missed messages from
+    /// peers whose ids are slightly lower than the starting id.
+    allows_for_skew: bool,
+    /// The position up to which this replay has sent durable messages.
+    sent_position: u64,
+    /// How far this server's live delivery had advanced when the current page was requested, as a
+    /// position. Messages in the page that lie beyond it are not sent.
+    live_position: u64,
+    /// The last position in the database at the first read. The replay does not finish until
+    /// `live_position` has reached it.
+    database_position: Option<u64>,
+    /// The id after which the next page of non-durable messages starts.
+    page_start: MessageId,
+    /// The ids of the non-durable messages that were already sent. A later page or the buffer may
+    /// contain them again.
+    sent_ids: BTreeSet<MessageId>,
+    /// The lowest value to which `page_start` may be rewound. Lower ids have been pruned from
+    /// `sent_ids`, so their messages would be sent twice.
+    rewind_limit: MessageId,
+    /// The source of this server's in-memory messages.
+    memory_pages: MemoryPages,
+    response: Arc<Mutex<Option<PageResponse>>>,
+    is_request_pending: bool,
+    attempts: usize,
+    buffer: Option<Arc<ReplayBuffer>>,
+    /// The names of the servers, and possibly the database, that did not respond.
+    missing: BTreeSet<String>,
+    /// Whether the replay has given up on an unavailable database. If so, the durable messages
+    /// after `sent_position` have not been sent.
+    database_skipped: bool,
+}
+
+impl Replay {
+    fn new(
+        subscriptions: Vec<Subscription>,
+        start: ReplayStart,
+        mode: ReplayMode,
+        server: &Server,
+    ) -> Replay {
+        let (hub, id) = (&server.hub, start.id());
+        let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
+        let may_be_from_peer = matches!(start, ReplayStart::AfterClientCursor(_))
+            && (is_peer_id || server.cluster.peers.has_links());
+        let allows_for_skew = may_be_from_peer
+            && !subscriptions
+                .iter()
+                .all(|subscription| is_durable(&subscription.pattern, server));
+
+        let position = match start {
+            ReplayStart::AfterClientCursor(Cursor {
+                position: Some(position),
+                ..
+            })
+            | ReplayStart::AfterLocalCursor(Cursor {
+                position: Some(position),
+                ..
+            }) => position,
+            ReplayStart::AfterClientCursor(_) if id.position().is_none() => {
+                let recorded = hub.channels.tail.lock().position_at(id.hlc);
+                let estimate = rewind(id).hlc;
+                recorded.map_or(estimate, |recorded| {
+                    if may_be_from_peer {
+                        recorded.min(estimate)
+                    } else {
+                        recorded
+                    }
+                })
+            }
+            _ => id.hlc,
+        };
+        Replay {
+            subscriptions,
+            mode,
+            start,
+            gap_cursor: if let ReplayStart::AfterClientCursor(cursor) = start {
+                Some(cursor)
+            } else {
+                None
+            },
+            allows_for_skew,
+            sent_position: position,
+            live_position: 0,
+            database_position: None,
+            page_start: if allows_for_skew { rewind(id) } else { id },
+            sent_ids: BTreeSet::new(),
+            rewind_limit: if allows_for_skew { rewind(id) } else { id },
+            memory_pages: MemoryPages::default(),
+            response: Arc::default(),
+            is_request_pending: false,
+            attempts: 0,
+            buffer: None,
+            missing: BTreeSet::new(),
+            database_skipped: false,
+        }
+    }
+
+    /// Continues the replay. Returns the result when it finishes, or `None` if it has to wait or
+    /// yield.
+    fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
+        let client = ctx.caller.client.clone()?;
+        // Permissions may have changed since the last turn (one scheduling slice of a connection).
+        let result = ctx
+            .server
+            .authorize_subscribe(&client, &self.subscriptions)
+            .and_then(|()| self.step(&client, &mut ctx));
+        if result.is_err() {
+            for subscription in &self.subscriptions {
+                ctx.server
+                    .hub
+                    .channels
+                    .unsubscribe(&client, &subscription.pattern);
+            }
+        }
+        result.transpose()
+    }
+
+    fn step(
+        &mut self,
+        client: &Arc<Client>,
+        ctx: &mut RequestContext<'_>,
+    ) -> Result<Option<Outcome>> {
+        let hub = &ctx.server.hub;
+        loop {
+            let response = self.response.lock().take();
+            if let Some((mut page, missing)) = response {
+                self.is_request_pending = false;
+                if missing.iter().any(|name| name == DATABASE_SOURCE) {
+                    self.attempts += 1;
+                    if self.attempts < MAX_ATTEMPTS {
+                        continue;
+                    }
+                    self.skip_database(ctx.server)?;
+                    // This server cannot catch up without the database, so stop waiting for it to
+                    // do so.
+                    self.database_position = None;
+                }
+
+                self.attempts = 0;
+                self.missing.extend(missing);
+                self.database_position = self.database_position.or(page.head);
+                page.evicted
+                    .retain(|(channel, _)| !is_hidden(channel, &self.subscriptions, hub));
+                self.gap_cursor
+                    .take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
+
+                if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
+                    // The outbox is full. Keep as much of the page's remainder as memory allows,
+                    // because those messages may be evicted from the history before they could be
+                    // read again.
+                    page.messages.drain(..count);
+                    page.truncate(usize::MAX, memory::fair_share() / 2);
+                    page.messages.shrink_to_fit();
+                    *self.response.lock() = Some((page, Vec::new()));
+                    return Ok(None);
+                }
+                if !self.database_skipped {
+                    let page_end = page.until.map_or(u64::MAX, |until| until.hlc);
+                    self.sent_position = self.sent_position.max(page_end.min(self.live_position));
+                }
+
+                // If this server is behind the database, make it catch up first. Otherwise, a page
+                // without `until` is the last one and ends the current phase.
+                if !self.database_skipped
+                    && self
+                        .database_position
+                        .is_some_and(|target| self.live_position < target)
+                {
+                    hub.channels.tail.request_catch_up();
+                } else if page.until.is_none() && self.mode == ReplayMode::Poll {
+                    self.report_missing(client, hub, ctx.turn);
+                    return Ok(Some(Outcome::Deferred));
+                } else if page.until.is_none()
+                    && self.buffer.is_some()
+                    && self.switch_to_live(client, hub, ctx.turn)
+                {
+                    let patterns = self
+                        .subscriptions
+                        .iter()
+                        .map(|subscription| &subscription.pattern);
+                    return Ok(Some(Outcome::Reply(subscribe_reply(
+                        patterns, client, ctx.server, ctx.turn,
+                    ))));
+                } else if page.until.is_none() && self.buffer.is_none() {
+                    self.start_buffering(client, ctx.server, ctx.turn)?;
+                }
+                if let Some(until) = page.until {
+                    self.page_start = self.page_start.max(until);
+                    self.prune_sent();
+                }
+            }
+
+            if self.is_request_pending || ctx.turn.should_yield() || client.outbox.is_backlogged() {
+                return Ok(None);
+            }
+            self.request_page(client, ctx.server, ctx.turn);
+        }
+    }
+
+    /// Continues without the database.
+    ///
+    /// # Errors
+    /// Fails with `storage` if durable messages may be missing and the client's cursor has no
+    /// position. Such a client could not request them later, because newer messages would move its
+    /// cursor past them.
+    fn skip_database(&mut self, server: &Server) -> Result<()> {
+        let may_be_durable = |subscription: &Subscription| {
+            subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, server)
+        };
+        if self.sent_position >= self.live_position
+            || !self.subscriptions.iter().any(may_be_durable)
+        {
+            return Ok(());
+        }
+        if !matches!(
+            self.start,
+            ReplayStart::AfterClientCursor(Cursor {
+                position: Some(_),
+                ..
+            })
+        ) {
+            return Err(database_read_error());
+        }
+        self.database_skipped = true;
+        Ok(())
+    }
+
+    /// Removes the entries of `sent_ids` that no later page can contain. Does nothing while the
+    /// buffer is collecting messages, because it may hold the same ones.
+    fn prune_sent(&mut self) {
+        if self
+            .buffer
+            .as_ref()
+            .is_none_or(|buffer| buffer.has_overflowed())
+        {
+            self.rewind_limit = self.rewind_limit.max(rewind(self.page_start));
+            self.sent_ids = self.sent_ids.split_off(&self.rewind_limit);
+        }
+    }
+
+    /// Sends a page. If the client's outbox fills up, stops and returns the number of messages
+    /// consumed.
+    fn send_page(
+        &mut self,
+        page: &Page,
+        client: &Arc<Client>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> Option<usize> {
+        let live_position = self.live_position;
+        let is_beyond_live_position =
+            |message: &Message| message.id.and_then(MessageId::position) > Some(live_position);
+        let last = page.messages.iter().position(|message| {
+            !is_beyond_live_position(message)
+                && self.send(message, client, hub, turn)
+                && client.outbox.is_backlogged()
+        });
+        last.map(|index| index + 1)
+    }
+
+    /// Collects the local messages for the next page, and then requests the rest from the database
+    /// and the peers. Returns early if the turn has to yield.
+    fn request_page(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
+        let hub = &server.hub;
+        let patterns: Vec<Pattern> = self
+            .subscriptions
+            .iter()
+            .map(|subscription| subscription.pattern.clone())
+            .collect();
+        let hlc = lists::resume_hlc(self.page_start, hub);
+        let Some(local) = self.memory_pages.page_after(&patterns, hlc, hub, turn) else {
+            return;
+        };
+        self.is_request_pending = true;
+        self.live_position = hub.channels.tail.lock().position();
+
+        let is_fully_stored = |pattern: &Pattern| {
+            !pattern.has_wildcards() && server.channel_sync.is_fully_stored(pattern.as_str())
+        };
+        let peers = if patterns.iter().all(is_fully_stored) {
+            GatherTargets::default()
+        } else {
+            server.cluster.all_targets()
+        };
+        let reads_database = server.services.archive.get().is_some() && !self.database_skipped;
+        let lookup = reads_database.then(|| Lookup::After {
+            patterns: patterns.clone(),
+            hlc,
+            position: self.sent_position,
+            include_evicted: self.gap_cursor.is_some(),
+        });
+        let targets = GatherTargets { lookup, ..peers };
+        if targets.is_empty() {
+            *self.response.lock() = Some((Page::merge([local]), targets.missing));
+            return;
+        }
+
+        // Omit server-local channels from the request. Every server publishes its own events on
+        // them.
+        let shared = patterns
+            .iter()
+            .filter(|pattern| !is_server_local(pattern.as_str()));
+        let request = PeerRequest::After {
+            patterns: shared.map(Pattern::to_string).collect(),
+            id: self.page_start,
+        };
+        let json = serde_json::to_string(&request).unwrap_or_default();
+        let response = self.response.clone();
+        let finish = move |gathered: GatheredResponses<'_>| {
+            let mut missing = gathered.missing.clone();
+            let (page, has_failed) = lists::merge_pages(local, gathered);
+            missing.extend(has_failed.then(|| DATABASE_SOURCE.to_owned()));
+            *response.lock() = Some((page, missing));
+            Ok(GatherOutcome::Deferred)
+        };
+        let timeout = request.timeout(server.cluster.peer_timeout);
+        let reply_to = ReplyTo::Client(client.clone(), None);
+        let scatter = GatherRequest {
+            query: &json,
+            targets,
+            timeout,
+            reply_to,
+            on_complete: Box::new(finish),
+        };
+        server.services.scatter_gather(hub, scatter, turn);
+    }
+
+    /// Subscribes the client with a buffer for live messages. Also rewinds the next page, so that
+    /// it covers the messages that were published just before the subscription.
+    fn start_buffering(
+        &mut self,
+        client: &Arc<Client>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
+        // If the buffer overflows, the replay reads again instead of disconnecting the client.
+        let buffer = Arc::new(ReplayBuffer {
+            max_bytes: client.outbox.max() / 4,
+            state: Mutex::default(),
+        });
+        let buffered = |subscription: &Subscription| Subscription {
+            handler: Some(buffer.clone()),
+            ..subscription.clone()
+        };
+        server.subscribe(
+            client,
+            &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(),
+            turn,
+        )?;
+        server.cluster.peers.replicate_changes(&server.hub, turn);
+        self.buffer = Some(buffer);
+        self.gap_cursor = None;
+        self.page_start = rewind(self.page_start).max(self.rewind_limit);
+        Ok(())
+    }
+
+    /// Flushes the buffer and switches to live delivery. Returns `false` if the buffer overflowed,
+    /// in which case more pages must be read.
+    fn switch_to_live(&mut self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
+        let Some(buffer) = self.buffer.clone() else {
+            return true;
+        };
+        // Holding this lock pauses the delivery of durable messages, so that all patterns switch at
+        // the same position.
+        let mut tail = hub.channels.tail.lock();
+        if !buffer.begin_flush() {
+            self.page_start = rewind(self.page_start).max(self.rewind_limit);
+            return false;
+        }
+
+        if self.database_skipped {
+            tail.add_lagging(client, self.sent_position);
+        }
+        for subscription in &self.subscriptions.clone() {
+            let flush = || {
+                for message in buffer.take_messages() {
+                    self.send(&message, client, hub, turn);
+                }
+            };
+            hub.channels
+                .remove_handler(client, &subscription.pattern, flush);
+        }
+        self.report_missing(client, hub, turn);
+        true
+    }
+
+    /// Sends a `gap` notice if a peer or the database did not respond.
+    fn report_missing(&self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) {
+        if !self.missing.is_empty() {
+            let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
+            let notice = format!(
+                "no response from {}; earlier messages may be missing",
+                missing.join(", ")
+            );
+            hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
+        }
+    }
+
+    /// Sends a message unless the client has already received it. Returns `true` if it was sent.
+    fn send(
+        &mut self,
+        message: &Message,
+        client: &Arc<Client>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> bool {
+        let Some(id) = message.id else {
+            return false;
+        };
+        match id.position() {
+            Some(position) if self.database_skipped || position <= self.sent_position => {
+                return false;
+            }
+            Some(position) => self.sent_position = position,
+            None => {
+                let start = self.start.id();
+                // Ids from the same server are totally ordered.
+                let was_received =
+                    id <= start && (!self.allows_for_skew || id.server == start.server);
+                if was_received || !self.sent_ids.insert(id) {
+                    return false;
+                }
+            }
+        }
+        // The time within a message id can be ahead of the wall clock, so also filter by the
+        // message's timestamp.
+        if let ReplayStart::At(at_ms) = self.start
+            && *message.at < *Timestamp::from_unix_ms(at_ms).as_str()
+        {
+            return false;
+        }
+
+        if is_hidden(&message.channel, &self.subscriptions, hub) {
+            return false;
+        }
+        self.gap_cursor = self
+            .gap_cursor
+            .map(|cursor| Cursor::advance(Some(cursor), id));
+        let matches_channel =
+            |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
+        let subscription = self
+            .subscriptions
+            .iter()
+            .filter(matches_channel)
+            .min_by_key(|subscription| subscription.pattern.has_wildcards());
+        let (pattern, number) = subscription.map_or((None, 0), |subscription| {
+            (Some(&subscription.pattern), subscription.number)
+        });
+        let via = pattern
+            .filter(|pattern| pattern.has_wildcards())
+            .map(Pattern::as_str);
+        deliver(message, via, number, client, hub, turn);
+        true
+    }
+}
+
+/// Checks that the database, if there is one, can be read. Fails with `storage` if the read fails
+/// or times out.
+///
+/// A replay may continue without the database and report the gap in a notice. Some protocols cannot
+/// report an error once they have sent a message, so they call this before the replay.
+pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
+    let Ok(engine) = server.engine() else {
+        return Ok(());
+    };
+    let read = engine.store.query(server.tenant_of(caller).id, |sql| {
+        history::last_position(sql).map(drop)
+    });
+    rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read)
+        .await
+        .unwrap_or_else(|| Err(database_read_error()))
+}
+
+/// Buffers the live messages of a subscription until the replayed ones have been sent.
+struct ReplayBuffer {
+    max_bytes: usize,
+    state: Mutex<BufferState>,
+}
+
+#[derive(Default)]
+struct BufferState {
+    messages: Vec<Message>,
+    /// The size of all messages that have arrived, including dropped ones.
+    bytes: usize,
+    /// Whether the buffer is being flushed, during which no message may be dropped.
+    is_flushing: bool,
+}
+
+impl ReplayBuffer {
+    fn has_overflowed(&self) -> bool {
+        self.state.lock().bytes > self.max_bytes
+    }
+
+    /// Prepares the buffer for flushing. If it has overflowed, resets it and returns `false`
+    /// instead.
+    fn begin_flush(&self) -> bool {
+        let mut state = self.state.lock();
+        state.is_flushing = state.bytes <= self.max_bytes;
+        if !state.is_flushing {
+            *state = BufferState::default();
+        }
+        state.is_flushing
+    }
+
+    fn take_messages(&self) -> Vec<Message> {
+        std::mem::take(&mut self.state.lock().messages)
+    }
+}
+
+impl Handler for ReplayBuffer {
+    fn on_messages<'a>(
+        &self,
+        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        _: Option<u64>,
+        turn: &mut TurnContext,
+    ) -> HandlerAction {
+        let mut state = self.state.lock();
+        for message in messages {
+            if state.bytes > self.max_bytes && !state.is_flushing {
+                state.messages = Vec::new();
+                break;
+            }
+            let Some(message) = Message::from_ref(&message) else {
+                continue;
+            };
+            let bytes = message_bytes(&message);
+            turn.consume_budget(bytes);
+            state.bytes += bytes;
+            state.messages.push(message);
+        }
+        HandlerAction::Handled
+    }
+}
+
+/// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if the
+/// notice was sent.
+fn report_evicted(
+    page: &Page,
+    cursor: Cursor,
+    client: &Arc<Client>,
+    hub: &Hub,
+    turn: &mut TurnContext,
+) -> bool {
+    let channels: BTreeSet<&str> = page
+        .evicted
+        .iter()
+        .filter(|(_, id)| cursor.precedes(*id))
+        .map(|(channel, _)| channel.as_str())
+        .collect();
+    let Some(first) = channels.first() else {
+        return false;
+    };
+    let suffix = if channels.len() > 1 {
+        format!(" and {} other channels", channels.len() - 1)
+    } else {
+        String::new()
+    };
+    let notice = format!(
+        "messages of {first}{suffix} may be missing: they are outside the retention limits"
+    );
+    hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
+    true
+}
+
+/// Returns `true` if a channel is private, and no subscription has its exact name.
+fn is_hidden(channel: &str, subscriptions: &[Subscription], hub: &Hub) -> bool {
+    let is_exact = |subscription: &Subscription| subscription.pattern.as_str() == channel;
+    hub.channels.matcher.is_private(channel) && !subscriptions.iter().any(is_exact)
+}
+
+/// Returns whether a pattern is the name of a durable channel.
+fn is_durable(pattern: &Pattern, server: &Server) -> bool {
+    !pattern.has_wildcards() && server.channel_sync.is_durable(pattern.as_str())
+}
+
+/// Moves `id` back by the maximum clock skew. The result precedes every id that a peer may have
+/// assigned at the same moment.
+fn rewind(id: MessageId) -> MessageId {
+    MessageId::last_before(id.unix_ms() - MAX_SKEW_MS)
+}
+
+/// Queues a replayed message for a client. `number` identifies the client's subscription, and `via`
+/// is the wildcard pattern that matched, if any.
+pub(super) fn deliver(
+    message: &Message,
+    via: Option<&str>,
+    number: u64,
+    client: &Arc<Client>,
+    hub: &Hub,
+    turn: &mut TurnContext,
+) {
+    let format = client.format();
+    let message = MessageRef {
+        id: message.id.filter(|_| format.has_ids),
+        via,
+        ..message.to_ref()
+    };
+    if turn.write(client, 1, |out| {
+        (format.encode_message)(&message, number, out)
+    }) {
+        hub.counters.messages_out.add(1);
+    }
+}

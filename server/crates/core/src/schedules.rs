@@ -1,0 +1,632 @@
+//! Commands that schedule, list and cancel messages.
+//!
+//! A schedule is authorized twice: when it is created, and again when it is due. Schedules are
+//! stored by [`hubbub_engine::schedules`].
+
+use super::context::{
+    Call, Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
+};
+use super::publish::{PublishFuture, parse_message};
+use chrono::{DateTime, Local};
+use hubbub_auth::records::Token;
+use hubbub_auth::{AccessControl, Visibility};
+use hubbub_engine::schedules::{Envelope, Schedule, Schedules, Sender, scoped_key};
+use hubbub_hub::quota::{Tenant, network};
+use hubbub_hub::{ANONYMOUS_PREFIX, Now, Principal, Timestamp, TurnContext, check_size};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
+use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
+use hubbub_shared::{datetime, duration, sort};
+use hubbub_store::repository::queue::Lease;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// When a scheduled message is to be published.
+#[derive(Debug, Clone, Copy)]
+pub struct DueTime {
+    /// The time in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    /// The delay from now, if the time was given as a duration.
+    delay: Option<Duration>,
+}
+
+pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
+    let due = parse_due(&call.command.required("at")?, call.turn.now.unix_ms)?;
+    store_schedule(call, due, false)
+}
+
+/// Runs a `schedule` command for ntfy.
+///
+/// If the command has no key, the schedule's id is stored in the message's `sequence` header. The
+/// id in the reply then also identifies the notification once it is published.
+pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
+    super::check_permissions(&call)?;
+    super::check_quotas(&call)?;
+    store_schedule(call, due, true)
+}
+
+fn store_schedule(
+    call: Call<'_>,
+    DueTime { at_ms, delay }: DueTime,
+    adds_sequence_header: bool,
+) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        turn,
+    } = call;
+    let (client, now_ms) = (caller.client()?, turn.now.unix_ms);
+    let name = command.required("channel")?;
+    let channel = validate_channel_name(&name)?;
+    if is_inbox(channel) {
+        let message =
+            "cannot schedule a message for an inbox, which is removed when its client disconnects";
+        return Err(ProtocolError::new(Code::NotAllowed, message));
+    }
+    caller.authorize(
+        Permission::Write,
+        SubjectKind::Channel,
+        channel,
+        &server.access,
+    )?;
+    check_token_outlives(caller.principal(), at_ms, &server.access)?;
+
+    let id = server.hub.channels.history.next_id(now_ms, 1);
+    let key = command
+        .text("key")?
+        .map(|key| check_key(&key).map(str::to_owned))
+        .transpose()?;
+    let mut message = parse_message(caller, command)?;
+    message.reply = message
+        .reply
+        .map(|reply| reply.trim_start_matches('#').to_owned().into());
+    if adds_sequence_header && key.is_none() {
+        message.headers.set("sequence", &id.to_string());
+    }
+    check_size(
+        message.payload.get(),
+        message.headers.as_json(),
+        &server.hub.limits,
+    )?;
+
+    let sender = match caller.principal() {
+        Principal::Anonymous => Sender::Address(client.ip()),
+        principal => Sender::Principal(principal.clone()),
+    };
+    let envelope = Envelope {
+        id,
+        key,
+        at_ms,
+        created_ms: now_ms,
+        from: caller.name.to_string(),
+        sender: sender.clone(),
+    };
+    let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
+
+    let (schedules, access, tenant) = (
+        server.schedules()?.clone(),
+        server.access.clone(),
+        client.tenant(),
+    );
+    let commit = async move {
+        let stored = schedules.put(schedule, delay, tenant).await?;
+        // The sender may have been revoked during the commit. The cleanup after that revocation
+        // would have missed this schedule, so check again.
+        if let Err(error) = check_not_revoked(&sender, &access) {
+            schedules.delete_by_senders(&[sender]).await?;
+            return Err(error);
+        }
+        Ok(stored)
+    };
+    spawn_then(
+        RequestContext {
+            server,
+            caller,
+            id: command.id,
+            turn,
+        },
+        commit,
+        |ctx, stored| {
+            let (id, at_ms) = stored?;
+            let at = Timestamp::from_unix_ms(at_ms).to_string();
+            let in_memory = ctx.server.engine()?.store.is_in_memory;
+            Ok(Outcome::Reply(Reply::Schedule(ScheduleReply {
+                id,
+                at,
+                in_memory,
+            })))
+        },
+    )
+}
+
+/// Parses a due time: a duration, RFC 3339, Unix seconds, or words such as `tomorrow, 10am`.
+///
+/// # Errors
+/// `bad-argument` if the text is not a time, or the time is past or too far ahead.
+pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
+    let invalid = |message: String| Err(ProtocolError::bad_argument(message));
+    let delay = duration::parse(text).ok();
+    let relative =
+        delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
+    let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
+    let unix = || {
+        text.parse::<i64>()
+            .ok()
+            .and_then(|seconds| seconds.checked_mul(1000))
+    };
+    let local = || {
+        Some(
+            datetime::parse(text, &Local::now())
+                .ok()?
+                .timestamp_millis(),
+        )
+    };
+
+    let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
+        return invalid(format!(
+            "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not \
+             {}",
+            quote(text)
+        ));
+    };
+    if due_ms < now_ms {
+        return invalid(format!(
+            "{text} is in the past; the current time is {}",
+            Timestamp::from_unix_ms(now_ms)
+        ));
+    }
+    if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
+        return invalid("a message can be scheduled at most a year ahead".to_owned());
+    }
+    Ok(DueTime {
+        at_ms: due_ms,
+        delay,
+    })
+}
+
+/// Checks that a principal's token will still be valid at `due_ms`. Session tokens, which a
+/// password login creates, are exempt, because a schedule remains valid after its session expires.
+fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
+    let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
+    let expiry = access
+        .token_expiry(principal)
+        .filter(|_| !principal.token().is_some_and(is_session));
+    let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else {
+        return Ok(());
+    };
+    let message = format!(
+        "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
+        Timestamp::from_unix_ms(expires_ms)
+    );
+    Err(ProtocolError::new(Code::NotAllowed, message))
+}
+
+fn check_key(key: &str) -> Result<&str> {
+    if (1..=MAX_SCHEDULE_KEY_BYTES).contains(&key.len())
+        && key.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        return Ok(key);
+    }
+    Err(ProtocolError::bad_argument(format!(
+        "key must have 1 to {MAX_SCHEDULE_KEY_BYTES} printable ASCII characters and no spaces, \
+         not {}",
+        quote(key)
+    )))
+}
+
+pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let pattern = command
+        .text("match")?
+        .map(|pattern| Pattern::parse(&pattern))
+        .transpose()?;
+    let visibility = Visibility::new(&server.access, caller.login.clone());
+    let filter = move |channel: &str| {
+        pattern
+            .as_ref()
+            .is_none_or(|pattern| pattern.matches(channel))
+            && visibility.includes(SubjectKind::Channel, channel)
+    };
+    let client = caller.client()?;
+    let list = list(
+        server.schedules()?.clone(),
+        filter,
+        client.outbox.reply_capacity(),
+        client.tenant(),
+        server.hub.name.clone(),
+    );
+    spawn_then(call.into_context(), list, |_, list| {
+        Ok(Outcome::Reply(Reply::Schedules(list?)))
+    })
+}
+
+/// Lists the scheduled messages that subscriptions to `patterns` would receive. The list is
+/// truncated to half of the free space in the caller's outbox.
+///
+/// # Errors
+/// `storage` if the database cannot be read.
+pub async fn list_scheduled(
+    server: &Server,
+    caller: &Caller,
+    patterns: Vec<Pattern>,
+) -> Result<SchedulesReply> {
+    // A server without a database has no schedules.
+    let Ok(schedules) = server.schedules() else {
+        return Ok(SchedulesReply::default());
+    };
+    let (client, access, login) = (
+        caller.client()?,
+        server.access.clone(),
+        caller.login.clone(),
+    );
+    let filter = move |channel: &str| {
+        let is_match = |pattern| access.private.matches(pattern, channel);
+        patterns.iter().any(is_match)
+            && access
+                .authorize(
+                    login.as_deref(),
+                    None,
+                    Permission::Read,
+                    SubjectKind::Channel,
+                    channel,
+                )
+                .is_ok()
+    };
+    list(
+        schedules.clone(),
+        filter,
+        client.outbox.reply_capacity() / 2,
+        client.tenant(),
+        server.hub.name.clone(),
+    )
+    .await
+}
+
+/// Lists the schedules whose channels pass `filter`, up to a total of `capacity` bytes.
+/// Filtered-out schedules do not count toward any limit.
+async fn list(
+    schedules: Schedules,
+    filter: impl Fn(&str) -> bool + Clone + Send + 'static,
+    mut capacity: usize,
+    tenant: Tenant,
+    server: String,
+) -> Result<SchedulesReply> {
+    /// The page size in bytes. Converting a page to rows takes a millisecond or two.
+    const PAGE_BYTES: usize = 256 << 10;
+    let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
+    while let Some(after) = cursor.filter(|_| !list.truncated) {
+        let (page, next) = schedules
+            .page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant)
+            .await?;
+        cursor = next;
+        for row in page
+            .into_iter()
+            .filter_map(|schedule| to_row(schedule, &server))
+        {
+            // The fixed-size fields of a row take about 300 bytes.
+            let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.byte_len();
+            if bytes > capacity || list.schedules.len() == MAX_LIST_ROWS {
+                list.truncated = true;
+                break;
+            }
+            capacity -= bytes;
+            list.schedules.push(row);
+        }
+    }
+
+    // When a server claims a due schedule, the schedule moves within the queue. It can therefore be
+    // listed out of order or twice.
+    sort::by(&mut list.schedules, |a, b| {
+        (&a.at, a.id).cmp(&(&b.at, b.id))
+    });
+    list.schedules.dedup_by_key(|row| row.id);
+    Ok(list)
+}
+
+fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
+    let Envelope {
+        id,
+        key,
+        at_ms,
+        created_ms,
+        from,
+        sender,
+    } = schedule.value;
+    let from = match sender {
+        Sender::Principal(principal @ Principal::Account(..)) => principal.to_string(),
+        _ => from,
+    };
+    Some(ScheduleInfo {
+        id,
+        key,
+        at: Timestamp::from_unix_ms(at_ms).to_string(),
+        channel: schedule.channel?,
+        from,
+        data: schedule.message.payload.get().to_json()?,
+        headers: schedule.message.headers,
+        reply: schedule.message.reply.map(Into::into),
+        created_at: Timestamp::from_unix_ms(created_ms).to_string(),
+        server: server.to_owned(),
+    })
+}
+
+pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let (description, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
+        (Some(text), None) => {
+            let id = text.parse().map_err(|_| {
+                ProtocolError::bad_argument(format!(
+                    "{} is not a schedule id; use schedules to list them",
+                    quote(&text)
+                ))
+            })?;
+            (text.into_owned(), Some(id), None)
+        }
+        (None, Some(key)) => {
+            let channel = command.required("channel")?;
+            let channel = validate_channel_name(&channel)?;
+            caller.authorize(
+                Permission::Write,
+                SubjectKind::Channel,
+                channel,
+                &server.access,
+            )?;
+            let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
+            (format!("{key} in {channel}"), None, Some(scoped))
+        }
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "cancel requires either schedule_id, or channel and key",
+            ));
+        }
+    };
+    let cancellation = CancelRequest::new(server, caller)?.cancel(key, id, None);
+    spawn_then(
+        call.into_context(),
+        cancellation,
+        move |_, canceled| match canceled? {
+            Some(schedule) => reply_done(format!("canceled {}", schedule.id)),
+            None => Err(ProtocolError::bad_argument(format!(
+                "schedule {description} does not exist; use schedules to list them"
+            ))),
+        },
+    )
+}
+
+/// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and
+/// then calls `finish`.
+///
+/// `finish` receives `true` if `sequence` was the id of the canceled schedule itself. In that case,
+/// no notification with this sequence id has been published.
+///
+/// # Errors
+/// `not-allowed` if the caller may not write to the channel, or if the id belongs to another
+/// sender's schedule.
+pub fn cancel_notification(
+    ctx: RequestContext<'_>,
+    channel: &str,
+    sequence: &str,
+    finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let RequestContext { server, caller, .. } = ctx;
+    let channel = validate_channel_name(channel)?;
+    caller.authorize(
+        Permission::Write,
+        SubjectKind::Channel,
+        channel,
+        &server.access,
+    )?;
+    if server.schedules().is_err() {
+        return finish(ctx, false);
+    }
+
+    let (key, id) = (
+        scoped_key(&server.key_scope(caller), channel, sequence),
+        sequence.parse().ok(),
+    );
+    let cancellation =
+        CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
+    spawn_then(ctx, cancellation, move |ctx, canceled| {
+        finish(
+            ctx,
+            canceled?.is_some_and(|schedule| Some(schedule.id) == id),
+        )
+    })
+}
+
+/// The state that is needed to cancel a schedule on behalf of a client.
+struct CancelRequest {
+    schedules: Schedules,
+    access: Arc<AccessControl>,
+    /// The client's display name, used only to distinguish anonymous clients.
+    name: String,
+    ip: IpAddr,
+    principal: Principal,
+    tenant: Tenant,
+}
+
+impl CancelRequest {
+    fn new(server: &Server, caller: &Caller) -> Result<CancelRequest> {
+        let client = caller.client()?;
+        Ok(CancelRequest {
+            schedules: server.schedules()?.clone(),
+            access: server.access.clone(),
+            name: caller.name.to_string(),
+            ip: client.ip(),
+            principal: caller.principal().clone(),
+            tenant: client.tenant(),
+        })
+    }
+
+    /// Cancels the schedule with the scoped `key` or, failing that, the one with `id`. `channel`
+    /// restricts the lookup by id.
+    ///
+    /// Returns `None` if no schedule matches, or if it is already being published.
+    async fn cancel(
+        self,
+        key: Option<String>,
+        id: Option<MessageId>,
+        channel: Option<String>,
+    ) -> Result<Option<Envelope>> {
+        let mut found = match key {
+            Some(key) => self.schedules.by_key(key, self.tenant).await?,
+            None => None,
+        };
+        if let (None, Some(id)) = (&found, id) {
+            let by_id = self.schedules.by_id(id, self.tenant).await?;
+            found = by_id
+                .filter(|schedule| channel.is_none() || schedule.channel == channel)
+                .filter(|schedule| self.may_know_of(schedule));
+            if let Some(schedule) = &found {
+                self.authorize(schedule)?;
+            }
+        }
+        let Some(schedule) = found else {
+            return Ok(None);
+        };
+        Ok(self
+            .schedules
+            .cancel(&schedule)
+            .await?
+            .then_some(schedule.value))
+    }
+
+    /// Returns `true` if the client may read or write the schedule's channel. To other clients, the
+    /// schedule does not exist.
+    fn may_know_of(&self, schedule: &Schedule) -> bool {
+        let login = self.access.login(self.principal.clone());
+        let channel = schedule.channel();
+        [Permission::Read, Permission::Write]
+            .into_iter()
+            .any(|permission| {
+                self.access
+                    .allows(Some(&login), permission, SubjectKind::Channel, channel)
+            })
+    }
+
+    /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write
+    /// to its channel.
+    fn authorize(&self, schedule: &Schedule) -> Result<()> {
+        let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
+        let login = access.login(self.principal.clone());
+        access.authorize(
+            Some(&login),
+            None,
+            Permission::Write,
+            SubjectKind::Channel,
+            schedule.channel(),
+        )?;
+
+        let is_owner = match sender_principal(sender, access) {
+            Principal::Anonymous if access.has_accounts() => {
+                matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
+            }
+            // A generated name is lost when its connection closes. Any client with write access may
+            // therefore cancel schedules that were created under such a name.
+            Principal::Anonymous => {
+                from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX)
+            }
+            owner => owner.namespace() == self.principal.namespace(),
+        };
+        if is_owner || access.is_admin(Some(&login)) {
+            return Ok(());
+        }
+        Err(ProtocolError::new(
+            Code::NotAllowed,
+            format!("this schedule belongs to {from}; only {from} or an admin can cancel it"),
+        ))
+    }
+}
+
+impl Server {
+    /// Publishes a due schedule with the current permissions of its sender, and removes it from the
+    /// queue. `lease` is this server's claim on the schedule.
+    ///
+    /// # Errors
+    /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error
+    /// of [`Server::publish_message`].
+    pub fn publish_scheduled(
+        &self,
+        schedule: &Schedule,
+        lease: Lease,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
+        check_not_revoked(sender, access)?;
+        let login = access.login(sender_principal(sender, access));
+        let caller = Caller::deferred(
+            ClientName::parse(from)?,
+            login.into(),
+            access,
+            turn.now.unix_ms,
+        )?;
+        turn.record_command();
+        self.publish_message(
+            &caller,
+            schedule.channel(),
+            &schedule.message,
+            Some(lease),
+            turn,
+        )
+    }
+
+    /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with
+    /// `storage`.
+    pub async fn delete_revoked_schedules(&self) -> Result<()> {
+        let Ok(schedules) = self.schedules() else {
+            return Ok(());
+        };
+        let is_revoked = |sender: &Sender| check_not_revoked(sender, &self.access).is_err();
+        let mut senders = schedules.senders().await?;
+        senders.retain(is_revoked);
+        if senders.is_empty() {
+            return Ok(());
+        }
+
+        // A credential that is not in the cache yet appears to be revoked, so refresh the cache and
+        // check again.
+        self.refresh_acl().await?;
+        senders.retain(is_revoked);
+        let deleted = schedules.delete_by_senders(&senders).await?;
+        if deleted > 0 {
+            log::warn!(schedules = deleted; "canceled the schedules of revoked credentials");
+        }
+        Ok(())
+    }
+
+    /// Updates the ACL cache from the database. Fails with `storage`.
+    pub async fn refresh_acl(&self) -> Result<()> {
+        self.acl.refresh(self.engine()?).await
+    }
+}
+
+fn sender_principal(sender: &Sender, access: &AccessControl) -> Principal {
+    match sender {
+        Sender::Address(_) => Principal::Anonymous,
+        Sender::Principal(principal) => principal.clone(),
+        Sender::Name(name) => access.legacy_schedule_owner(name),
+    }
+}
+
+fn check_not_revoked(sender: &Sender, access: &AccessControl) -> Result<()> {
+    let now_ms = Now::read().unix_ms;
+    match sender {
+        Sender::Address(ip) => access.check_address(*ip, now_ms),
+        _ => access.check_not_revoked(&sender_principal(sender, access), now_ms),
+    }
+}

@@ -1,0 +1,256 @@
+//! Commits access control changes and keeps this server's ACL cache in sync with the database.
+
+use super::poller::SYNC_TIMEOUT;
+use super::{Barrier, Engine, RefreshTrigger};
+use futures::channel::oneshot;
+use hubbub_auth::AccessControl;
+use hubbub_auth::records::{Changes, Version};
+use hubbub_cluster::ClusterView;
+use hubbub_hub::Now;
+use hubbub_hub::quota::Tenant;
+use hubbub_net::writer::Writer;
+use hubbub_persistence::acl;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::{Error, Transaction};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
+
+/// How long a change waits for this server's earlier changes to commit. After that, the database is
+/// presumed unavailable.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the input gate stays open after each renewal. This is less than [`SYNC_TIMEOUT`], so a
+/// server that was suspended while a commit waited for it finds its gate closed.
+const GATE_TIMEOUT: Duration = Duration::from_millis(1_750);
+/// Much shorter than [`GATE_TIMEOUT`], so that a busy server does not mistake a delay for a
+/// suspension.
+const GATE_RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
+/// Minimum time between two writes of the same token's last-used time, in milliseconds.
+const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
+
+/// Synchronizes a server's [`AccessControl`] cache with the database.
+pub struct AclSync {
+    cluster: Arc<ClusterView>,
+    /// Serializes cache updates. A commit holds this lock until its change is in the cache.
+    ///
+    /// The guarded flag is `true` while database reads are failing, so that the failure is logged
+    /// only once.
+    update_lock: rt::Mutex<bool>,
+    /// Commits that are waiting for connected clients to be re-authorized.
+    enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Makes peers refresh their caches and re-authorize their clients.
+    barrier: OnceLock<Arc<Barrier>>,
+    token_uses: Mutex<TokenUses>,
+}
+
+/// Last-used times of tokens on this server, by token ID, in Unix milliseconds.
+#[derive(Default)]
+struct TokenUses {
+    recent: HashMap<String, i64>,
+    unsaved: Vec<(String, i64)>,
+}
+
+impl AclSync {
+    /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
+    /// [`AclSync::start`].
+    pub fn new(cluster: Arc<ClusterView>) -> AclSync {
+        AclSync {
+            cluster,
+            update_lock: rt::Mutex::new(false),
+            enforcement_waiters: Mutex::default(),
+            barrier: OnceLock::new(),
+            token_uses: Mutex::default(),
+        }
+    }
+
+    /// Commits the changes returned by `plan`, and deletes the tokens that these changes revoke.
+    ///
+    /// `plan` runs on the database writer thread, possibly more than once. While it runs, the cache
+    /// is up to date and no other server can change the ACLs. `write` then stores the changes in
+    /// the same transaction. `on_commit` receives its output just before the cache is updated.
+    ///
+    /// The future completes once this server has re-authorized its clients and each peer has done
+    /// so or timed out. It must not be canceled.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error from `plan`, or `storage` if the commit fails.
+    pub async fn commit<T: Send + 'static>(
+        &self,
+        engine: &Engine,
+        mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
+        write: impl Fn(&mut dyn Transaction, &Changes) -> Result<(Version, T), Error> + Send + 'static,
+        on_commit: impl FnOnce(&Changes, &T),
+    ) -> Result<T, ProtocolError> {
+        let busy_error = || {
+            ProtocolError::new(
+                Code::Storage,
+                "the database is not accepting writes; try again later",
+            )
+        };
+        let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock())
+            .await
+            .ok_or_else(busy_error)?;
+
+        let access = self.cluster.access.clone();
+        let transaction = engine.store.transact_acl(
+            move |sql| {
+                acl::lock(sql, &access)?;
+                let mut changes = match plan(&access) {
+                    Ok(changes) => changes,
+                    Err(error) => return Ok(Err(error)),
+                };
+                access.cache().revoke_orphans(&mut changes);
+                let (version, output) = write(sql, &changes)?;
+                Ok(Ok((version, output, changes)))
+            },
+            |output| {
+                output
+                    .as_ref()
+                    .is_ok_and(|(.., changes)| changes.affects_acl() || changes.revokes_token())
+            },
+        );
+        let (version, output, changes) = transaction.await??;
+        on_commit(&changes, &output);
+        self.cluster.access.apply(version, changes);
+        drop(guard);
+
+        let barrier = self
+            .barrier
+            .get()
+            .expect("AclSync::start was called at startup");
+        futures::join!(barrier.wait(SYNC_TIMEOUT), self.await_local_enforcement());
+        Ok(output)
+    }
+
+    /// Updates the cache from the database. Fails with `storage` if it cannot be read.
+    pub async fn refresh(&self, engine: &Engine) -> Result<(), ProtocolError> {
+        let mut is_failing = self.update_lock.lock().await;
+        let access = self.cluster.access.clone();
+        let refreshed = engine.store.query(Tenant::default().id, move |sql| {
+            Ok(acl::refresh(sql, &access))
+        });
+        let error = refreshed.await?.err();
+        if let Some(error) = error.as_ref().filter(|_| !*is_failing) {
+            log::warn!("cannot read accounts and rules; using the cached ones: {error}");
+        }
+        *is_failing = error.is_some();
+        error.map_or(Ok(()), |_| {
+            Err(ProtocolError::new(
+                Code::Storage,
+                "cannot read accounts and rules",
+            ))
+        })
+    }
+
+    /// Starts applying the changes that other servers make. Changes by connected peers are applied
+    /// immediately, and all others at the next database poll.
+    ///
+    /// Must be called before the first peer connects and before the first [`AclSync::commit`].
+    pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
+        rt::spawn(self.clone().keep_gate_open(engine.clone(), writer.clone()));
+        let (this, engine) = (self.clone(), engine.clone());
+        let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
+        self.barrier
+            .get_or_init(|| Barrier::start_for_cache("acl", &self.cluster, writer, refresh));
+    }
+
+    /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
+    /// the commits.
+    pub fn take_enforcement_waiters(&self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.enforcement_waiters.lock())
+    }
+
+    /// Records a use of a token, unless one was recorded recently.
+    pub fn record_token_use(&self, id: &str, now_ms: i64) {
+        let mut uses = self.token_uses.lock();
+        if !uses.recent.contains_key(id) {
+            uses.recent.insert(id.to_owned(), now_ms);
+            uses.unsaved.push((id.to_owned(), now_ms));
+        }
+    }
+
+    /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
+    pub fn save_token_uses(&self, engine: &Engine) {
+        let (mut uses, now_ms) = (self.token_uses.lock(), Now::read().unix_ms);
+        uses.recent
+            .retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
+        let unsaved = std::mem::take(&mut uses.unsaved);
+        if !unsaved.is_empty() {
+            drop(
+                engine
+                    .store
+                    .transact_without_fsync(move |sql| acl::save_token_uses(sql, &unsaved)),
+            );
+        }
+    }
+
+    /// Returns the last-used time of each token by ID, optionally for one account only. While the
+    /// database is unavailable, returns only this server's recent uses.
+    pub async fn token_last_used(
+        &self,
+        engine: &Engine,
+        tenant_id: u64,
+        account: Option<String>,
+    ) -> HashMap<String, i64> {
+        let stored = engine.store.query(tenant_id, move |sql| {
+            acl::token_uses(sql, account.as_deref())
+        });
+        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
+        let mut uses = stored.and_then(Result::ok).unwrap_or_default();
+        for (id, at_ms) in &self.token_uses.lock().recent {
+            let latest = uses.entry(id.clone()).or_default();
+            *latest = (*latest).max(*at_ms);
+        }
+        uses
+    }
+
+    /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`, or nothing while
+    /// the database is unavailable.
+    pub async fn authors(&self, engine: &Engine, tenant_id: u64) -> BTreeMap<String, String> {
+        let stored = engine.store.query(tenant_id, |sql| acl::authors(sql));
+        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
+        stored.and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// Waits until this server has re-authorized its connected clients.
+    async fn await_local_enforcement(&self) {
+        let (sender, receiver) = oneshot::channel();
+        self.enforcement_waiters.lock().push(sender);
+        self.cluster.access.changed.notify(usize::MAX);
+        let _ = receiver.await;
+    }
+
+    /// Renews the input gate periodically. If it has closed, this server may have missed a change,
+    /// and first catches up. If the database does not respond in time, the cached ACLs apply.
+    async fn keep_gate_open(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
+        loop {
+            let mut now = SystemTime::now();
+            if writer.input_gate.is_closed(now) {
+                let (done, caught_up) = oneshot::channel();
+                let refresh = (self.clone()).handle_refresh(engine.clone(), RefreshTrigger::Hint);
+                // A refresh must not be canceled, so it runs in a task of its own.
+                rt::spawn(async move { drop(done.send(refresh.await)) });
+                rt::timeout_at(Instant::now() + SYNC_TIMEOUT, caught_up).await;
+                now = SystemTime::now();
+            }
+            writer.input_gate.open_until(now + GATE_TIMEOUT);
+            rt::sleep(GATE_RENEWAL_INTERVAL).await;
+        }
+    }
+
+    async fn handle_refresh(
+        self: Arc<Self>,
+        engine: Engine,
+        trigger: RefreshTrigger,
+    ) -> Result<(), ProtocolError> {
+        self.refresh(&engine).await?;
+        match trigger {
+            RefreshTrigger::Hint => self.await_local_enforcement().await,
+            RefreshTrigger::Poll => self.save_token_uses(&engine),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,513 @@
+//! Attachment storage: chunked uploads and reads, quotas, eviction and expiry.
+//!
+//! Authorization is the caller's responsibility.
+
+use super::Engine;
+use bytes::Bytes;
+use hubbub_hub::quota::{self, Tenant};
+use hubbub_hub::{ClockMonitor, Now};
+use hubbub_persistence::Store;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
+use hubbub_store::repository::attachment::{self, NewAttachment};
+use hubbub_store::{Error, Sql, Transaction, repository};
+use parking_lot::Mutex;
+use std::collections::hash_map::{Entry, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
+
+/// How long an attachment is stored unless it is evicted, in milliseconds.
+pub const RETENTION_MS: i64 = 7 * 86_400_000;
+/// Minimum quota charge per attachment, in bytes (one database page).
+pub const MIN_CHARGE: usize = 4 << 10;
+/// Time without a new chunk after which an incomplete upload is considered abandoned, in
+/// milliseconds. Given the chunk size, an upload must average at least 437 bytes per second.
+pub const UPLOAD_IDLE_TIMEOUT_MS: i64 = 10 * 60_000;
+/// Interval between scans for expired attachments.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The hub's attachment store. All methods fail with `storage` if the database is unavailable.
+pub struct Attachments {
+    /// Maximum total size of all attachments, in bytes.
+    pub budget: usize,
+    store: Arc<Store>,
+    /// Serializes chunk writes and purges. The database writer batches queued writes into one
+    /// transaction, which concurrent uploads would otherwise make very large.
+    write_lock: futures::lock::Mutex<()>,
+    /// Bytes written by this server's incomplete uploads, by tenant ID.
+    in_flight_bytes: Mutex<HashMap<u64, usize>>,
+}
+
+/// An upload in progress. Its data is deleted if it is dropped before [`Upload::accept`], and
+/// expires if the server crashes.
+///
+/// Only that method evicts other attachments, so an upload that is aborted, or whose message is
+/// rejected, never displaces another file.
+pub struct Upload {
+    attachments: Arc<Attachments>,
+    name: String,
+    tenant: Tenant,
+    id: i64,
+    /// Bytes reserved in [`Attachments::in_flight_bytes`].
+    written: usize,
+    /// The size of the file in bytes, once it is finished.
+    size: usize,
+    is_accepted: bool,
+}
+
+impl Attachments {
+    /// Creates an attachment store of at most `budget` bytes in the engine's database.
+    pub fn new(engine: &Engine, budget: usize) -> Attachments {
+        Attachments {
+            budget,
+            store: engine.store.clone(),
+            write_lock: futures::lock::Mutex::new(()),
+            in_flight_bytes: Mutex::default(),
+        }
+    }
+
+    /// Fails with `too-large` if an attachment of `size` bytes would exceed the tenant's quota,
+    /// even after evictions.
+    pub async fn check_quota(&self, tenant: Tenant, size: usize) -> Result<(), ProtocolError> {
+        let budget = self.budget;
+        let fits = self.store.query(tenant.id, move |sql| {
+            let total_bytes = attachment::total_usage(sql)?;
+            Ok(Usage::read(sql, tenant, total_bytes, budget)?.fits_after_eviction(size))
+        });
+        fits.await?.then_some(()).ok_or_else(over_quota_error)
+    }
+
+    /// Starts an upload. `name` must be unique.
+    pub async fn begin(
+        self: &Arc<Self>,
+        name: String,
+        filename: Option<String>,
+        channel: Option<String>,
+        tenant: Tenant,
+    ) -> Result<Upload, ProtocolError> {
+        // Create the `Upload` first. Its `Drop` deletes the row even if this future is canceled.
+        let mut upload = Upload {
+            attachments: self.clone(),
+            name: name.clone(),
+            tenant,
+            id: 0,
+            written: 0,
+            size: 0,
+            is_accepted: false,
+        };
+        let create = self.store.transact_without_fsync(move |sql| {
+            let attachment_row = NewAttachment {
+                name: &name,
+                filename: filename.as_deref(),
+                channel: channel.as_deref(),
+                owner: &owner(tenant),
+                created_ms: repository::now_ms(sql)?,
+                size: 0,
+                charged: 0,
+            };
+            Ok((
+                attachment::create(sql, attachment_row)?,
+                attachment::needs_purge(sql)?,
+            ))
+        });
+        let (id, needs_purge) = create.await?;
+        upload.id = id;
+
+        // The chunks of deleted attachments occupy space until they are purged, but count toward no
+        // quota. Purge them before adding more.
+        if needs_purge {
+            self.purge().await?;
+        }
+        Ok(upload)
+    }
+
+    /// Deletes an attachment in the background. If that fails, the attachment remains until it
+    /// expires.
+    fn discard(self: &Arc<Self>, name: String) {
+        let deleted = self
+            .store
+            .transact_without_fsync(move |sql| attachment::delete_by_name(sql, &name));
+        let this = self.clone();
+        rt::spawn(async move {
+            if deleted.await.is_ok() {
+                let _ = this.purge().await;
+            }
+        });
+    }
+
+    /// Looks up an attachment by name. The query is charged to `tenant`.
+    pub async fn find(
+        &self,
+        name: String,
+        tenant: u64,
+    ) -> Result<Option<StoredAttachment>, ProtocolError> {
+        self.store
+            .query(tenant, move |sql| {
+                attachment::find(sql, &name, RETENTION_MS)
+            })
+            .await
+    }
+
+    /// Reads from `offset` to the end of the chunk that contains it. Returns `None` if `offset` is
+    /// past the end. The query is charged to `tenant`.
+    pub async fn read(
+        &self,
+        id: i64,
+        offset: usize,
+        tenant: u64,
+    ) -> Result<Option<Bytes>, ProtocolError> {
+        let skipped = offset % CHUNK_BYTES;
+        let chunk = self
+            .store
+            .query(tenant, move |sql| {
+                attachment::read_chunk(sql, id, offset - skipped)
+            })
+            .await?;
+        Ok(chunk
+            .filter(|chunk| skipped < chunk.len())
+            .map(|chunk| Bytes::from(chunk).slice(skipped..)))
+    }
+
+    /// Periodically removes expired, abandoned and deleted attachments. Performs no writes if there
+    /// are none. Never returns.
+    pub async fn run_cleanup(&self) {
+        let mut clock = None;
+        loop {
+            let read = self.store.query(Tenant::default().id, |sql| {
+                let expired = attachment::expired(sql, RETENTION_MS, UPLOAD_IDLE_TIMEOUT_MS)?;
+                Ok((
+                    expired,
+                    attachment::needs_purge(sql)?,
+                    repository::now_ms(sql)?,
+                ))
+            });
+            if let Ok((mut expired, needs_purge, now_ms)) = read.await {
+                // Expiry uses the database's clock, which may be on another machine. Expire nothing
+                // if that clock has jumped recently.
+                let now = Now {
+                    instant: Instant::now(),
+                    unix_ms: now_ms,
+                };
+                if !clock
+                    .get_or_insert_with(|| ClockMonitor::new(now))
+                    .is_steady(now)
+                {
+                    expired.clear();
+                }
+                if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {
+                    // More may remain. The pause also lets other servers release the rows that they
+                    // have locked.
+                    rt::sleep(Duration::from_millis(100)).await;
+                    continue;
+                }
+            }
+            rt::sleep(CLEANUP_INTERVAL).await;
+        }
+    }
+
+    async fn remove(&self, ids: Vec<i64>) -> Result<(), ProtocolError> {
+        self.store
+            .transact_without_fsync(move |sql| attachment::delete(sql, &ids))
+            .await?;
+        self.purge().await
+    }
+
+    /// Frees the chunks of deleted attachments.
+    async fn purge(&self) -> Result<(), ProtocolError> {
+        loop {
+            let _guard = self.write_lock.lock().await;
+            if !self
+                .store
+                .transact_without_fsync(|sql| attachment::purge(sql))
+                .await?
+            {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Upload {
+    /// Appends exactly [`CHUNK_BYTES`] bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `too-large` if the attachment exceeds the tenant's quota, and with `too-many` if
+    /// concurrent uploads exceed their limit.
+    pub async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
+        debug_assert_eq!(chunk.len(), CHUNK_BYTES);
+        let Upload {
+            id,
+            tenant,
+            written: offset,
+            ..
+        } = *self;
+        self.reserve(chunk.len())?;
+
+        let Attachments {
+            budget,
+            ref store,
+            ref write_lock,
+            ..
+        } = *self.attachments;
+        let _guard = write_lock.lock().await;
+        let write = store.transact_without_fsync(move |sql| {
+            if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
+                return Ok(Err(over_quota_error()));
+            }
+            attachment::touch(sql, id)?;
+            Ok(attachment::write_chunk(sql, id, offset, &chunk)?
+                .then_some(())
+                .ok_or_else(upload_deleted_error))
+        });
+        write.await?
+    }
+
+    /// Appends the final chunk of at most [`CHUNK_BYTES`] bytes and makes the attachment visible.
+    /// Returns the expiry time in Unix milliseconds.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `too-large` if the attachment exceeds the tenant's quota.
+    pub async fn finish(&mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
+        let Upload {
+            id,
+            tenant,
+            written: offset,
+            ..
+        } = *self;
+        let Attachments {
+            budget,
+            ref store,
+            ref write_lock,
+            ..
+        } = *self.attachments;
+        let size = offset + last_chunk.len();
+        if !last_chunk.is_empty() {
+            let _guard = write_lock.lock().await;
+            // Lock the usage row before the attachment row. A deletion locks them in the same
+            // order, which prevents a deadlock.
+            let write = move |sql: &mut dyn Transaction| {
+                attachment::lock_usage(sql)?;
+                attachment::write_chunk(sql, id, offset, &last_chunk)
+            };
+            store
+                .transact_without_fsync(write)
+                .await?
+                .then_some(())
+                .ok_or_else(upload_deleted_error)?;
+        }
+
+        // The chunks were committed without an fsync. This commit syncs them too, because they
+        // precede it in the write-ahead log.
+        let complete = store.transact(move |sql| {
+            if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(size) {
+                return Ok(Err(over_quota_error()));
+            }
+            Ok(attachment::complete(sql, id, size)?.ok_or_else(upload_deleted_error))
+        });
+        self.size = size;
+        Ok(complete.await?? + RETENTION_MS)
+    }
+
+    /// Keeps a finished attachment and charges it to the tenant, evicting the tenant's oldest
+    /// attachments if necessary.
+    ///
+    /// This cannot fail, because a message may already refer to the file. If the database is
+    /// unavailable, the file stays uncharged until it expires. If another tenant has taken the space
+    /// since [`Upload::finish`], the file exceeds the quota.
+    pub async fn accept(mut self) {
+        self.is_accepted = true;
+        let Upload {
+            id, tenant, size, ..
+        } = self;
+        let budget = self.attachments.budget;
+        let has_evicted = self.attachments.store.transact_without_fsync(move |sql| {
+            let usage = Usage::lock(sql, tenant, budget)?;
+            let victims = select_victims(sql, usage, size)?.unwrap_or_default();
+            if attachment::set_charge(sql, id, usage.charge(size))? {
+                attachment::delete(sql, &victims)?;
+            }
+            Ok(!victims.is_empty())
+        });
+        if has_evicted.await.unwrap_or(false) {
+            // If this fails, the next upload or cleanup pass does the purge.
+            let _ = self.attachments.purge().await;
+        }
+    }
+
+    /// Reserves `bytes` from the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
+    fn reserve(&mut self, bytes: usize) -> Result<(), ProtocolError> {
+        let Attachments {
+            budget,
+            in_flight_bytes,
+            ..
+        } = &*self.attachments;
+        let (mut in_flight_bytes, capacity) = (
+            in_flight_bytes.lock(),
+            MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget),
+        );
+        let used: usize = in_flight_bytes.values().sum();
+        let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
+        // Exclude the tenant's own usage, so that a single file can use its entire quota.
+        let used_by_others = used + bytes - tenant_total;
+
+        if used + bytes > capacity || !self.tenant.may_hold(tenant_total, used_by_others, capacity)
+        {
+            // If this is the only upload in progress, a retry would fail too, so report the file as
+            // too large.
+            return Err(if used == self.written {
+                over_quota_error()
+            } else {
+                quota::exceeded("concurrent uploads")
+            });
+        }
+
+        in_flight_bytes.insert(self.tenant.id, tenant_total);
+        self.written += bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut entry) = self
+            .attachments
+            .in_flight_bytes
+            .lock()
+            .entry(self.tenant.id)
+        {
+            *entry.get_mut() -= self.written;
+            if *entry.get() == 0 {
+                entry.remove();
+            }
+        }
+        if !self.is_accepted {
+            self.attachments.discard(std::mem::take(&mut self.name));
+        }
+    }
+}
+
+fn over_quota_error() -> ProtocolError {
+    ProtocolError::new(
+        Code::TooLarge,
+        "the file exceeds your storage quota; upload a smaller one",
+    )
+}
+
+fn upload_deleted_error() -> ProtocolError {
+    ProtocolError::new(
+        Code::Storage,
+        "the upload timed out or the file was deleted; upload it again",
+    )
+}
+
+/// Returns the owner that a tenant's attachments are charged to. All tenants without a quota share
+/// one owner.
+pub fn owner(tenant: Tenant) -> String {
+    if tenant.is_limited() {
+        tenant
+    } else {
+        Tenant::default()
+    }
+    .to_string()
+}
+
+/// Attachment quota usage of one tenant and of the whole hub.
+#[derive(Clone, Copy)]
+struct Usage {
+    tenant: Tenant,
+    tenant_bytes: usize,
+    total_bytes: usize,
+    budget: usize,
+}
+
+impl Usage {
+    fn read(
+        sql: &mut dyn Sql,
+        tenant: Tenant,
+        total_bytes: usize,
+        budget: usize,
+    ) -> Result<Usage, Error> {
+        Ok(Usage {
+            tenant,
+            tenant_bytes: attachment::usage(sql, &owner(tenant))?,
+            total_bytes,
+            budget,
+        })
+    }
+
+    /// Reads the usage and locks it until the transaction ends.
+    fn lock(sql: &mut dyn Sql, tenant: Tenant, budget: usize) -> Result<Usage, Error> {
+        let total_bytes = attachment::lock_usage(sql)?;
+        Usage::read(sql, tenant, total_bytes, budget)
+    }
+
+    /// Returns the quota charge for an attachment of `size` bytes.
+    fn charge(self, size: usize) -> usize {
+        size.max(MIN_CHARGE.min(self.budget))
+    }
+
+    /// Returns `true` if an attachment of `size` bytes fits after `freed` bytes are evicted.
+    fn fits(self, size: usize, freed: usize) -> bool {
+        let (bytes, used) = (self.charge(size), self.total_bytes.saturating_sub(freed));
+        used + bytes <= self.budget
+            && self.tenant.may_hold(
+                self.tenant_bytes.saturating_sub(freed) + bytes,
+                used,
+                self.budget,
+            )
+    }
+
+    /// Returns `true` if an attachment of `size` bytes fits after all eligible attachments are
+    /// evicted.
+    fn fits_after_eviction(self, size: usize) -> bool {
+        self.fits(
+            size,
+            if self.tenant.is_limited() {
+                self.tenant_bytes
+            } else {
+                self.total_bytes
+            },
+        )
+    }
+}
+
+/// Selects the attachments to evict, oldest first, so that `size` bytes fit. Returns `None` if
+/// eviction cannot free enough.
+///
+/// The tenant's own attachments are selected first. Only unlimited tenants may evict those of other
+/// tenants.
+fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option<Vec<i64>>, Error> {
+    if !usage.fits_after_eviction(size) {
+        return Ok(None);
+    }
+
+    let (tenant, owner) = (usage.tenant, owner(usage.tenant));
+    let fits = |freed| usage.fits(size, freed);
+    let (mut victims, mut freed) = (Vec::new(), 0);
+    let page_queries = [
+        attachment::oldest_by_owner,
+        attachment::oldest_by_other_owners,
+    ];
+    for next_page in &page_queries[..if tenant.is_limited() { 1 } else { 2 }] {
+        let mut after = (i64::MIN, 0);
+        while !fits(freed) {
+            let page = next_page(sql, &owner, after)?;
+            let Some(last) = page.last() else {
+                break;
+            };
+            after = last.cursor;
+            for candidate in page {
+                if !fits(freed) {
+                    victims.push(candidate.cursor.1);
+                    freed += candidate.charged;
+                }
+            }
+        }
+    }
+    Ok(fits(freed).then_some(victims))
+}

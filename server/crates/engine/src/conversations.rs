@@ -1,0 +1,229 @@
+//! Keeps the servers and the database in agreement about the messages of conversations.
+//!
+//! Messages of non-durable channels reach the database with a delay, so a command that reads or
+//! changes them there first asks all servers to flush. In the other direction, each server follows
+//! the edits and deletions in the database, and passes them on to its history cache and its
+//! subscribers.
+
+use super::{Barrier, Engine, POLL_INTERVAL, Rpc};
+use futures::FutureExt;
+use futures::future::join_all;
+use futures::lock::Mutex;
+use hubbub_cluster::ClusterView;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Hub, Now, TurnContext};
+use hubbub_net::writer::Writer;
+use hubbub_persistence::{FlushScope, Store, to_message};
+use hubbub_runtime::rt;
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::event::Message;
+use hubbub_store::repository::amendments;
+use hubbub_store::{Error, Reader};
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// How long a server tries to flush the channels that a command names.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a server tries to flush all channels.
+const FULL_FLUSH_TIMEOUT: Duration = POLL_INTERVAL;
+/// How much longer than these timeouts a command waits for a peer's response.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(250);
+/// The maximum number of channels in one flush request.
+const MAX_FLUSH_NAMES: usize = 200;
+/// The number of amended messages that are read at once.
+const PAGE_SIZE: usize = 16;
+
+/// One server's side of the agreement. See the [module documentation](self).
+pub struct Conversations {
+    hub: Arc<Hub>,
+    cluster: Arc<ClusterView>,
+    /// The version of the last amendment that was applied. Locked while amendments are applied.
+    version: Mutex<i64>,
+    started: OnceLock<Started>,
+}
+
+struct Started {
+    writer: Arc<Writer>,
+    flushes: Arc<Rpc>,
+    amendments: Arc<Barrier>,
+}
+
+impl Conversations {
+    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>) -> Conversations {
+        Conversations {
+            hub,
+            cluster,
+            version: Mutex::new(0),
+            started: OnceLock::new(),
+        }
+    }
+
+    /// Starts serving the requests of peers and following amendments. Must be called before the
+    /// first peer or client connects.
+    ///
+    /// # Errors
+    /// `storage` if the database cannot be read.
+    pub async fn start(
+        self: &Arc<Self>,
+        engine: &Engine,
+        writer: &Arc<Writer>,
+    ) -> Result<(), ProtocolError> {
+        let cursor = engine.store.query(Tenant::default().id, amendments::cursor);
+        *self.version.lock().await = cursor.await?.version;
+
+        let store = engine.store.clone();
+        let flush = move |scope: FlushScope, _: &mut TurnContext| flush_local(&store, &scope);
+        let handles = (self.clone(), engine.clone(), writer.clone());
+        let refresh = move |_| {
+            let (this, engine, writer) = handles.clone();
+            async move { this.apply_amendments(&engine, &writer).await }
+        };
+        self.started.get_or_init(|| Started {
+            writer: writer.clone(),
+            flushes: Rpc::start("flush", &self.cluster, writer, flush),
+            amendments: Barrier::start_for_cache("amendments", &self.cluster, writer, refresh),
+        });
+        Ok(())
+    }
+
+    /// Makes all servers save the messages that they have accepted so far. Some may remain unsaved
+    /// if a server is unreachable or overloaded.
+    pub async fn flush(&self, engine: &Engine) {
+        self.flush_all_servers(engine, FlushScope::All).await;
+    }
+
+    /// Makes all servers save the messages that they have accepted for `channels`, ahead of any
+    /// backlog. This costs nothing on a server that has no such messages. A pattern among the
+    /// channels has the effect of [`Conversations::flush`].
+    ///
+    /// # Errors
+    /// `storage` if a server fails to save them in time. A peer that does not respond is not an
+    /// error, because its unsaved messages are out of reach in any case.
+    pub async fn flush_channels(
+        &self,
+        engine: &Engine,
+        channels: Vec<String>,
+    ) -> Result<(), ProtocolError> {
+        let flushes = channels
+            .chunks(MAX_FLUSH_NAMES)
+            .map(|names| self.flush_all_servers(engine, FlushScope::Matching(names.to_vec())));
+        if join_all(flushes).await.contains(&false) {
+            let message = "the newest messages are not in the database yet; try again";
+            return Err(ProtocolError::new(Code::Storage, message));
+        }
+        Ok(())
+    }
+
+    /// Waits until all servers have applied the committed amendments.
+    pub async fn propagate(&self, engine: &Engine) {
+        if let Some(started) = self.started.get() {
+            let local = self.apply_amendments(engine, &started.writer);
+            // If this server cannot read the change now, its next poll applies it.
+            let _ = started.amendments.propagate(local).await;
+        }
+    }
+
+    /// Returns `false` if a server reports that it has not saved all messages in `scope`.
+    async fn flush_all_servers(&self, engine: &Engine, scope: FlushScope) -> bool {
+        let timeout = flush_timeout(&scope) + RESPONSE_MARGIN;
+        let peers = self.started.get().into_iter().flat_map(|started| {
+            let call = |to| started.flushes.call(to, &scope, timeout);
+            self.cluster.peers.origins().into_iter().map(call)
+        });
+        let peers = join_all(peers.collect::<Vec<_>>());
+        let (is_saved, responses) = futures::join!(flush_local(&engine.store, &scope), peers);
+        is_saved && !responses.contains(&Some(false))
+    }
+
+    async fn apply_amendments(
+        &self,
+        engine: &Engine,
+        writer: &Writer,
+    ) -> Result<(), ProtocolError> {
+        let mut version = self.version.lock().await;
+        loop {
+            let after = *version;
+            let read = move |sql: &mut dyn Reader| read_page(sql, after);
+            let (messages, end, has_more) = engine.store.query(Tenant::default().id, read).await?;
+            for message in &messages {
+                self.apply(message, writer).await;
+            }
+            *version = end;
+            if !has_more {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn apply(&self, message: &Message, writer: &Writer) {
+        writer.input_gate.wait().await;
+        let (hub, name) = (&self.hub, &message.channel);
+        // Only the server that accepted a message caches it.
+        if message.origin == hub.origin
+            && let Some(channel) = hub.channels.find(name)
+        {
+            channel.invalidate_history(message.seq);
+        }
+
+        let sets = hub.channels.subscriber_sets(name).unwrap_or_default();
+        let mut clients: Vec<_> = sets
+            .iter()
+            .flat_map(|set| set.clients(usize::MAX))
+            .collect();
+        let mut seen = HashSet::new();
+        clients.retain(|client| seen.insert(client.key));
+
+        let (access, mut turn) = (&self.cluster.access, TurnContext::new(Now::read()));
+        for client in clients {
+            writer.yield_if_needed(&mut turn).await;
+            let login = client.login();
+            if access.allows(
+                login.as_deref(),
+                Permission::Read,
+                SubjectKind::Channel,
+                name,
+            ) {
+                hub.send(&client, &Outgoing::Amended(message), 0, &mut turn);
+            }
+        }
+        writer.finish_turn(turn).await;
+    }
+}
+
+/// Flushes this server's messages. Resolves to `false` if that fails or times out.
+fn flush_local(store: &Store, scope: &FlushScope) -> impl Future<Output = bool> + Send + use<> {
+    let deadline = Instant::now() + flush_timeout(scope);
+    rt::timeout_at(deadline, store.flush(scope)).map(|is_saved| is_saved == Some(true))
+}
+
+fn flush_timeout(scope: &FlushScope) -> Duration {
+    match scope {
+        FlushScope::All => FULL_FLUSH_TIMEOUT,
+        FlushScope::Matching(_) => FLUSH_TIMEOUT,
+    }
+}
+
+/// Returns the current form of the next messages that were amended after `version`, the version
+/// from which to continue, and whether there may be more.
+fn read_page(sql: &mut dyn Reader, version: i64) -> Result<(Vec<Message>, i64, bool), Error> {
+    // The latest version is lower than `version` if the database was restored from a backup.
+    let latest = amendments::cursor(sql)?.version;
+    if latest <= version {
+        return Ok((Vec::new(), latest, false));
+    }
+
+    let page = amendments::after(sql, version, PAGE_SIZE)?;
+    let mut messages = Vec::new();
+    for amendment in &page {
+        let stored = amendments::get(sql, &amendment.channel, amendment.id)?;
+        let converted = stored
+            .iter()
+            .map(|(name, record)| to_message(name, &record, 0));
+        messages.extend(converted.flatten());
+    }
+    let end = page.last().map_or(latest, |last| last.version);
+    Ok((messages, end, end < latest))
+}

@@ -1,0 +1,291 @@
+//! Delivers offline direct messages from an account's inbox to one of its connections.
+//!
+//! The protocol does not acknowledge direct messages, so delivery is inferred from TCP: a client
+//! that closes its socket with unread data resets the connection. After a message has been written,
+//! it is deleted if the connection stays open for [`CONFIRMATION_DELAY`] or closes without a reset.
+//! Until then the message is leased (reserved in the database for a limited time), so that no other
+//! connection receives it.
+
+use super::{ClaimOutcome, Engine, POLL_INTERVAL};
+use event_listener::Event;
+use futures::future::{Either, select};
+use hubbub_cluster::peers::hints::Hint;
+use hubbub_hub::{AccountId, Client, Now, Timestamp, TurnContext};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
+use hubbub_shared::encoding::DirectRef;
+use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::inbox::{self, Envelope};
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// How long a connection must stay open after a write for the message to count as delivered.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
+/// How long to wait for a TCP reset after a connection has closed. This is enough for a slow round
+/// trip.
+const RESET_GRACE: Duration = Duration::from_millis(500);
+/// How long messages stay leased if their server crashes. Must exceed one renewal interval plus
+/// [`CONFIRMATION_DELAY`].
+const LEASE_DURATION: Duration = Duration::from_secs(15);
+/// Polling interval for a connection with unconfirmed messages.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay before retrying after a database error.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// Maximum number of messages leased at once. Encoding them takes roughly a millisecond.
+const MAX_CLAIM: usize = 100;
+
+/// Tracks the logged-in connections that may still have offline messages to receive.
+#[derive(Default)]
+pub struct Inboxes {
+    /// The connections of each account, in login order. An account has an entry while its delivery
+    /// task is running or about to start.
+    readers: Mutex<HashMap<AccountId, Readers>>,
+    /// Accounts whose delivery task has not been spawned yet.
+    new_accounts: Mutex<Vec<AccountId>>,
+    account_added: Event,
+}
+
+#[derive(Default)]
+struct Readers {
+    clients: Vec<Weak<Client>>,
+    /// Whether the inbox must be read again, because a client has logged in or a message has been
+    /// stored since the last read began.
+    is_stale: bool,
+}
+
+impl Inboxes {
+    /// Schedules delivery of offline messages to `client`, if it is logged in to an account and
+    /// accepts direct messages.
+    pub fn deliver_to(&self, client: &Arc<Client>) {
+        let principal = client.principal();
+        let Some(account) = principal.account().filter(|_| client.accepts_direct()) else {
+            return;
+        };
+
+        let mut readers = self.readers.lock();
+        let readers = readers.entry(account.clone()).or_insert_with(|| {
+            self.new_accounts.lock().push(account.clone());
+            self.account_added.notify(1);
+            Readers::default()
+        });
+        let reader = Arc::downgrade(client);
+        readers
+            .clients
+            .retain(|other| other.strong_count() > 0 && !other.ptr_eq(&reader));
+        readers.clients.push(reader);
+        readers.is_stale = true;
+    }
+
+    /// Starts a delivery task for each account that needs one. Never returns.
+    pub async fn run(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
+        let hints = engine
+            .hints
+            .subscribe(|hint| matches!(hint, Hint::Inbox(_)));
+        loop {
+            let account_added = self.account_added.listen();
+            for account in std::mem::take(&mut *self.new_accounts.lock()) {
+                rt::spawn(
+                    self.clone()
+                        .deliver_all(account, engine.clone(), writer.clone()),
+                );
+            }
+
+            // An inbox hint is a notification that a message was stored. Its recipient may have
+            // logged in during the commit, too early to find the message.
+            if let Either::Left((hints, _)) = select(pin!(hints.next()), account_added).await {
+                for hint in hints {
+                    let Hint::Inbox(name) = hint else {
+                        continue;
+                    };
+                    if let Some(client) = writer
+                        .hub
+                        .clients
+                        .find(&name)
+                        .iter()
+                        .find(|client| client.accepts_direct())
+                    {
+                        self.deliver_to(client);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Delivers messages until the inbox is empty or the account has no local connection.
+    async fn deliver_all(self: Arc<Self>, account: AccountId, engine: Engine, writer: Arc<Writer>) {
+        let mut is_empty = false;
+        while let Some(client) = self.next_reader(&account, is_empty) {
+            let claimed = claim(&engine, &account, &client).await;
+            is_empty = matches!(claimed, Ok(ClaimOutcome::Empty));
+            let pause = match claimed {
+                Ok(ClaimOutcome::Empty) => continue,
+                Ok(ClaimOutcome::Jobs(jobs)) => {
+                    send(&engine, &writer, &account, client, jobs).await;
+                    continue;
+                }
+                // The messages are leased to another connection, which may still fail.
+                Ok(ClaimOutcome::NotDue(_)) => POLL_INTERVAL,
+                Err(_) => RETRY_DELAY,
+            };
+            drop(client);
+            rt::sleep(pause).await;
+        }
+    }
+
+    /// Returns the account's newest connection that can receive messages. If there is none, or the
+    /// inbox is empty, unregisters the account and returns `None`.
+    fn next_reader(&self, account: &AccountId, is_empty: bool) -> Option<Arc<Client>> {
+        let clients = {
+            let mut accounts = self.readers.lock();
+            let readers = accounts.get_mut(account)?;
+            if !std::mem::take(&mut readers.is_stale) && is_empty {
+                accounts.remove(account);
+                return None;
+            }
+            readers.clients.clone()
+        };
+        let reader = clients
+            .iter()
+            .rev()
+            .filter_map(Weak::upgrade)
+            .find(|client| can_receive(client, account));
+        reader.or_else(|| self.next_reader(account, true))
+    }
+}
+
+fn can_receive(client: &Client, account: &AccountId) -> bool {
+    client.outbox.is_open()
+        && client.accepts_direct()
+        && client.principal().account() == Some(account)
+}
+
+/// Leases as many messages as fit into the client's outbox.
+async fn claim(
+    engine: &Engine,
+    account: &AccountId,
+    client: &Client,
+) -> Result<ClaimOutcome, ProtocolError> {
+    let (name, serial) = (fold_case(&account.name), account.serial);
+    // JSON escaping can turn one byte into six.
+    let claim = ClaimLimits {
+        max_jobs: MAX_CLAIM,
+        max_bytes: client.outbox.reply_capacity() / 6,
+        lease_duration: LEASE_DURATION,
+    };
+    engine
+        .try_claim(
+            client.tenant().id,
+            move |sql| inbox::find(sql, &name, serial),
+            claim,
+            false,
+        )
+        .await
+}
+
+/// Writes messages to a client and spawns a task to confirm their delivery.
+async fn send(
+    engine: &Engine,
+    writer: &Writer,
+    account: &AccountId,
+    client: Arc<Client>,
+    jobs: Vec<Job>,
+) {
+    let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
+    let is_queued = can_receive(&client, account)
+        && jobs.iter().all(|job| match envelope::decode(job) {
+            Ok((
+                Envelope {
+                    from,
+                    at_ms,
+                    stored,
+                },
+                message,
+            )) => {
+                let (at, payload) = (Timestamp::from_unix_ms(at_ms), message.payload.get());
+                let direct = DirectRef {
+                    from: &from,
+                    origin: &hub.origin,
+                    at: at.as_str(),
+                    payload,
+                    stored: stored.as_ref(),
+                };
+                hub.send_direct(&client, direct, &mut turn).is_ok()
+            }
+            Err(error) => {
+                log::error!(account = &*account.name; "discarding an offline message: {error}");
+                true
+            }
+        });
+    writer.finish_turn(turn).await;
+
+    let leases: Vec<Lease> = jobs.iter().map(|job| job.lease).collect();
+    if is_queued && wait_until_written(engine, &client, &leases).await {
+        rt::spawn(confirm(engine.clone(), client, leases));
+    } else {
+        // If the release fails, the messages return to the inbox when their leases expire.
+        let _ = engine
+            .store
+            .transact_without_fsync(move |sql| queue::release(sql, &leases))
+            .await;
+    }
+}
+
+/// Waits until the client's outbox is empty, renewing the leases meanwhile. Returns `false` if any
+/// output was discarded.
+async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
+    let mut renewed_at = Instant::now();
+    while client.outbox.queued() > 0 {
+        if renewed_at.elapsed() > LEASE_DURATION / 3 {
+            let leases = leases.to_vec();
+            drop(
+                engine
+                    .store
+                    .transact_without_fsync(move |sql| queue::extend(sql, &leases, LEASE_DURATION)),
+            );
+            renewed_at = Instant::now();
+        }
+        rt::sleep(CHECK_INTERVAL).await;
+    }
+    !client.outbox.has_discarded()
+}
+
+/// Deletes written messages, or returns them to the inbox if the connection is reset.
+async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
+    let written_at = Instant::now();
+    let is_reset = loop {
+        let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
+        let delay = if client.outbox.is_open() {
+            CONFIRMATION_DELAY
+        } else {
+            RESET_GRACE
+        };
+        if is_reset || written_at.elapsed() >= delay {
+            break is_reset;
+        }
+        rt::sleep(CHECK_INTERVAL).await;
+    };
+
+    // Keep the client, and with it the socket, alive until the first database write has finished. A
+    // stopping server waits for open sockets, so it will not exit before that write.
+    let mut client = Some(client);
+    let complete = if is_reset { queue::release } else { queue::ack };
+    loop {
+        let leases = leases.clone();
+        if engine
+            .store
+            .transact_without_fsync(move |sql| complete(sql, &leases))
+            .await
+            .is_ok()
+        {
+            return;
+        }
+        drop(client.take());
+        rt::sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,234 @@
+//! Named durable queues, and the consumers that claim and complete their jobs.
+//!
+//! Claiming a job takes a *lease* on it, which hides it from other consumers for a limited time.
+
+pub(crate) mod backfill;
+pub(crate) mod group_job;
+pub(crate) mod timer;
+
+use super::{Engine, POLL_INTERVAL};
+use hubbub_cluster::peers::hints::{Hint, HintSubscription};
+use hubbub_hub::quota::Tenant;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::lock_hub;
+use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
+use hubbub_store::{Error, Sql};
+use std::time::{Duration, Instant};
+
+/// How long to wait after another server has claimed the due jobs first. This is roughly the
+/// duration of that server's transaction.
+const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
+
+/// The result of one attempt to claim jobs.
+#[derive(Debug)]
+pub enum ClaimOutcome {
+    /// At least one job was leased.
+    Jobs(Vec<Job>),
+    /// The next job is due after this delay.
+    NotDue(Duration),
+    /// The queue is empty, or does not exist.
+    Empty,
+}
+
+impl Engine {
+    /// Returns a handle to the named queue. The queue is created by its first transaction, so an
+    /// unused queue causes no writes.
+    pub fn queue(&self, name: &'static str) -> Queue {
+        Queue {
+            engine: self.clone(),
+            name,
+        }
+    }
+
+    /// Leases the due jobs of the queue returned by `find`. Takes the write lock only if jobs are
+    /// due. See [`Consumer::with_hub_lock`] for `locks_hub`.
+    pub(super) async fn try_claim(
+        &self,
+        tenant: u64,
+        find: impl FnOnce(&mut dyn Sql) -> Result<Option<QueueId>, Error> + Send + 'static,
+        claim: ClaimLimits,
+        locks_hub: bool,
+    ) -> Result<ClaimOutcome, ProtocolError> {
+        let next_due = self.store.query(tenant, move |sql| {
+            let Some(id) = find(sql)? else {
+                return Ok(None);
+            };
+            Ok(queue::next_due(sql, id)?.map(|delay| (id, delay)))
+        });
+        let Some((id, delay)) = next_due.await? else {
+            return Ok(ClaimOutcome::Empty);
+        };
+        if !delay.is_zero() {
+            return Ok(ClaimOutcome::NotDue(delay));
+        }
+
+        let jobs = self
+            .store
+            .transact_without_fsync(move |sql| {
+                if locks_hub {
+                    lock_hub(sql)?;
+                }
+                queue::claim(sql, id, claim)
+            })
+            .await?;
+        Ok(if jobs.is_empty() {
+            ClaimOutcome::NotDue(CONTENTION_PAUSE)
+        } else {
+            ClaimOutcome::Jobs(jobs)
+        })
+    }
+}
+
+/// A named durable queue. All methods fail with `storage` if the database is unavailable.
+#[derive(Clone)]
+pub struct Queue {
+    engine: Engine,
+    name: &'static str,
+}
+
+impl Queue {
+    /// Commits `work`, which may change jobs together with other rows, and wakes the consumers.
+    ///
+    /// The rules of [`Store::transact`](hubbub_persistence::Store::transact) apply.
+    pub async fn transact<R: Send + 'static>(
+        &self,
+        mut work: impl FnMut(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
+    ) -> Result<R, ProtocolError> {
+        let name = self.name;
+        let transaction = self.engine.store.transact(move |sql| {
+            let queue = queue::open(sql, name)?;
+            work(sql, queue)
+        });
+        transaction.await.inspect(|_| self.wake_consumers())
+    }
+
+    /// Runs `work` on the reader thread, charged to `tenant`. Returns `None` if the queue does not
+    /// exist yet.
+    pub async fn query<R: Send + 'static>(
+        &self,
+        tenant: u64,
+        work: impl FnOnce(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
+    ) -> Result<Option<R>, ProtocolError> {
+        let (store, name) = (&self.engine.store, self.name);
+        store
+            .query(tenant, move |sql| {
+                queue::find(sql, name)?
+                    .map(|queue| work(sql, queue))
+                    .transpose()
+            })
+            .await
+    }
+
+    /// Wakes the consumers on all servers with a hint (a best-effort notification).
+    fn wake_consumers(&self) {
+        self.engine
+            .hints
+            .broadcast(Hint::NamedQueue(self.name.to_owned()));
+    }
+
+    /// Returns a consumer, which competes with those on other servers.
+    pub fn consumer(&self) -> Consumer {
+        let queue_hint = Hint::NamedQueue(self.name.to_owned());
+        let wakeups = self.engine.hints.subscribe(move |hint| *hint == queue_hint);
+        Consumer {
+            queue: self.clone(),
+            wakeups,
+            pauses_on_clock_jump: false,
+            locks_hub: false,
+        }
+    }
+
+    /// Returns a consumer for timers that delete expired data. It pauses for an hour after the wall
+    /// clock jumps, so that a wrong clock does not delete data early.
+    pub fn expiry_consumer(&self) -> Consumer {
+        Consumer {
+            pauses_on_clock_jump: true,
+            ..self.consumer()
+        }
+    }
+}
+
+/// A consumer of a durable queue. Delivery is at least once: a job whose lease expires is
+/// redelivered.
+///
+/// Claims and acknowledgments are committed without an fsync, so a power failure can also cause
+/// redelivery.
+pub struct Consumer {
+    queue: Queue,
+    wakeups: HintSubscription,
+    pauses_on_clock_jump: bool,
+    locks_hub: bool,
+}
+
+impl Consumer {
+    /// Makes claims take the hub lock first. This prevents deadlocks on PostgreSQL if other
+    /// transactions change the queue's jobs while they hold that lock.
+    pub fn with_hub_lock(self) -> Consumer {
+        Consumer {
+            locks_hub: true,
+            ..self
+        }
+    }
+
+    /// Waits until jobs are due, and leases at least one. Retries while the database is
+    /// unavailable.
+    ///
+    /// If the future is dropped, any jobs already leased become due again when their leases expire.
+    pub async fn claim(&self, claim: ClaimLimits) -> Vec<Job> {
+        loop {
+            let pause = match self.try_claim(claim).await {
+                Ok(ClaimOutcome::Jobs(jobs)) => return jobs,
+                Ok(ClaimOutcome::NotDue(delay)) => delay.min(POLL_INTERVAL),
+                Ok(ClaimOutcome::Empty) | Err(_) => POLL_INTERVAL,
+            };
+            rt::timeout_at(Instant::now() + pause, self.wakeups.next()).await;
+        }
+    }
+
+    /// Leases the jobs that are due now, earliest first. Fails with `storage`.
+    pub async fn try_claim(&self, claim: ClaimLimits) -> Result<ClaimOutcome, ProtocolError> {
+        let Queue { ref engine, name } = self.queue;
+        if self.pauses_on_clock_jump && !engine.store.may_expire() {
+            return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));
+        }
+        engine
+            .try_claim(
+                Tenant::default().id,
+                move |sql| queue::find(sql, name),
+                claim,
+                self.locks_hub,
+            )
+            .await
+    }
+
+    /// Deletes completed jobs. Returns whether each lease was still valid, or fails with `storage`.
+    pub async fn ack(&self, leases: Vec<Lease>) -> Result<Vec<bool>, ProtocolError> {
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.queue
+            .engine
+            .store
+            .transact_without_fsync(move |sql| queue::ack(sql, &leases))
+            .await
+    }
+
+    /// Schedules failed jobs for a retry after `delay`. Returns whether each lease was still valid,
+    /// or fails with `storage`.
+    pub async fn nack(
+        &self,
+        leases: Vec<Lease>,
+        delay: Duration,
+    ) -> Result<Vec<bool>, ProtocolError> {
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        let transaction = self
+            .queue
+            .engine
+            .store
+            .transact_without_fsync(move |sql| queue::nack(sql, &leases, delay));
+        transaction.await.inspect(|_| self.queue.wake_consumers())
+    }
+}

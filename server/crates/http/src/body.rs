@@ -1,0 +1,176 @@
+//! Reads request bodies, whole or incrementally, within the client's memory quota.
+
+use super::error::HttpError;
+use super::transport::Activity;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hubbub_hub::Client;
+use hubbub_hub::quota::{Lease, memory};
+use hubbub_net::connection_handler::lease_input;
+use hubbub_runtime::rt;
+use hyper::body::{Body as _, Incoming};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The number of body frames to read before yielding to other connections. Reading this many is
+/// estimated to take well under a millisecond.
+const FRAMES_PER_YIELD: usize = 128;
+
+/// A request body. If the client sent `Expect: 100-continue`, the first read makes hyper send
+/// `100 Continue`.
+///
+/// Reads fail with 400 if the body is malformed or truncated, and with 429 if there is no memory to
+/// buffer it.
+pub(super) struct Body {
+    incoming: Incoming,
+    client: Arc<Client>,
+    activity: Arc<Mutex<Activity>>,
+    /// Bytes received but not yet consumed.
+    buffer: Bytes,
+    /// The share of the client's memory quota that is reserved for `buffer`.
+    lease: Lease,
+    has_started_reading: bool,
+    is_fully_received: bool,
+    frames_read: usize,
+}
+
+impl Body {
+    pub(super) fn new(
+        incoming: Incoming,
+        client: &Arc<Client>,
+        activity: &Arc<Mutex<Activity>>,
+    ) -> Body {
+        Body {
+            has_started_reading: false,
+            is_fully_received: incoming.is_end_stream(),
+            incoming,
+            client: client.clone(),
+            activity: activity.clone(),
+            buffer: Bytes::new(),
+            lease: Lease::default(),
+            frames_read: 0,
+        }
+    }
+
+    /// Returns `true` if the entire body has arrived, so the connection can accept another request.
+    pub(super) fn is_fully_received(&self) -> bool {
+        self.is_fully_received
+    }
+
+    /// Returns a lower bound on the number of bytes not yet consumed. It is exact unless a chunked
+    /// body is still arriving.
+    pub(super) fn known_length(&self) -> usize {
+        let declared = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
+        self.buffer.len().saturating_add(declared)
+    }
+
+    /// Returns the entire body without consuming it. Fails with 413 if it exceeds `max` bytes.
+    pub(super) async fn peek_all(&mut self, max: usize) -> Result<Bytes, HttpError> {
+        check_length(self.known_length(), max)?;
+        let bytes = self.peek(max + 1).await?;
+        check_length(bytes.len(), max).map(|()| bytes)
+    }
+
+    /// Reads and ignores the body, unless reading has already started or the body is longer than
+    /// `max` bytes.
+    pub(super) async fn discard_if_unread(&mut self, max: usize) {
+        if !self.has_started_reading {
+            let _ = self.peek_all(max).await;
+        }
+    }
+
+    /// Reads and ignores the rest of the body, however long it is, without buffering it.
+    pub(super) async fn discard_rest(&mut self) {
+        self.has_started_reading = true;
+        while !self.is_fully_received && self.next_frame().await.is_ok() {
+            self.record_frame().await;
+        }
+    }
+
+    /// Returns the next `length` bytes without consuming them, or fewer at the end of the body.
+    pub(super) async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
+        self.fill(length).await?;
+        Ok(self.buffer.slice(..length.min(self.buffer.len())))
+    }
+
+    /// Consumes and returns the next `length` bytes, or fewer at the end of the body.
+    pub(super) async fn read(&mut self, length: usize) -> Result<Bytes, HttpError> {
+        self.fill(length).await?;
+        Ok(self.buffer.split_to(length.min(self.buffer.len())))
+    }
+
+    /// Reads until the buffer has `length` bytes, or the body ends.
+    async fn fill(&mut self, length: usize) -> Result<(), HttpError> {
+        if self.is_fully_received || self.buffer.len() >= length {
+            return Ok(());
+        }
+
+        self.has_started_reading = true;
+        let mut buffer = std::mem::take(&mut self.buffer).to_vec();
+        while !self.is_fully_received && buffer.len() < length {
+            let data = self.next_frame().await?;
+            if buffer.is_empty() && self.is_fully_received {
+                self.buffer = data;
+                return Ok(());
+            }
+
+            let needed = buffer.len() + data.len();
+            if needed > buffer.capacity() {
+                let capacity = (2 * buffer.capacity()).min(length).max(needed);
+                // Release the old reservation first, so that the buffer is not charged twice.
+                self.lease = Lease::default();
+                self.lease = lease_buffer(&self.client, capacity)?;
+                buffer.reserve_exact(capacity - buffer.len());
+            }
+            buffer.extend_from_slice(&data);
+            self.record_frame().await;
+        }
+        self.buffer = buffer.into();
+        Ok(())
+    }
+
+    /// Restarts the idle timeout, and regularly yields to other connections.
+    async fn record_frame(&mut self) {
+        self.activity.lock().last_progress = Instant::now();
+        self.frames_read += 1;
+        if self.frames_read.is_multiple_of(FRAMES_PER_YIELD) {
+            rt::acquire_time_slice().await;
+        }
+    }
+
+    /// Returns the data of the next frame, which is empty for trailers and at the end of the body.
+    async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
+        let frame = self.incoming.frame().await.transpose();
+        let frame = frame.map_err(|_| {
+            HttpError::new(
+                40000,
+                "truncated request body or malformed chunked encoding",
+            )
+        })?;
+        self.is_fully_received = frame.is_none() || self.incoming.is_end_stream();
+        Ok(frame
+            .and_then(|frame| frame.into_data().ok())
+            .unwrap_or_default())
+    }
+}
+
+/// Fails with 413 if a body of `length` bytes exceeds `max`.
+pub(super) fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
+    if length > max {
+        return Err(HttpError::new(
+            41301,
+            format!("request body exceeds the limit of {max} bytes"),
+        ));
+    }
+    Ok(())
+}
+
+/// Charges a buffer to the client's memory quota. Fails with 429 if the quota is exhausted or the
+/// server is low on memory.
+pub(super) fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, HttpError> {
+    if !memory::may_hold(bytes) {
+        return Err(memory::exhausted_error().into());
+    }
+    Ok(lease_input(client, bytes)?)
+}

@@ -1,0 +1,238 @@
+//! Filters a stream's messages by id, title, text, priority and tags.
+//!
+//! Filters are interned, so equal filters have the same id. A stream stores that id in the `number`
+//! field of its subscriptions, which the hub passes to the message encoder. Streams with equal
+//! filters therefore share encoded messages, and the hub itself needs no filter support.
+
+use super::publication::parameter_names;
+use crate::error::HttpError;
+use crate::request::Request;
+use hubbub_hub::Client;
+use hubbub_hub::quota::{Lease, Resource};
+use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::notification::{self, DEFAULT_PRIORITY, Notification};
+use hubbub_shared::protocol::limits::MAX_STREAM_FILTERS;
+use parking_lot::RwLock;
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Maps the id of each filter in use to the filter and its reference count.
+static FILTERS: RwLock<BTreeMap<u64, (Filter, usize)>> = RwLock::new(BTreeMap::new());
+
+/// The maximum length of a filter's tag list and of its priority list. Every entry is compared with
+/// every message.
+const MAX_VALUES: usize = 16;
+
+/// The conditions that a message must meet. Fields that are `None` or empty match any message.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Filter {
+    id: Option<String>,
+    message: Option<String>,
+    title: Option<String>,
+    /// The message must have one of these priorities.
+    priorities: Vec<u8>,
+    /// The message must have all of these tags.
+    tags: Vec<String>,
+}
+
+/// A reference to a registered filter. The filter is removed when its last handle is dropped.
+#[derive(Debug, Default)]
+pub(super) struct FilterHandle {
+    /// The id of the filter, or 0 if the stream is unfiltered.
+    pub filter_id: u64,
+    /// This filter's share of the client's filter quota, released on drop.
+    _lease: Lease,
+}
+
+impl FilterHandle {
+    /// Parses and registers the request's filter, charging it to the client's quota.
+    pub(super) fn from_request(
+        request: &Request<'_>,
+        client: &Client,
+    ) -> Result<FilterHandle, HttpError> {
+        let parameter = |field: &str| {
+            request
+                .parameter(parameter_names(field))
+                .map(Cow::into_owned)
+        };
+        let split_list = |texts: Option<Cow<'_, str>>| {
+            let texts = texts.unwrap_or_default();
+            let texts = texts
+                .split(',')
+                .map(str::trim)
+                .filter(|text| !text.is_empty());
+            texts.map(str::to_owned).collect::<Vec<_>>()
+        };
+        let priority = |text: &String| {
+            notification::parse_priority(text)
+                .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
+        };
+        let filter = Filter {
+            id: request
+                .parameter(&["x-id", "id"])
+                .map(|text| text.into_owned()),
+            message: parameter("message"),
+            title: parameter("title"),
+            priorities: split_list(request.priority())
+                .iter()
+                .map(priority)
+                .collect::<Result<_, _>>()?,
+            tags: split_list(parameter("tags").map(Cow::Owned)),
+        };
+        if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
+            let message =
+                format!("a filter may have at most {MAX_VALUES} tags and {MAX_VALUES} priorities");
+            return Err(HttpError::new(40000, message));
+        }
+
+        let is_empty = filter.id.is_none()
+            && filter.message.is_none()
+            && filter.title.is_none()
+            && filter.priorities.is_empty()
+            && filter.tags.is_empty();
+        if is_empty {
+            return Ok(FilterHandle::default());
+        }
+
+        let lease = client.lease_shared(Resource::Filters, &filter)?;
+        let mut filters = FILTERS.write();
+        if let Some((filter_id, (_, ref_count))) = filters
+            .iter_mut()
+            .find(|(_, (existing, _))| *existing == filter)
+        {
+            *ref_count += 1;
+            return Ok(FilterHandle {
+                filter_id: *filter_id,
+                _lease: lease,
+            });
+        }
+        if filters.len() >= MAX_STREAM_FILTERS {
+            return Err(HttpError::new(
+                42903,
+                "too many different filters are in use on this server",
+            ));
+        }
+        let filter_id = filters.last_key_value().map_or(1, |(last, _)| last + 1);
+        filters.insert(filter_id, (filter, 1));
+        Ok(FilterHandle {
+            filter_id,
+            _lease: lease,
+        })
+    }
+}
+
+impl Drop for FilterHandle {
+    fn drop(&mut self) {
+        if self.filter_id == 0 {
+            return;
+        }
+        let mut filters = FILTERS.write();
+        if let Some((_, ref_count)) = filters.get_mut(&self.filter_id) {
+            *ref_count -= 1;
+            if *ref_count == 0 {
+                filters.remove(&self.filter_id);
+            }
+        }
+    }
+}
+
+/// Returns `true` if `message` matches the filter with the given id. Id 0 matches every message.
+pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
+    if filter_id == 0 {
+        return true;
+    }
+    let filters = FILTERS.read();
+    let Some((filter, _)) = filters.get(&filter_id) else {
+        return false;
+    };
+
+    let fields = Fields::from_message(message);
+    let matches_field = |expected: &Option<String>, actual: Option<&str>| {
+        expected.as_deref().is_none_or(|text| actual == Some(text))
+    };
+    // One byte of text takes at most six bytes as a JSON escape, and the quotes add two. A payload
+    // that is longer than this cannot match, so it is not decoded.
+    let matches_payload = |expected: &String| {
+        message.payload.len() <= 6 * expected.len() + 2 && message.payload.to_text() == *expected
+    };
+    matches_field(&filter.title, fields.title.as_deref())
+        && filter.message.as_ref().is_none_or(matches_payload)
+        && (filter.priorities.is_empty() || filter.priorities.contains(&fields.priority))
+        && filter.tags.iter().all(|tag| fields.tags.contains(tag))
+        && filter.id.as_ref().is_none_or(|id| {
+            message
+                .id
+                .is_some_and(|message_id| message_id.to_string() == *id)
+        })
+}
+
+/// The parsed message headers that filters are matched against.
+struct Fields {
+    title: Option<String>,
+    priority: u8,
+    tags: Vec<String>,
+}
+
+/// The parsed headers of recent messages. The cache avoids parsing long headers again for each
+/// filter.
+#[derive(Default)]
+struct FieldCache {
+    entries: BTreeMap<MessageId, (String, Rc<Fields>)>,
+    bytes: usize,
+}
+
+impl Fields {
+    fn from_message(message: &MessageRef<'_>) -> Rc<Fields> {
+        /// The minimum size of headers worth caching.
+        const MIN_CACHED_BYTES: usize = 512;
+        /// The size in bytes at which the cache is cleared. It is large enough for all messages
+        /// from one socket read.
+        const CAPACITY: usize = 2 << 20;
+        thread_local!(static CACHE: RefCell<FieldCache> = RefCell::default());
+
+        let parse = || {
+            let headers = Headers::trusted(message.headers);
+            let Notification {
+                title,
+                priority,
+                tags,
+                ..
+            } = Notification::from_headers(&headers);
+            Rc::new(Fields {
+                title: title.map(Cow::into_owned),
+                priority: priority.unwrap_or(DEFAULT_PRIORITY),
+                tags,
+            })
+        };
+        let Some((id, headers)) = message.id.zip(
+            message
+                .headers
+                .filter(|headers| headers.len() >= MIN_CACHED_BYTES),
+        ) else {
+            return parse();
+        };
+        CACHE.with_borrow_mut(|cache| {
+            // Compare the headers too, because an imported message may reuse another message's id.
+            if let Some((_, fields)) = cache
+                .entries
+                .get(&id)
+                .filter(|(cached, _)| cached == headers)
+            {
+                return fields.clone();
+            }
+            if cache.bytes > CAPACITY {
+                *cache = FieldCache::default();
+            }
+            let fields = parse();
+            cache.bytes += headers.len() + size_of_val(&fields.tags[..]);
+            cache
+                .entries
+                .insert(id, (headers.to_owned(), fields.clone()));
+            fields
+        })
+    }
+}

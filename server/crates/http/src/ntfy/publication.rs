@@ -1,0 +1,567 @@
+//! Parses ntfy publish requests, whose fields may come from HTTP headers, the query string or a
+//! JSON body.
+
+use super::template::{self, Fields, RenderJob};
+use super::{actions, json, message};
+use crate::error::HttpError;
+use crate::request::{Request, check_json_size, is_truthy};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use hubbub_core::{DueTime, parse_due};
+use hubbub_hub::Now;
+use hubbub_shared::encoding::lossy;
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::message::notification::{self, Attachment};
+use hubbub_shared::message::{BASE64, Headers};
+use serde_json::Value;
+use std::borrow::Cow;
+
+/// The maximum size of a text message in bytes. Longer bodies are stored as files. ntfy's limit is
+/// 4 KiB, but some of its clients send more.
+pub(crate) const MAX_TEXT: usize = 32 << 10;
+/// The maximum size of a JSON body in bytes.
+const MAX_JSON: usize = 64 << 10;
+/// The maximum length of a title in bytes.
+pub(crate) const MAX_TITLE: usize = 1024;
+/// The maximum length of the comma-separated tags in bytes.
+const MAX_TAGS_BYTES: usize = 512;
+
+/// A validated message, ready to be published.
+#[derive(Debug, Default)]
+pub(crate) struct Publication<'a> {
+    pub channel: Cow<'a, str>,
+    pub text: Cow<'a, str>,
+    pub headers: Headers<'static>,
+    /// The scheduled time, or `None` to publish immediately.
+    pub due: Option<DueTime>,
+    /// Whether the message is delivered only to live subscribers (`Cache: no`).
+    pub is_transient: bool,
+    /// Pre-encoded fields to respond with, instead of echoing the message. Used by the Matrix
+    /// gateway.
+    pub reply: Option<&'static str>,
+    /// The file name, if the request body is an attachment. The name may be empty.
+    pub filename: Option<Cow<'a, str>>,
+}
+
+/// Declares each field's JSON key together with its header and query parameter names.
+macro_rules! names {
+    ($($field:literal: $($name:literal)+;)*) => {
+        const NAMES: &[(&str, &[&str])] = &[$(($field, &[$($name),+])),*];
+
+        /// Returns `true` if the lowercase header name belongs to a field.
+        fn is_field(header: &str) -> bool {
+            matches!(header, $($($name)|+)|*)
+        }
+    };
+}
+
+names! {
+    "title": "x-title" "title" "t";
+    "message": "x-message" "message" "m";
+    "priority": "x-priority" "priority" "prio" "p";
+    "tags": "x-tags" "tags" "tag" "ta";
+    "click": "x-click" "click";
+    "icon": "x-icon" "icon";
+    "actions": "x-actions" "actions" "action";
+    "attach": "x-attach" "attach" "a";
+    "filename": "x-filename" "filename" "file" "f";
+    "delay": "x-delay" "delay" "x-at" "at" "x-in" "in";
+    "cache": "x-cache" "cache";
+    "markdown": "x-markdown" "markdown" "md";
+    "email": "x-email" "x-e-mail" "email" "e-mail" "mail" "e";
+    "call": "x-call" "call";
+    "template": "x-template" "template" "tpl";
+    "sequence_id": "x-sequence-id" "sequence-id" "sid";
+    "unifiedpush": "x-unifiedpush" "unifiedpush" "up";
+    "alert": "x-alert" "alert";
+    "alert_for": "x-alert-for" "alert-for" "alert_for";
+}
+
+/// Returns the header and query parameter names of a field.
+pub(crate) fn parameter_names(field: &str) -> &'static [&'static str] {
+    NAMES
+        .iter()
+        .find(|(key, _)| *key == field)
+        .map_or(&[], |(_, aliases)| aliases)
+}
+
+/// A publish request before template rendering and validation.
+pub(crate) struct Draft<'r, 'a> {
+    pub channel: Cow<'a, str>,
+    request: &'r Request<'a>,
+    /// Whether the headers or the query string may contain fields. Most requests have none, so the
+    /// lookups can be skipped.
+    has_parameters: bool,
+    /// The fields from a JSON body or a template. They take precedence over headers and query
+    /// parameters.
+    overrides: Fields,
+    body: Cow<'a, [u8]>,
+    /// Whether the body is longer than [`MAX_TEXT`] and was therefore left unread.
+    exceeds_max_text: bool,
+}
+
+impl<'r, 'a> Draft<'r, 'a> {
+    /// Creates a draft for a request whose body is the message text, a file or template data.
+    pub(crate) fn new(channel: &'a str, request: &'r Request<'a>) -> Self {
+        Draft {
+            channel: channel.into(),
+            request,
+            has_parameters: request.query_pairs().next().is_some()
+                || request.header_names().any(is_field),
+            overrides: Fields::new(),
+            body: Cow::default(),
+            exceeds_max_text: false,
+        }
+    }
+
+    /// Returns `true` if the body may be stored as a file. JSON requests, UnifiedPush messages and
+    /// template data are never files.
+    pub(crate) fn may_be_file(&self) -> bool {
+        !self.request.path.is_empty() && !self.is_unified_push() && self.get("template").is_none()
+    }
+
+    /// Sets the body. `None` means that the body exceeds [`MAX_TEXT`] bytes and was left unread, to
+    /// be stored as a file.
+    pub(crate) fn set_body(&mut self, body: Option<&'a [u8]>) {
+        self.body = body.unwrap_or_default().into();
+        self.exceeds_max_text = body.is_none();
+    }
+
+    /// Sets the sequence id from the request's path. Fails with 400 if it is invalid.
+    pub(crate) fn set_sequence_id(&mut self, id: &str) -> Result<(), HttpError> {
+        self.overrides
+            .insert("sequence_id", check_sequence_id(id)?.to_owned());
+        Ok(())
+    }
+
+    /// Creates a draft from a JSON object, whose `message` field is treated as the body.
+    ///
+    /// Fails with 413 if the JSON is too long, and with 400 if it is not an object or a field has
+    /// the wrong type.
+    pub(crate) fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, HttpError> {
+        if body.len() > MAX_JSON {
+            return Err(HttpError::new(
+                41303,
+                format!("JSON body exceeds the limit of {MAX_JSON} bytes"),
+            ));
+        }
+        let invalid = |reason: String| HttpError::new(40024, reason);
+        let value =
+            json::parse(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
+        let mut members =
+            json::members(value).ok_or_else(|| invalid("the body is not a JSON object".into()))?;
+
+        let mut overrides = Fields::new();
+        let fields = NAMES
+            .iter()
+            .map(|(field, _)| *field)
+            .filter(|field| !PARAMETERS_ONLY.contains(field));
+        for field in fields.chain(["topic"]) {
+            let Some(value) = members.remove(field) else {
+                continue;
+            };
+            let text = json_field(field, value)
+                .ok_or_else(|| invalid(format!("{field} has the wrong type")))?;
+            if !text.is_empty() {
+                overrides.insert(field, text);
+            }
+        }
+        let channel = overrides.remove("topic").unwrap_or_default().into();
+        let body = overrides
+            .remove("message")
+            .unwrap_or_default()
+            .into_bytes()
+            .into();
+        Ok(Draft {
+            channel,
+            overrides,
+            body,
+            ..Draft::new("", request)
+        })
+    }
+
+    /// Moves the body and the templates into a rendering job, if the request uses templates. Pass
+    /// the job's output to [`Draft::set_rendered`].
+    pub(crate) fn take_template(&mut self) -> Option<RenderJob> {
+        let name = self
+            .get("template")
+            .filter(|_| !self.is_unified_push())?
+            .into_owned();
+        let fields = template::FIELDS
+            .iter()
+            .filter_map(|&field| Some((field, self.get(field)?.into_owned())));
+        Some(RenderJob {
+            name,
+            fields: fields.collect(),
+            github_event: self.request.header("x-github-event").map(str::to_owned),
+            data: std::mem::take(&mut self.body).into_owned(),
+        })
+    }
+
+    /// Replaces each templated field with its rendered text.
+    pub(crate) fn set_rendered(&mut self, fields: Fields) {
+        self.overrides.extend(fields);
+    }
+
+    /// Validates the fields. Fails with 400 and ntfy's error code for the invalid field.
+    pub(crate) fn finish(mut self) -> Result<Publication<'a>, HttpError> {
+        let (channel, body) = (
+            std::mem::take(&mut self.channel),
+            std::mem::take(&mut self.body),
+        );
+        build(channel, &self, body)
+    }
+
+    /// Returns `true` if the body is a UnifiedPush message, which is published verbatim.
+    fn is_unified_push(&self) -> bool {
+        self.get("unifiedpush").is_some_and(|text| is_truthy(&text))
+            || self.request.header("content-encoding") == Some("aes128gcm")
+    }
+
+    /// Returns the trimmed value of a field, or `None` if it is absent or empty.
+    fn get(&self, field: &str) -> Option<Cow<'a, str>> {
+        let text = match (self.overrides.get(field), field) {
+            (Some(text), _) => text.clone().into(),
+            (None, _) if !self.has_parameters => return None,
+            (None, "priority") => self.request.priority()?,
+            // A header cannot contain a line break, so ntfy lets senders escape one. JSON has its
+            // own escapes, so this applies only to headers and query parameters.
+            (None, "message") => {
+                unescape_line_breaks(&self.request.parameter(parameter_names(field))?).into()
+            }
+            (None, _) => self.request.parameter(parameter_names(field))?,
+        };
+        let text = if text.trim().len() < text.len() {
+            text.trim().to_owned().into()
+        } else {
+            text
+        };
+        Some(text).filter(|text| !text.is_empty())
+    }
+}
+
+/// Fields that are ignored in a JSON body.
+const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
+
+/// Converts a JSON field to the text that it would have as a header or query parameter. `0`,
+/// `false` and `[]` mean that the field is not set, and become an empty string. Returns `None` if
+/// the type is wrong.
+fn json_field(field: &str, value: Value) -> Option<String> {
+    match (field, value) {
+        ("priority", value) => value
+            .as_i64()
+            .map(|n| if n == 0 { String::new() } else { n.to_string() }),
+        ("markdown", value) => value
+            .as_bool()
+            .map(|is_on| if is_on { "yes" } else { "" }.to_owned()),
+        ("tags", value) => {
+            let tags: Vec<Option<String>> = serde_json::from_value(value).ok()?;
+            Some(tags.into_iter().flatten().collect::<Vec<_>>().join(","))
+        }
+        ("actions", Value::Array(list)) if list.is_empty() => Some(String::new()),
+        ("actions", value) => value.is_array().then(|| value.to_string()),
+        (_, Value::String(text)) => Some(text),
+        _ => None,
+    }
+}
+
+/// Replaces the two characters `\n` with a line break. Text inside the `{{ }}` of a template is
+/// left unchanged, because its string literals have their own escapes.
+fn unescape_line_breaks(text: &str) -> String {
+    let unescape = |part: &str| {
+        let template_start = part
+            .find("{{")
+            .filter(|_| part.ends_with("}}"))
+            .unwrap_or(part.len());
+        part[..template_start].replace("\\n", "\n") + &part[template_start..]
+    };
+    text.split_inclusive("}}").map(unescape).collect()
+}
+
+/// Validates the fields of `draft` and converts them to a message. The five-digit numbers are
+/// ntfy's error codes.
+fn build<'a>(
+    channel: Cow<'a, str>,
+    draft: &Draft<'_, 'a>,
+    body: Cow<'a, [u8]>,
+) -> Result<Publication<'a>, HttpError> {
+    let get = |field: &str| draft.get(field);
+    for (field, code) in [("email", 40001), ("call", 40032)] {
+        if get(field).is_some() {
+            return Err(HttpError::new(
+                code,
+                format!("{field}s are not supported by this server"),
+            ));
+        }
+    }
+
+    let mut publication = Publication {
+        channel,
+        ..Publication::default()
+    };
+    let mut set = |name: &str, value: &str| publication.headers.set(name, value);
+    for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS_BYTES, 40058)] {
+        if let Some(value) = get(name) {
+            if value.len() > max {
+                return Err(HttpError::new(
+                    code,
+                    format!("{name} may have at most {max} bytes"),
+                ));
+            }
+            set(name, &value);
+        }
+    }
+    if let Some(text) = get("priority") {
+        set("priority", &parse_priority(&text)?.to_string());
+    }
+    if let Some(url) = get("click") {
+        set("click", &url);
+    }
+
+    let mut linked_file = None;
+    for (name, code) in [("icon", 40021), ("attach", 40013)] {
+        let Some(url) = get(name) else {
+            continue;
+        };
+        if !url.starts_with("http://") && !url.starts_with("https://") {
+            return Err(HttpError::new(
+                code,
+                format!("{name} must be a URL that starts with http:// or https://"),
+            ));
+        }
+        if name == "icon" {
+            set(name, &url);
+            continue;
+        }
+        let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
+        linked_file = Some(name.clone());
+        let file = Attachment {
+            name,
+            url: url.into_owned(),
+            media_type: None,
+            size: None,
+            expires: None,
+        };
+        set(
+            "attachment",
+            &serde_json::to_string(&file).unwrap_or_default(),
+        );
+    }
+
+    if let Some(text) = get("actions") {
+        let actions = actions::parse(&text).map_err(|reason| HttpError::new(40018, reason))?;
+        if !actions.is_empty() {
+            set(
+                "actions",
+                &serde_json::to_string(&actions).unwrap_or_default(),
+            );
+        }
+    }
+    if get("markdown").is_some_and(|text| is_truthy(&text))
+        || draft
+            .request
+            .header("content-type")
+            .is_some_and(notification::is_markdown)
+    {
+        set("content-type", "text/markdown");
+    }
+    if let Some(sequence_id) = get("sequence_id") {
+        set("sequence", check_sequence_id(&sequence_id)?);
+    }
+
+    publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));
+    let alert_state = get("alert")
+        .map(|text| text.parse::<AlertState>())
+        .transpose()?;
+    if let Some(state) = alert_state {
+        if publication.is_transient {
+            return Err(HttpError::new(
+                40000,
+                "an alert must be stored, so it cannot use Cache: no",
+            ));
+        }
+        set(alert::STATE, state.as_str());
+    }
+    if let Some(duration) = get("alert_for") {
+        if alert_state != Some(AlertState::Acked) {
+            return Err(HttpError::new(
+                40000,
+                "Alert-For limits an acknowledgment, so it requires Alert: acked",
+            ));
+        }
+        // The publish path validates the duration.
+        set(alert::ACK_FOR, &duration);
+    }
+
+    if let Some(at) = get("delay") {
+        if publication.is_transient {
+            return Err(HttpError::new(
+                40002,
+                "a delayed message must be stored, so it cannot use Cache: no",
+            ));
+        }
+        let due = parse_due(&at, Now::read().unix_ms);
+        publication.due = Some(due.map_err(|error| HttpError::new(40004, error.message))?);
+    }
+
+    let message = get("message").map(Cow::into_owned);
+    if draft.is_unified_push() && !body.is_empty() {
+        publication.text = match into_text(body) {
+            Ok(text) => text,
+            Err(bytes) => {
+                set(BASE64.0, BASE64.1);
+                BASE64_STANDARD.encode(bytes).into()
+            }
+        };
+        return Ok(publication);
+    }
+
+    let filename = get("filename").filter(|_| draft.may_be_file() && linked_file.is_none());
+    let is_file = filename.is_some()
+        || draft.exceeds_max_text
+        || body.len() > MAX_TEXT && draft.may_be_file();
+    let text = match (!is_file).then(|| decode_text(body)).flatten() {
+        Some(text) => Some(text.trim().to_owned())
+            .filter(|text| !text.is_empty())
+            .or(message),
+        None => {
+            publication.filename = Some(filename.unwrap_or_default());
+            message
+        }
+    };
+
+    let file = publication.filename.as_deref().or(linked_file.as_deref());
+    publication.text = match (text, file) {
+        (Some(text), _) => text.into(),
+        (None, Some("")) => "You received a file".into(),
+        (None, Some(name)) => format!("You received a file: {name}").into(),
+        // `triggered` is ntfy's default text. An alert without a key is identified by its text, so
+        // all of its messages must get the same default.
+        (None, None) => alert_state
+            .zip(get("sequence_id"))
+            .and_then(|(state, key)| default_alert_text(state, &key))
+            .map_or("triggered".into(), Cow::Owned),
+    };
+    Ok(publication)
+}
+
+/// Returns the text of a message that acknowledges or resolves an alert and has no text of its own.
+pub(crate) fn default_alert_text(state: AlertState, key: &str) -> Option<String> {
+    match state {
+        AlertState::Open => None,
+        AlertState::Acked => Some(format!("acknowledged {key}")),
+        AlertState::Resolved => Some(format!("resolved {key}")),
+    }
+}
+
+/// Parses a priority's number or name. Fails with 400 if it is neither.
+pub(crate) fn parse_priority(text: &str) -> Result<u8, HttpError> {
+    notification::parse_priority(text)
+        .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
+}
+
+/// Returns the decoded last segment of a URL's path.
+fn file_name(url: &str) -> String {
+    let segments = url
+        .split(['?', '#'])
+        .next()
+        .unwrap_or_default()
+        .split('/')
+        .skip(3);
+    let last = segments
+        .filter(|segment| !segment.is_empty())
+        .last()
+        .unwrap_or("attachment");
+    percent_encoding::percent_decode_str(last)
+        .decode_utf8_lossy()
+        .into_owned()
+}
+
+/// Decodes a body as text, or returns `None` if it is binary.
+fn decode_text(body: Cow<'_, [u8]>) -> Option<Cow<'_, str>> {
+    into_text(body).map_or_else(
+        |bytes| {
+            let is_text = lossy::is_mostly_text(&bytes) && infer::get(&bytes).is_none();
+            is_text.then(|| lossy::decode(&bytes).into_owned().into())
+        },
+        Some,
+    )
+}
+
+fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
+    match bytes {
+        Cow::Borrowed(bytes) => std::str::from_utf8(bytes)
+            .map(Cow::Borrowed)
+            .map_err(|_| Cow::Borrowed(bytes)),
+        Cow::Owned(bytes) => String::from_utf8(bytes)
+            .map(Cow::Owned)
+            .map_err(|error| Cow::Owned(error.into_bytes())),
+    }
+}
+
+/// Converts a Matrix push notification to a message for the channel named by its `pushkey`.
+///
+/// Returns `Ok(Err(pushkey))` if the `pushkey` is not a URL under `base_url`.
+pub(crate) fn from_matrix<'a>(
+    body: &'a [u8],
+    base_url: &str,
+) -> Result<Result<Publication<'a>, String>, HttpError> {
+    let invalid = || HttpError::new(40019, "the body is not a Matrix push notification");
+    check_json_size(body)?;
+    let json: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
+    let pushkey = json["notification"]["devices"][0]["pushkey"]
+        .as_str()
+        .ok_or_else(invalid)?;
+    let Some(path) = pushkey
+        .strip_prefix(base_url)
+        .and_then(|rest| rest.strip_prefix('/'))
+    else {
+        return Ok(Err(pushkey.to_owned()));
+    };
+    let channel = path.split('?').next().unwrap_or_default().to_owned().into();
+    let text = std::str::from_utf8(body).map_err(|_| invalid())?.into();
+    Ok(Ok(Publication {
+        channel,
+        text,
+        reply: Some(r#","rejected":[]}"#),
+        ..Publication::default()
+    }))
+}
+
+/// Builds a `message_delete` or `message_clear` event for the notification with the given sequence
+/// id.
+pub(crate) fn control_message(
+    topic: &str,
+    event: &str,
+    sequence_id: &str,
+) -> Result<Publication<'static>, HttpError> {
+    let sequence_id = check_sequence_id(sequence_id)?;
+    let mut headers = Headers::default();
+    headers.set(message::EVENT, event);
+    headers.set("sequence", sequence_id);
+    let text = if event == "message_delete" {
+        "deleted "
+    } else {
+        "read "
+    }
+    .to_owned()
+        + sequence_id;
+    Ok(Publication {
+        channel: topic.to_owned().into(),
+        text: text.into(),
+        headers,
+        ..Publication::default()
+    })
+}
+
+/// Validates a sequence id, which identifies a notification for later replacement or deletion.
+pub(crate) fn check_sequence_id(text: &str) -> Result<&str, HttpError> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    if (1..=64).contains(&text.len()) && text.bytes().all(is_valid) {
+        Ok(text)
+    } else {
+        Err(HttpError::new(
+            40049,
+            "invalid sequence id: expected 1 to 64 characters from A-Z a-z 0-9 - _",
+        ))
+    }
+}

@@ -1,0 +1,534 @@
+//! Message streams: JSON lines, server-sent events, raw text and WebSocket.
+//!
+//! Each stream is an ordinary subscriber, so a message is encoded once for all streams of the same
+//! kind.
+//!
+//! In ntfy's terms, a *topic* is a channel, and a *poll* (`?poll=1`) is a stream that ends after
+//! the stored messages.
+
+use super::filter::{FilterHandle, matches_filter};
+use super::message::{Event, control_event, push_message};
+use crate::error::HttpError;
+use crate::request::Request;
+use hubbub_core::{
+    Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, RequestContext, Server, replay,
+    replay_latest, run_bulk_read,
+};
+use hubbub_hub::quota::Lease;
+use hubbub_hub::{Client, CloseReason, Format, Hub, Now, Subscription, TurnContext};
+use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
+use hubbub_net::websocket::{self, Decoded};
+use hubbub_shared::duration;
+use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::id::{LENGTH, MessageId};
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The keepalive interval of an idle stream. ntfy's Android app times out after 77 seconds.
+const KEEPALIVE: Duration = Duration::from_secs(45);
+/// The maximum size in bytes of an incoming message on a subscriber's WebSocket.
+const MAX_INCOMING_MESSAGE: usize = 4 << 10;
+
+/// A stream encoding and the endpoint that serves it.
+pub(crate) struct StreamKind {
+    /// The last segment of the endpoint's path.
+    pub name: &'static str,
+    /// The `Content-Type` of the response.
+    pub media_type: &'static str,
+    format: Format,
+    /// Appends an event that is not a message.
+    push_event: fn(Event<'_>, &mut Vec<u8>),
+}
+
+macro_rules! stream_format {
+    ($name:literal, $message:expr, $event:expr) => {
+        Format {
+            name: $name,
+            encode_message: |message, filter_id, out| {
+                if matches_filter(filter_id, message) {
+                    $message(message, out);
+                }
+            },
+            encode_output: |outgoing, out| match outgoing {
+                // This reply is sent once all servers have confirmed the subscription.
+                Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
+                    $event(
+                        Event::with_cursor(
+                            reply.id.unwrap_or_default(),
+                            "open",
+                            &reply.channels.join(","),
+                        ),
+                        out,
+                    );
+                }
+                // ntfy has an event for a deleted message, but an edit would ring again.
+                Outgoing::Amended(message) if message.deleted_by().is_some() => {
+                    $message(&message.to_ref(), out)
+                }
+                Outgoing::Notice("gap", text) => $event(Event::warning("gap", text), out),
+                Outgoing::Error(_, error) => $event(Event::warning("error", &error.message), out),
+                _ => {}
+            },
+            encode_batch: None,
+            zero_copy: None,
+            filter: Some(matches_filter),
+            receives_messages: false,
+            has_ids: true,
+            with_ids: None,
+        }
+    };
+}
+
+pub(crate) static STREAM_KINDS: [StreamKind; 4] = [
+    StreamKind {
+        name: "json",
+        media_type: "application/x-ndjson; charset=utf-8",
+        format: stream_format!("json-stream", push_line, push_line_event),
+        push_event: push_line_event,
+    },
+    StreamKind {
+        name: "sse",
+        media_type: "text/event-stream; charset=utf-8",
+        format: stream_format!("event-stream", push_sse, push_sse_event),
+        push_event: push_sse_event,
+    },
+    StreamKind {
+        name: "raw",
+        media_type: "text/plain; charset=utf-8",
+        format: stream_format!("text-stream", push_raw, push_raw_event),
+        push_event: push_raw_event,
+    },
+    StreamKind {
+        name: "ws",
+        media_type: "",
+        format: stream_format!("websocket", push_frame, push_frame_event),
+        push_event: push_frame_event,
+    },
+];
+
+fn push_line(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    push_message(message, out);
+    out.push(b'\n');
+}
+
+fn push_line_event(event: Event<'_>, out: &mut Vec<u8>) {
+    event.push(out);
+    out.push(b'\n');
+}
+
+/// Appends a message as a server-sent event. The `id` field lets a browser resume after
+/// reconnecting.
+fn push_sse(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"id: ");
+    out.extend_from_slice(&message.id.unwrap_or_default().to_text());
+    out.extend_from_slice(b"\ndata: ");
+    push_message(message, out);
+    out.extend_from_slice(b"\n\n");
+}
+
+/// Appends a server-sent event that is not a message. If the event has no cursor, the `id` field is
+/// omitted and the browser keeps its previous cursor.
+fn push_sse_event(event: Event<'_>, out: &mut Vec<u8>) {
+    if let Some(cursor) = event.cursor {
+        out.extend_from_slice(format!("id: {cursor}\n").as_bytes());
+    }
+    out.extend_from_slice(format!("event: {}\ndata: ", event.name).as_bytes());
+    event.push(out);
+    out.extend_from_slice(b"\n\n");
+}
+
+fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    if control_event(&Headers::trusted(message.headers)).is_none() {
+        let text = message.payload.to_text();
+        out.extend(text.bytes().map(|byte| {
+            if matches!(byte, b'\n' | b'\r') {
+                b' '
+            } else {
+                byte
+            }
+        }));
+    }
+    out.push(b'\n');
+}
+
+/// Appends an empty line for an event. Warnings are omitted, because any text would be mistaken for
+/// a message.
+fn push_raw_event(event: Event<'_>, out: &mut Vec<u8>) {
+    if event.warning.is_none() {
+        out.push(b'\n');
+    }
+}
+
+fn push_frame(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    websocket::push_text(out, |out| push_message(message, out));
+}
+
+fn push_frame_event(event: Event<'_>, out: &mut Vec<u8>) {
+    match event.name {
+        "keepalive" => websocket::push_ping(out),
+        _ => websocket::push_text(out, |out| event.push(out)),
+    }
+}
+
+/// The [`Protocol`] of a client that receives a message stream.
+pub(crate) struct Stream {
+    server: Arc<Server>,
+    client: Arc<Client>,
+    caller: Caller,
+    /// The subscribe or replay command, while it is in progress.
+    command_slot: CommandSlot,
+    kind: &'static StreamKind,
+    topics: String,
+    _filter: FilterHandle,
+    /// Whether the stream ends after the stored messages.
+    is_poll: bool,
+    decoder: websocket::Decoder,
+    /// The time of the last keepalive sent or WebSocket frame received.
+    last_activity: Instant,
+    awaits_pong: bool,
+    is_done: bool,
+    /// The encoded scheduled messages that are still to be sent after the replay.
+    scheduled: Vec<u8>,
+    /// The charge for `scheduled` against the tenant's memory quota.
+    scheduled_lease: Lease,
+}
+
+/// A validated and authorized subscription request.
+pub(crate) struct StreamRequest {
+    kind: &'static StreamKind,
+    topics: String,
+    subscriptions: Vec<Subscription>,
+    filter: FilterHandle,
+    is_poll: bool,
+    since: Since,
+    /// The encoded scheduled messages, which follow the history.
+    scheduled: Vec<u8>,
+}
+
+impl StreamRequest {
+    /// Parses and authorizes a subscription to the comma-separated `topics`.
+    pub(crate) fn parse(
+        server: &Server,
+        client: &Arc<Client>,
+        kind: &'static StreamKind,
+        topics: &str,
+        request: &Request<'_>,
+    ) -> Result<StreamRequest, HttpError> {
+        let filter = FilterHandle::from_request(request, client)?;
+        let subscribe = |name: &str| {
+            let subscription = Subscription::new(Pattern::parse(name)?);
+            Ok(Subscription {
+                number: filter.filter_id,
+                ..subscription
+            })
+        };
+        let subscriptions: Vec<Subscription> = topics
+            .split(',')
+            .map(subscribe)
+            .collect::<Result<_, hubbub_shared::ProtocolError>>()?;
+        server.authorize_subscribe(client, &subscriptions)?;
+        let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
+        let since = parse_since(request, is_poll, Now::read().unix_ms, &server.hub)?;
+        Ok(StreamRequest {
+            kind,
+            topics: topics.to_owned(),
+            subscriptions,
+            filter,
+            is_poll,
+            since,
+            scheduled: Vec::new(),
+        })
+    }
+
+    /// Returns `true` if the response ends after the stored messages.
+    pub(crate) fn is_poll(&self) -> bool {
+        self.is_poll
+    }
+
+    /// Returns `true` if the response consists only of history.
+    pub(crate) fn reads_history_only(&self) -> bool {
+        self.is_poll && !matches!(self.since, Since::Now)
+    }
+
+    /// Returns the subscribed patterns if the request asks for scheduled messages. As in ntfy,
+    /// scheduled messages are included only if history is replayed.
+    pub(crate) fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
+        let is_requested = !matches!(self.since, Since::Now)
+            && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
+        is_requested.then(|| {
+            self.subscriptions
+                .iter()
+                .map(|subscription| subscription.pattern.clone())
+                .collect()
+        })
+    }
+
+    /// Adds scheduled messages to the end of the replay, each with its due time.
+    pub(crate) fn add_scheduled(&mut self, list: &SchedulesReply) {
+        let format = &self.kind.format;
+        for schedule in &list.schedules {
+            let message = MessageRef {
+                channel: &schedule.channel,
+                from: &schedule.from,
+                seq: 0,
+                id: Some(schedule.id),
+                origin: "",
+                at: &schedule.at,
+                payload: Payload::Json(schedule.data.get()),
+                via: None,
+                headers: schedule.headers.as_json(),
+                reply: None,
+            };
+            (format.encode_message)(&message, self.filter.filter_id, &mut self.scheduled);
+        }
+        if list.truncated {
+            (format.encode_output)(
+                &Outgoing::Notice("gap", "too many scheduled messages for one response"),
+                &mut self.scheduled,
+            );
+        }
+    }
+
+    /// Starts the subscription. The client's output switches to the stream format even if this
+    /// fails.
+    pub(crate) fn start(
+        self,
+        server: &Arc<Server>,
+        client: &Arc<Client>,
+        turn: &mut TurnContext,
+    ) -> Result<Stream, HttpError> {
+        let StreamRequest {
+            kind,
+            topics,
+            subscriptions,
+            filter,
+            is_poll,
+            since,
+            scheduled,
+        } = self;
+        let start = match since {
+            Since::Replay(start) => Some(start),
+            Since::Now => None,
+            Since::Latest => Some(ReplayStart::At(turn.now.unix_ms)),
+        };
+        client.begin_stream(&kind.format);
+        let scheduled_lease = client.lease_memory(scheduled.capacity())?;
+        if let Some(start) = start.filter(|_| !is_poll) {
+            // A browser that disconnects before the first message resumes from this cursor.
+            turn.write(client, 0, |out| {
+                (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out)
+            });
+        }
+
+        // Without a replay, the reply to the subscribe command is encoded as the `open` event. That
+        // happens only if the command has an id.
+        let id = start.is_none().then_some("open");
+        let caller = Caller::new(client.clone());
+        let mut command_slot = CommandSlot::default();
+        let mode = if is_poll {
+            ReplayMode::Poll
+        } else {
+            ReplayMode::Follow
+        };
+        let context = RequestContext {
+            server,
+            caller: &caller,
+            id,
+            turn,
+        };
+        let outcome = match since {
+            Since::Now if is_poll => Outcome::Deferred,
+            Since::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
+            Since::Replay(start) => {
+                run_bulk_read(context, move |ctx| replay(ctx, subscriptions, start, mode))?
+            }
+            Since::Latest => {
+                run_bulk_read(context, move |ctx| replay_latest(ctx, subscriptions, mode))?
+            }
+        };
+        command_slot.handle_outcome(client, id, outcome, server, turn);
+
+        let mut stream = Stream {
+            server: server.clone(),
+            client: client.clone(),
+            caller,
+            is_done: is_poll && command_slot.is_empty(),
+            command_slot,
+            kind,
+            topics,
+            _filter: filter,
+            is_poll,
+            decoder: websocket::Decoder::default(),
+            last_activity: turn.now.instant,
+            awaits_pong: false,
+            scheduled,
+            scheduled_lease,
+        };
+        stream.send_scheduled(turn);
+        Ok(stream)
+    }
+}
+
+impl Stream {
+    /// Sends the scheduled messages once the replay has ended.
+    fn send_scheduled(&mut self, turn: &mut TurnContext) {
+        if self.command_slot.is_empty() && !self.scheduled.is_empty() {
+            let scheduled = std::mem::take(&mut self.scheduled);
+            self.scheduled_lease = Lease::default();
+            turn.write(&self.client, 0, |out| out.extend(scheduled));
+        }
+    }
+}
+
+/// The starting point of a stream.
+#[derive(Clone, Copy)]
+enum Since {
+    /// Only messages published from now on.
+    Now,
+    /// All messages after an id or a time.
+    Replay(ReplayStart),
+    /// The latest message of each channel.
+    Latest,
+}
+
+/// Parses the `since` parameter. It defaults to all messages for a poll, and to none otherwise.
+fn parse_since(
+    request: &Request<'_>,
+    is_poll: bool,
+    now_ms: i64,
+    hub: &Hub,
+) -> Result<Since, HttpError> {
+    let everything = Since::Replay(ReplayStart::At(0));
+    let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
+    let Some(text) = text else {
+        return Ok(if is_poll { everything } else { Since::Now });
+    };
+    let at = |ms: i64| Since::Replay(ReplayStart::At(ms));
+    Ok(match &*text {
+        "none" => Since::Now,
+        "latest" => Since::Latest,
+        "all" => everything,
+        // A short number is a Unix time. The length check is needed because a message id could also
+        // consist only of digits.
+        text if text.bytes().all(|byte| byte.is_ascii_digit()) && text.len() < 12 => {
+            at(text.parse::<i64>().unwrap_or_default().saturating_mul(1000))
+        }
+        text => match (text.parse::<MessageId>(), duration::parse(text)) {
+            // An id more than a minute in the future was not issued by this hub. It probably comes
+            // from a server that the client used before, so replay everything.
+            (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => {
+                everything
+            }
+            (Ok(id), _) => Since::Replay(ReplayStart::AfterClientCursor(id.into())),
+            // Ids issued by ntfy are random and cannot be used as a cursor.
+            _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
+                everything
+            }
+            (_, Ok(age)) => {
+                at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)))
+            }
+            _ => {
+                let message = "since must be all, none, a message id, a Unix time in seconds, or a \
+                               duration such as 10m";
+                return Err(HttpError::new(40008, message));
+            }
+        },
+    })
+}
+
+impl Protocol for Stream {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        let server = self.server.clone();
+        if !self.command_slot.is_empty() {
+            self.command_slot.resume(&mut self.caller, &server, turn);
+            self.send_scheduled(turn);
+            // A failed replay leaves no subscription.
+            self.is_done |= self.command_slot.is_empty()
+                && (self.is_poll || self.client.subscription_count() == 0);
+        }
+
+        let unread = input.unread();
+        if self.kind.name != "ws" {
+            return unread.len();
+        }
+
+        let mut used = 0;
+        while let Some((decoded, length)) = self.decoder.next(&unread[used..], MAX_INCOMING_MESSAGE)
+        {
+            used += length;
+            self.last_activity = turn.now.instant;
+            self.awaits_pong = false;
+            match decoded {
+                Decoded::Pending | Decoded::Message(..) => {}
+                Decoded::Ping(payload) => {
+                    turn.write(&self.client, 0, |out| websocket::push_pong(&payload, out));
+                }
+                Decoded::Close(close) => {
+                    close.send_on_close(&self.client);
+                    self.is_done = true;
+                    break;
+                }
+            }
+        }
+        used
+    }
+
+    /// A poll is finished only once its entire response has been sent.
+    fn is_finished(&self) -> bool {
+        self.is_done && (!self.is_poll || self.client.is_drained())
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.command_slot.is_blocked(&self.client) || self.is_done && !self.is_finished()
+    }
+
+    fn has_work(&self) -> bool {
+        !self.command_slot.is_empty()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.last_activity + KEEPALIVE)
+    }
+
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        // If no subscriptions remain, the client has lost access to all its channels. End the
+        // stream, so that the client reconnects and receives a permission error.
+        let has_no_subscriptions =
+            self.command_slot.is_empty() && self.client.subscription_count() == 0;
+        if has_no_subscriptions || self.awaits_pong {
+            self.is_done = true;
+            return;
+        }
+
+        self.awaits_pong = self.kind.name == "ws";
+        let id = self
+            .server
+            .hub
+            .channels
+            .history
+            .next_id(turn.now.unix_ms, 1);
+        turn.write(&self.client, 0, |out| {
+            (self.kind.push_event)(Event::with_cursor(id, "keepalive", &self.topics), out)
+        });
+        self.last_activity = turn.now.instant;
+    }
+
+    fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
+        // Initiate a close handshake only after a completed poll, because ntfy's Android app does
+        // not reconnect after a close frame.
+        if self.kind.name == "ws" && self.is_poll && self.is_done && !self.decoder.is_closed() {
+            websocket::Close::NORMAL.send_on_close(&self.client);
+        }
+        let reason = if self.is_done {
+            CLOSED_BY_CLIENT
+        } else {
+            reason
+        };
+        self.server
+            .hub
+            .close(&self.client, CloseReason::Silent(reason), turn);
+    }
+}

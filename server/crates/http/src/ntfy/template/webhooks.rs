@@ -1,0 +1,468 @@
+//! Built-in message formats for Alertmanager, Grafana and GitHub webhooks. If a message must be
+//! truncated, it ends with a note on how much was omitted.
+
+use super::Fields;
+use crate::ntfy::publication::MAX_TITLE;
+use hubbub_shared::sort;
+use serde_json::Value;
+
+/// The maximum length of a message in bytes. Push services accept up to 4 KiB.
+const MAX_MESSAGE: usize = 4000;
+/// The maximum length in bytes of one alert's annotations. The same limit applies to its labels. It
+/// keeps one alert from crowding the others out of the message.
+const MAX_ALERT: usize = 1500;
+/// The space reserved for the note about omitted content.
+const TRUNCATION_NOTE_BYTES: usize = 64;
+/// The maximum number of commits listed for a push.
+const MAX_COMMITS: usize = 10;
+
+/// The JSON keys and display names of the objects that GitHub events refer to, most specific first.
+const SUBJECTS: [(&str, &str); 9] = [
+    ("pull_request", "pull request"),
+    ("issue", "issue"),
+    ("discussion", "discussion"),
+    ("release", "release"),
+    ("workflow_job", "job"),
+    ("workflow_run", "workflow"),
+    ("check_run", "check"),
+    ("milestone", "milestone"),
+    ("alert", "security alert"),
+];
+
+/// Formats a Prometheus Alertmanager notification.
+pub(crate) fn alertmanager(json: &Value) -> Fields {
+    let alerts = list(&json["alerts"]);
+    let mut names: Vec<&str> = alerts
+        .iter()
+        .map(|alert| text(&alert["labels"]["alertname"]))
+        .collect();
+    names.sort_unstable();
+    names.dedup();
+
+    let resolved = alerts.iter().filter(|alert| is_resolved(alert)).count();
+    let total = alerts.len().saturating_add(truncated_alerts(json));
+    let state = match (is_resolved(json), total) {
+        (true, 0 | 1) => "✅ Resolved".to_owned(),
+        (true, _) => format!("✅ {total} resolved"),
+        (false, 0 | 1) => "🚨 Alert".to_owned(),
+        (false, _) if resolved == 0 => format!("🚨 {total} alerts"),
+        (false, _) => format!("🚨 {} firing, {resolved} resolved", total - resolved),
+    };
+    build_fields(
+        &format!("{state}: {}", names.join(", ")),
+        &format_alerts(json),
+        text(&json["externalURL"]),
+    )
+}
+
+/// Formats a Grafana notification from unified or legacy alerting.
+pub(crate) fn grafana(json: &Value) -> Fields {
+    let emoji = if is_resolved(json) || json["state"] == "ok" {
+        "✅"
+    } else {
+        "🚨"
+    };
+    // Grafana's own message describes every alert in full. If that message is empty, too long or
+    // incomplete, use the compact list instead, which fits more alerts.
+    let original = text(&json["message"]);
+    let has_alerts = !list(&json["alerts"]).is_empty();
+    let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
+    let message = if has_alerts && !is_complete {
+        format_alerts(json)
+    } else {
+        original.to_owned()
+    };
+
+    let alert = &json["alerts"][0];
+    let click = first_non_empty([
+        &alert["panelURL"],
+        &alert["generatorURL"],
+        &json["ruleUrl"],
+        &json["externalURL"],
+    ]);
+    build_fields(
+        &format!("{emoji} {}", text(&json["title"])),
+        &message,
+        click,
+    )
+}
+
+/// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
+pub(super) fn github(json: &Value, event: Option<&str>) -> Fields {
+    let (repository, comment, review) = (&json["repository"], &json["comment"], &json["review"]);
+    let (action, reference) = (text(&json["action"]), text(&json["ref"]));
+    let reference = reference
+        .trim_start_matches("refs/heads/")
+        .trim_start_matches("refs/tags/");
+    let (key, noun) = SUBJECTS
+        .into_iter()
+        .find(|(key, _)| json[key].is_object())
+        .unwrap_or_default();
+    let subject = &json[key];
+
+    let mut details = first_non_empty([&comment["body"], &review["body"]]).to_owned();
+    let summary = match event.unwrap_or_default() {
+        _ if subject.is_object() => {
+            if details.is_empty() && ["opened", "published", "created"].contains(&action) {
+                details = text(&subject["body"]).to_owned();
+            }
+            describe_github_action(json, subject, noun)
+        }
+        _ if json["commits"].is_array() && json["deleted"] == true => {
+            format!("deleted {reference}")
+        }
+        _ if json["commits"].is_array() => {
+            let commits = list(&json["commits"]);
+            details = format_commits(commits);
+            let verb = if json["forced"] == true {
+                "force-pushed"
+            } else {
+                "pushed"
+            };
+            format!(
+                "{verb} {} to {reference}",
+                pluralize(commits.len(), "commit")
+            )
+        }
+        _ if json.get("starred_at").is_some() && action == "deleted" => {
+            "removed their star".to_owned()
+        }
+        _ if json.get("starred_at").is_some() => "starred the repository".to_owned(),
+        // Despite its name, GitHub sends this event for a star.
+        "watch" => "starred the repository".to_owned(),
+        "fork" => format!(
+            "forked the repository to {}",
+            text(&json["forkee"]["full_name"])
+        ),
+        "ping" => "set up this webhook".to_owned(),
+        event @ ("create" | "delete") => {
+            format!("{event}d the {} {reference}", text(&json["ref_type"]))
+        }
+        event => {
+            let event = if event.is_empty() { "unknown" } else { event };
+            let state = first_non_empty([
+                &json["deployment_status"]["state"],
+                &json["state"],
+                &json["action"],
+            ]);
+            format!("caused the event {} {state}", event.replace('_', " "))
+        }
+    };
+
+    let message = format!(
+        "{} {}\n{details}",
+        text(&json["sender"]["login"]),
+        summary.trim_end()
+    );
+    let pages = [comment, review, subject].map(|object| &object["html_url"]);
+    let click = first_non_empty(
+        pages
+            .into_iter()
+            .chain([&json["compare"], &repository["html_url"]]),
+    );
+    build_fields(
+        first_non_empty([&repository["full_name"], &json["organization"]["login"]]),
+        &message,
+        click,
+    )
+}
+
+/// Describes what the sender did to `subject`, such as `merged the pull request #7 Fix typo`.
+fn describe_github_action(json: &Value, subject: &Value, noun: &str) -> String {
+    let action = text(&json["action"]);
+    let verb = match (action, text(&json["review"]["state"])) {
+        ("created" | "", _) if json["comment"].is_object() => "commented on".to_owned(),
+        _ if json["comment"].is_object() => format!("{action} a comment on"),
+        ("submitted", "approved") => "approved".to_owned(),
+        ("submitted", "changes_requested") => "requested changes to".to_owned(),
+        ("submitted", _) => "reviewed".to_owned(),
+        ("closed", _) if subject["merged"] == true => "merged".to_owned(),
+        ("synchronize", _) => "pushed to".to_owned(),
+        ("review_requested", _) => "requested a review of".to_owned(),
+        ("in_progress", _) => "started".to_owned(),
+        _ => action.replace('_', " "),
+    };
+    let number = subject["number"]
+        .as_u64()
+        .map(|number| format!("#{number} "))
+        .unwrap_or_default();
+    let advisory = &subject["security_advisory"]["summary"];
+    let name = first_non_empty([
+        &subject["title"],
+        &subject["name"],
+        &subject["tag_name"],
+        advisory,
+    ]);
+    let result = subject["conclusion"]
+        .as_str()
+        .map(|result| format!(": {result}"))
+        .unwrap_or_default();
+    format!("{verb} the {noun} {number}{name}{result}")
+}
+
+fn format_commits(commits: &[Value]) -> String {
+    let line = |commit: &Value| {
+        format!(
+            "- {}\n",
+            text(&commit["message"]).lines().next().unwrap_or_default()
+        )
+    };
+    let mut out: String = commits.iter().take(MAX_COMMITS).map(line).collect();
+    if commits.len() > MAX_COMMITS {
+        out += &format!(
+            "… and {}",
+            pluralize(commits.len() - MAX_COMMITS, "more commit")
+        );
+    }
+    out
+}
+
+/// Lists a notification's alerts, starting with those that are firing. Ends with the number of
+/// alerts that did not fit, if any.
+fn format_alerts(json: &Value) -> String {
+    let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
+    sort::by_key(&mut alerts, |alert| is_resolved(alert));
+
+    let mut out = String::new();
+    let mut shown = 0;
+    let mut previous = None;
+    for &alert in &alerts {
+        let heading = (is_resolved(alert), &alert["annotations"]);
+        let mut lines = Vec::new();
+        // Consecutive alerts with identical annotations share one heading.
+        if previous != Some(heading) {
+            lines.push(String::new());
+            if is_resolved(alert) && !is_resolved(json) {
+                lines.push("✅ Resolved:".to_owned());
+            }
+            let leading_keys = ["summary", "description"];
+            lines.extend(
+                leading_keys
+                    .iter()
+                    .filter_map(|key| heading.1[key].as_str())
+                    .map(str::to_owned),
+            );
+            lines.extend(
+                pairs(heading.1)
+                    .filter(|(key, _)| !leading_keys.contains(key))
+                    .map(|(_, line)| line),
+            );
+        }
+        // Truncate annotations and labels separately, so that long annotations cannot crowd out the
+        // labels that identify the alert.
+        let annotations = truncate(
+            &lines
+                .iter()
+                .map(|line| format!("{line}\n"))
+                .collect::<String>(),
+            MAX_ALERT,
+        );
+        let labels = pairs(&alert["labels"])
+            .map(|(_, pair)| pair)
+            .collect::<Vec<_>>()
+            .join(", ");
+        let separator = if annotations.is_empty() || annotations.ends_with('\n') {
+            ""
+        } else {
+            "\n"
+        };
+        let entry = format!("{annotations}{separator}{}\n", truncate(&labels, MAX_ALERT));
+        if out.len() + entry.len() > MAX_MESSAGE - TRUNCATION_NOTE_BYTES {
+            break;
+        }
+        out += &entry;
+        shown += 1;
+        previous = Some(heading);
+    }
+
+    let omitted = (alerts.len() - shown).saturating_add(truncated_alerts(json));
+    if omitted > 0 {
+        out += &format!("\n… and {}", pluralize(omitted, "more alert"));
+    }
+    out
+}
+
+fn build_fields(title: &str, message: &str, click: &str) -> Fields {
+    Fields::from([
+        ("title", truncate(title.trim(), MAX_TITLE)),
+        ("message", truncate(message.trim(), MAX_MESSAGE)),
+        ("click", click.to_owned()),
+    ])
+}
+
+/// Truncates `text` to at most `max` bytes, including a note on how much was omitted.
+pub(crate) fn truncate(text: &str, max: usize) -> String {
+    if text.len() <= max {
+        return text.to_owned();
+    }
+    let (head, omitted) = text.split_at(text.floor_char_boundary(max - TRUNCATION_NOTE_BYTES));
+    format!("{head}… ({} more characters)", omitted.chars().count())
+}
+
+/// Formats a count, such as `1 alert` or `2 alerts`.
+pub(crate) fn pluralize(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Returns each key of an object together with its `key: value` line.
+fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
+    object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| {
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            (key.as_str(), format!("{key}: {value}"))
+        })
+}
+
+/// Returns the number of alerts that the sender omitted because of its `max_alerts` setting.
+fn truncated_alerts(json: &Value) -> usize {
+    json["truncatedAlerts"]
+        .as_u64()
+        .and_then(|count| count.try_into().ok())
+        .unwrap_or(0)
+}
+
+/// Returns `true` if an alert, or a whole alert group, is resolved.
+pub(crate) fn is_resolved(json: &Value) -> bool {
+    json["status"] == "resolved"
+}
+
+/// Returns a JSON string, or `""` for any other value.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Returns the elements of a JSON array, or none for any other value.
+pub(crate) fn list(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Returns the first value that is a non-empty string, or `""` if there is none.
+pub(crate) fn first_non_empty<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
+    values
+        .into_iter()
+        .map(text)
+        .find(|text| !text.is_empty())
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn alert(n: usize, status: &str) -> Value {
+        let annotations =
+            json!({"summary": "Too hot", "description": "312 °C", "runbook_url": "https://r"});
+        json!({
+            "status": status,
+            "labels": {"alertname": "Hot", "oven": n.to_string()},
+            "annotations": annotations,
+        })
+    }
+
+    #[test]
+    fn firing_alerts_are_listed_first_with_shared_annotations() {
+        let alerts = [alert(1, "resolved"), alert(2, "firing"), alert(3, "firing")];
+        let fields = alertmanager(&json!({"status": "firing", "alerts": alerts}));
+        let heading = "Too hot\n312 °C\nrunbook_url: https://r\nalertname: Hot, oven:";
+        assert_eq!(fields["title"], "🚨 2 firing, 1 resolved: Hot");
+        assert_eq!(
+            fields["message"],
+            format!("{heading} 2\nalertname: Hot, oven: 3\n\n✅ Resolved:\n{heading} 1")
+        );
+    }
+
+    #[test]
+    fn every_alert_is_listed_or_counted() {
+        let alerts: Vec<_> = (0..500).map(|n| alert(n, "firing")).collect();
+        let group = json!({
+            "status": "firing",
+            "alerts": alerts,
+            "truncatedAlerts": 7,
+            "message": "x".repeat(9000),
+        });
+        for fields in [alertmanager(&group), grafana(&group)] {
+            let message = &fields["message"];
+            let omitted = 507 - message.matches("oven:").count();
+            assert!(
+                message.ends_with(&format!("… and {omitted} more alerts")),
+                "{message}"
+            );
+            assert!(message.len() <= MAX_MESSAGE && omitted < 400);
+        }
+    }
+
+    #[test]
+    fn truncated_text_reports_omitted_length() {
+        let fields = grafana(&json!({"state": "ok", "title": "CPU", "message": "é".repeat(3000)}));
+        assert_eq!(fields["title"], "✅ CPU");
+        let missing = 3000 - fields["message"].matches('é').count();
+        assert!(fields["message"].ends_with(&format!("… ({missing} more characters)")));
+
+        let mut long = alert(1, "firing");
+        long["annotations"]["description"] = "x".repeat(9000).into();
+        let fields = alertmanager(&json!({"alerts": [long]}));
+        assert!(fields["message"].ends_with("more characters)\nalertname: Hot, oven: 1"));
+    }
+
+    #[test]
+    fn github_messages_describe_event() {
+        let pull = json!({"number": 7, "title": "Faster", "merged": true});
+        for (event, mut body, expected) in [
+            (
+                "star",
+                json!({"action": "created", "starred_at": "2026"}),
+                "starred the repository",
+            ),
+            (
+                "star",
+                json!({"action": "deleted", "starred_at": null}),
+                "removed their star",
+            ),
+            (
+                "pull_request",
+                json!({"action": "closed", "pull_request": pull}),
+                "merged the pull request #7 Faster",
+            ),
+            (
+                "issue_comment",
+                json!({"action": "created", "issue": pull, "comment": {"body": "Yes"}}),
+                "commented on the issue #7 Faster\nYes",
+            ),
+            (
+                "workflow_run",
+                json!({
+                    "action": "completed",
+                    "workflow_run": {"name": "CI", "conclusion": "failure"},
+                }),
+                "completed the workflow CI: failure",
+            ),
+            (
+                "push",
+                json!({"ref": "refs/heads/main", "commits": [{"message": "Fix\n\nWhy"}]}),
+                "pushed 1 commit to main\n- Fix",
+            ),
+            (
+                "create",
+                json!({"ref": "v1", "ref_type": "tag"}),
+                "created the tag v1",
+            ),
+            (
+                "deploy_key",
+                json!({"action": "created"}),
+                "caused the event deploy key created",
+            ),
+        ] {
+            body["sender"] = json!({"login": "ann"});
+            assert_eq!(
+                github(&body, Some(event))["message"],
+                format!("ann {expected}")
+            );
+        }
+    }
+}

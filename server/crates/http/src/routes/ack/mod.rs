@@ -1,0 +1,66 @@
+//! Acknowledgment links, which mail and push notifications carry.
+//!
+//! The token in the URL is the only credential. `GET` shows a button and only `POST` acknowledges,
+//! because mail scanners open links.
+
+mod page;
+
+use crate::body::Body;
+use crate::error::HttpError;
+use crate::request::{MAX_HEAD, Request};
+use crate::response::{self, Response};
+use crate::session::Session;
+use hubbub_core::{LinkedAlert, RequestContext};
+use hubbub_hub::Now;
+
+impl Session {
+    /// Shows the alert that `token` refers to. Acknowledges it first unless the method is `GET` or
+    /// `HEAD`.
+    pub(super) async fn open_ack_link(
+        &mut self,
+        token: &str,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let mut link = self.find_link(token).await?;
+        let server = &self.shared.server;
+        server.admit_public(&self.client, Now::read().instant)?;
+        body.discard_if_unread(MAX_HEAD).await;
+
+        if request.method != "GET" {
+            let acknowledged = self.execute(None, |server, caller, turn| {
+                let ctx = RequestContext {
+                    server,
+                    caller,
+                    id: None,
+                    turn,
+                };
+                hubbub_core::acknowledge_link(ctx, link)
+            });
+            response::into_result(acknowledged.await?).await?;
+            link = self.find_link(token).await?;
+        }
+        Ok(page::alert(&link, Now::read().unix_ms))
+    }
+
+    async fn find_link(&self, token: &str) -> Result<LinkedAlert, HttpError> {
+        let tenant = self.client.tenant().id;
+        let link = self.wait_for(self.shared.server.linked_alert(token, tenant));
+        link.await?.ok_or_else(|| {
+            HttpError::new(
+                40401,
+                "The alert may have been deleted, or the link was not copied completely.",
+            )
+        })
+    }
+}
+
+/// Returns an error as a page for a person.
+pub(super) fn error_response(error: &HttpError) -> Response {
+    let heading = match error.status() {
+        404 => "This link is no longer valid",
+        403 => "You cannot acknowledge this alert",
+        _ => "That did not work. Please try again.",
+    };
+    response::error_with_body(error, page::error(heading, &error.message))
+}

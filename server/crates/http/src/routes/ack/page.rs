@@ -1,0 +1,154 @@
+//! Renders the acknowledgment page. It has no script and loads nothing, so it needs one request on
+//! a poor connection.
+
+use crate::ntfy::template::webhooks::{pluralize, truncate};
+use crate::response::{self, Response, ResponseExt};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use hubbub_core::LinkedAlert;
+use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::protocol::delivery::AlertInfo;
+use hyper::header;
+use sha2::{Digest, Sha256};
+use std::sync::LazyLock;
+
+const STYLE: &str = include_str!("page.css");
+/// The maximum length of the text on the page, in bytes. The web client shows all of it.
+const MAX_TEXT_BYTES: usize = 8 << 10;
+
+static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
+    let style_hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
+    format!(
+        "default-src 'none'; style-src 'sha256-{style_hash}'; form-action 'self'; \
+         base-uri 'none'; frame-ancestors 'none'"
+    )
+});
+
+/// Renders an alert, with a button if it is open.
+pub(super) fn alert(link: &LinkedAlert, now_ms: i64) -> Response {
+    let alert = &link.alert;
+    let state = match alert.state {
+        AlertState::Open => "Open",
+        AlertState::Acked => "Acknowledged",
+        AlertState::Resolved => "Resolved",
+    };
+    let text = truncate(alert.text.trim(), MAX_TEXT_BYTES);
+    let (heading, text) = match (&alert.title, text.split_once('\n')) {
+        (Some(title), _) => (title.as_str(), text.as_str()),
+        (None, Some(lines)) => lines,
+        (None, None) => (text.as_str(), ""),
+    };
+    let form = if alert.state == AlertState::Open {
+        format!(
+            "<form method=\"post\"><button>Acknowledge</button>\
+             <p>Stops repeats and escalation. Others see that {} has taken it.</p></form>",
+            escape(&link.recipient)
+        )
+    } else {
+        String::new()
+    };
+
+    let content = format!(
+        "<header><span class=\"state {class}\">{state}</span> <span>{channel}</span></header>\n\
+         <h1>{heading}</h1>\n<p class=\"text\">{text}</p>\n<dl>{timeline}</dl>\n\
+         <footer>{form}<a href=\"/?alerts={id}\">Open in Hubbub</a></footer>",
+        class = alert.state,
+        channel = escape(&alert.channel),
+        heading = escape(heading),
+        text = escape(text.trim()),
+        timeline = timeline(alert, now_ms),
+        id = alert.id,
+    );
+    page(&format!("{state}: {}", alert.channel), &content)
+}
+
+/// Renders an error.
+pub(super) fn error(heading: &str, explanation: &str) -> Response {
+    let content = format!(
+        "<h1>{}</h1>\n<p class=\"text\">{}</p>\n\
+         <footer><a href=\"/?alerts\">Show all alerts in Hubbub</a></footer>",
+        escape(heading),
+        escape(explanation)
+    );
+    page(heading, &content)
+}
+
+fn page(title: &str, content: &str) -> Response {
+    let html = format!(
+        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+         <meta name=\"robots\" content=\"noindex\">\n\
+         <title>{} · Hubbub</title>\n<style>{STYLE}</style>\n<main>\n{content}\n</main>\n</html>\n",
+        escape(title)
+    );
+    response::ok("text/html; charset=utf-8", html)
+        .with_header(header::CONTENT_SECURITY_POLICY, &CONTENT_SECURITY_POLICY)
+        .with_header(header::REFERRER_POLICY, "no-referrer")
+        .with_header(header::CACHE_CONTROL, "no-store")
+}
+
+/// Lists who opened, acknowledged and resolved an alert, and when.
+fn timeline(alert: &AlertInfo, now_ms: i64) -> String {
+    let events = [
+        ("Opened", Some(&alert.opened_at), Some(&alert.opened_by)),
+        (
+            "Acknowledged",
+            alert.acked_at.as_ref(),
+            alert.acked_by.as_ref(),
+        ),
+        (
+            "Resolved",
+            alert.resolved_at.as_ref(),
+            alert.resolved_by.as_ref(),
+        ),
+        (
+            "Reopens",
+            alert
+                .acked_until
+                .as_ref()
+                .filter(|_| alert.state == AlertState::Acked),
+            None,
+        ),
+    ];
+
+    let mut html = String::new();
+    for (label, at, name) in events {
+        let Some(at) = at else {
+            continue;
+        };
+        let by = name.map(|name| format!(" by <b>{}</b>", escape(name)));
+        html += &format!(
+            "<dt>{label}</dt><dd><time datetime=\"{0}\" title=\"{0}\">{1}</time>{2}</dd>",
+            escape(at),
+            relative_time(at, now_ms),
+            by.unwrap_or_default()
+        );
+    }
+    html
+}
+
+/// Formats an RFC 3339 time relative to now, because the reader's time zone is unknown.
+fn relative_time(at: &str, now_ms: i64) -> String {
+    let at = chrono::DateTime::parse_from_rfc3339(at).unwrap_or_default();
+    let elapsed_ms = now_ms - at.timestamp_millis();
+    let minutes = (elapsed_ms.unsigned_abs() / 60_000) as usize;
+    let span = match minutes {
+        0 if elapsed_ms < -5000 => return "in under a minute".to_owned(),
+        0 => return "just now".to_owned(),
+        1..120 => pluralize(minutes, "minute"),
+        120..2880 => pluralize(minutes / 60, "hour"),
+        _ => pluralize(minutes / 1440, "day"),
+    };
+    if elapsed_ms < 0 {
+        format!("in {span}")
+    } else {
+        format!("{span} ago")
+    }
+}
+
+/// Escapes text for an element's content or a double-quoted attribute.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+}

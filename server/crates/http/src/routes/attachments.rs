@@ -1,0 +1,340 @@
+//! Attachment uploads and downloads.
+//!
+//! Downloads require no authentication because attachment URLs are unguessable. Storage is
+//! implemented in [`hubbub_engine::attachments`].
+
+use crate::body::{self, Body};
+use crate::error::HttpError;
+use crate::request::Request;
+use crate::response::{self, Response, ResponseExt};
+use crate::session::Session;
+use hubbub_auth::random_secret;
+use hubbub_engine::attachments::{
+    Attachments, CHUNK_BYTES, StoredAttachment, UPLOAD_IDLE_TIMEOUT_MS, Upload,
+};
+use hubbub_hub::Now;
+use hubbub_net::connection_handler::wait_until;
+use hubbub_runtime::rt;
+use hubbub_shared::message::notification::Attachment;
+use hubbub_shared::names::is_system_channel;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
+use hyper::{StatusCode, header};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The response to an upload.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+#[schemars(rename = "Uploaded")]
+pub(crate) struct UploadResponse {
+    /// The stored file. To attach it to a message, set the `attachment` header to this object as
+    /// JSON.
+    pub attachment: Attachment,
+}
+
+/// The maximum length of a stored file name, matching common file systems.
+const MAX_FILENAME_BYTES: usize = 255;
+const UNKNOWN_TYPE: &str = "application/octet-stream";
+
+/// The metadata of a file about to be uploaded.
+pub(crate) struct NewFile<'a> {
+    /// The file name provided by the client, which may be empty.
+    pub name: &'a str,
+    /// Whether the file is sent to a channel or to a user. Deleting a channel also deletes its
+    /// files.
+    pub kind: SubjectKind,
+    /// The name of the receiving channel or user.
+    pub subject: &'a str,
+    /// The size of the accompanying message, which counts toward the rate limit.
+    pub message_bytes: usize,
+}
+
+impl Session {
+    /// Checks that the caller may store a file for the given channel or user.
+    pub(crate) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
+        self.caller
+            .authorize(Permission::Write, kind, name, &self.shared.server.access)?;
+        // Any client may publish a reply to an inbox channel, even without write permission. That
+        // exception must not let it store files.
+        if is_system_channel(name) {
+            return Err(HttpError::new(
+                40301,
+                "files cannot be sent to inboxes; publish to a channel",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Streams a request body into the database, one chunk at a time. Permissions and quotas are
+    /// checked up front and again for each chunk. Call [`Upload::accept`] to keep the file.
+    ///
+    /// Fails with 413 if the file is too large or exceeds the tenant's quota, 429 if it exceeds
+    /// another limit, and 507 on a database error.
+    pub(crate) async fn store_file(
+        &mut self,
+        file: NewFile<'_>,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<(Attachment, Upload), HttpError> {
+        let NewFile {
+            name,
+            kind,
+            subject,
+            message_bytes,
+        } = file;
+        let shared = self.shared.clone();
+        let tenant = self.client.tenant();
+        self.authorize_file(kind, subject)?;
+        // Fail early if the server has no database.
+        shared.server.engine()?;
+        let files = shared
+            .files
+            .as_ref()
+            .ok_or_else(|| HttpError::new(40014, "attachments are disabled on this server"))?;
+        let max = MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame);
+        let mut charged_bytes = body.known_length();
+        body::check_length(charged_bytes, max)?;
+        if charged_bytes > files.budget {
+            return Err(HttpError::new(
+                41301,
+                format!(
+                    "file exceeds this server's attachment storage of {} bytes",
+                    files.budget
+                ),
+            ));
+        }
+        self.caller.charge_rate_limit(
+            1,
+            || name.len() + charged_bytes + message_bytes,
+            Now::read(),
+        )?;
+        self.wait_for(files.check_quota(tenant, charged_bytes))
+            .await?;
+
+        let first_chunk = body.peek(CHUNK_BYTES).await?;
+        let (media_type, extension) = rt::unblock(move || sniff(&first_chunk)).await;
+        let stored_name = format!("{}.{extension}", random_secret()?);
+        let url = format!("{}/file/{stored_name}", self.base_url(request));
+        let filename = (!name.is_empty()).then(|| {
+            // Keep the end of an overlong name, which has the extension.
+            name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME_BYTES))..]
+                .replace(char::is_control, "")
+        });
+        let channel = (kind == SubjectKind::Channel).then(|| subject.to_owned());
+        let mut upload = self
+            .wait_for(files.begin(stored_name, filename, channel, tenant))
+            .await?;
+
+        let mut size = 0;
+        let expires_ms = loop {
+            // The number of unfinished uploads is limited. Without a deadline, a slow sender could
+            // hold one of those slots indefinitely.
+            let deadline =
+                Instant::now() + Duration::from_millis(UPLOAD_IDLE_TIMEOUT_MS.unsigned_abs());
+            let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
+            let chunk =
+                chunk.ok_or_else(|| HttpError::new(40000, "upload timed out; please retry"))??;
+            size += chunk.len();
+            body::check_length(size, max)?;
+            if size > charged_bytes {
+                self.throttle(size - std::mem::replace(&mut charged_bytes, size))
+                    .await?;
+            }
+
+            self.require_open()?;
+            self.caller.refresh();
+            self.authorize_file(kind, subject)?;
+            if body.is_fully_received() && body.known_length() == 0 {
+                break self.wait_for(upload.finish(chunk)).await?;
+            }
+            self.wait_for(upload.write(chunk)).await?;
+        };
+
+        let attachment = Attachment {
+            name: if name.is_empty() {
+                format!("attachment.{extension}")
+            } else {
+                name.to_owned()
+            },
+            url,
+            media_type: Some(media_type.to_owned()),
+            size: Some(size as u64),
+            expires: u64::try_from(expires_ms / 1000).ok(),
+        };
+        Ok((attachment, upload))
+    }
+
+    /// Waits until the rate limit allows `bytes` more bytes of a chunked upload. Failing instead of
+    /// waiting would make large uploads impossible.
+    async fn throttle(&self, bytes: usize) -> Result<(), HttpError> {
+        while let Err(error) = self.caller.charge_rate_limit(0, || bytes, Now::read()) {
+            let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
+            // The condition is never true, so this resolves only if the client is closed.
+            let closed = wait_until(&self.client, || false);
+            self.wait_for(rt::timeout_at(Instant::now() + wait, closed))
+                .await;
+            self.require_open()?;
+        }
+        Ok(())
+    }
+}
+
+/// Detects the media type and the file extension of a file from its first chunk.
+fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
+    // The chunk may end in the middle of a UTF-8 sequence.
+    let is_text = || {
+        std::str::from_utf8(first_chunk)
+            .err()
+            .is_none_or(|error| error.error_len().is_none() && first_chunk.len() == CHUNK_BYTES)
+    };
+    match infer::get(first_chunk) {
+        Some(kind) => (kind.mime_type(), kind.extension()),
+        None if is_text() => ("text/plain", "txt"),
+        None => (UNKNOWN_TYPE, "bin"),
+    }
+}
+
+/// Serves an attachment, or the part of it selected by the `Range` header.
+///
+/// Each chunk is read by a separate query, so a slow client ties up only one chunk of memory and
+/// does not keep a transaction open. Fails with 429 if that memory is unavailable.
+pub(crate) fn download(
+    attachments: Arc<Attachments>,
+    name: &str,
+    file: StoredAttachment,
+    request: &Request<'_>,
+    session: &mut Session,
+) -> Result<Response, HttpError> {
+    let StoredAttachment { id, size, filename } = file;
+    // The content at a URL never changes, so `If-Range` need not be checked.
+    let requested_range = request
+        .header("range")
+        .and_then(|range| parse_byte_range(range, size));
+    if requested_range.as_ref().is_some_and(Range::is_empty) {
+        let error = HttpError::new(
+            41600,
+            format!("range not satisfiable: the file has {size} bytes"),
+        );
+        return Ok(response::error(&error)
+            .with_header_value(header::CONTENT_RANGE, format!("bytes */{size}")));
+    }
+
+    let Range { start, end } = requested_range.clone().unwrap_or(0..size);
+    let client = session.client.clone();
+    let guards = (
+        body::lease_buffer(&client, CHUNK_BYTES.min(size))?,
+        session.begin_download(),
+    );
+    let chunks = futures::stream::try_unfold(start, move |offset| {
+        // Move the guards into the stream, so that they are dropped with the response body.
+        let _guards = &guards;
+        let (attachments, client) = (attachments.clone(), client.clone());
+        async move {
+            if offset == end {
+                return Ok(None);
+            }
+            // A failed read aborts the response. The client notices because the body is shorter
+            // than `Content-Length`.
+            let chunk = attachments
+                .read(id, offset, client.tenant().id)
+                .await
+                .ok()
+                .flatten();
+            let mut chunk = chunk
+                .filter(|_| client.outbox.is_open())
+                .ok_or(io::Error::from(ErrorKind::NotFound))?;
+            chunk.truncate(end - offset);
+            let next = offset + chunk.len();
+            Ok(Some((chunk, next)))
+        }
+    });
+
+    let media_type = media_type(name);
+    let mut response = response::stream(media_type, chunks)
+        .with_header_value(header::CONTENT_LENGTH, end - start)
+        .with_header(header::ACCEPT_RANGES, "bytes")
+        .with_header_value(header::ETAG, format!("\"{name}\""))
+        // A cached copy would outlive the deletion of the file, and the logout of its reader.
+        .with_header(header::CACHE_CONTROL, "no-store")
+        // An uploaded HTML page must not run with the hub's origin.
+        .with_header(
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; sandbox",
+        );
+    if let Some(filename) = filename {
+        response = response.with_header_value(
+            header::CONTENT_DISPOSITION,
+            content_disposition(&filename, media_type),
+        );
+    }
+    if requested_range.is_some() {
+        let range = format!("bytes {start}-{}/{size}", end - 1);
+        response = response
+            .with_status(StatusCode::PARTIAL_CONTENT)
+            .with_header_value(header::CONTENT_RANGE, range);
+    }
+    Ok(response)
+}
+
+/// Parses a `Range` header with a single byte range (RFC 9110 §14.1.2). Returns an empty range if
+/// it is unsatisfiable, and `None` if the header should be ignored.
+fn parse_byte_range(header: &str, size: usize) -> Option<Range<usize>> {
+    let parse_number = |digits: &str| {
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        is_number.then(|| digits.parse().unwrap_or(usize::MAX))
+    };
+    match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", length) => Some(size.saturating_sub(parse_number(length)?)..size),
+        (first, "") => Some(parse_number(first)?..size),
+        (first, last) => {
+            let (first, last) = (parse_number(first)?, parse_number(last)?);
+            (first <= last).then(|| first..size.min(last.saturating_add(1)))
+        }
+    }
+}
+
+/// Builds a `Content-Disposition` value (RFC 6266), with an ASCII fallback for the file name.
+fn content_disposition(filename: &str, media_type: &str) -> String {
+    let kind = if media_type == UNKNOWN_TYPE {
+        "attachment"
+    } else {
+        "inline"
+    };
+    let ascii = filename.replace(
+        |c: char| !c.is_ascii() || matches!(c, '"' | '\\' | '/' | '%'),
+        "_",
+    );
+    if ascii == filename {
+        return format!("{kind}; filename=\"{ascii}\"");
+    }
+    format!(
+        "{kind}; filename=\"{ascii}\"; filename*=UTF-8''{}",
+        utf8_percent_encode(filename, NON_ALPHANUMERIC)
+    )
+}
+
+fn media_type(name: &str) -> &'static str {
+    let extension = name.rsplit('.').next().unwrap_or_default();
+    INLINE_MEDIA_TYPES
+        .iter()
+        .find(|(candidate, _)| *candidate == extension)
+        .map_or(UNKNOWN_TYPE, |(_, media_type)| media_type)
+}
+
+/// Media types that browsers display inline, by file extension. All other files are served as
+/// downloads.
+const INLINE_MEDIA_TYPES: [(&str, &str); 10] = [
+    ("txt", "text/plain; charset=utf-8"),
+    ("png", "image/png"),
+    ("jpg", "image/jpeg"),
+    ("gif", "image/gif"),
+    ("webp", "image/webp"),
+    ("avif", "image/avif"),
+    ("mp4", "video/mp4"),
+    ("webm", "video/webm"),
+    ("mp3", "audio/mpeg"),
+    ("pdf", "application/pdf"),
+];

@@ -1,0 +1,216 @@
+//! Maps HTTP requests to hub commands: `GET /v1/history?channel=ops`, or `POST /v1/history` with
+//! the arguments as a JSON object.
+
+use crate::error::HttpError;
+use crate::request::Request;
+use hubbub_shared::Op;
+use hubbub_shared::encoding::{json, lossy};
+use hubbub_shared::protocol::command::{
+    ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Value,
+};
+use std::borrow::Cow;
+
+/// Commands that depend on per-connection state and are therefore unavailable over plain HTTP.
+const CONNECTION_SCOPED_OPS: [Op; 14] = [
+    Op::Hello,
+    Op::Name,
+    Op::Whoami,
+    Op::Connected,
+    Op::Subscribe,
+    Op::Unsubscribe,
+    Op::Ack,
+    Op::Nack,
+    Op::Working,
+    Op::Serve,
+    Op::Unserve,
+    Op::Respond,
+    Op::Login,
+    Op::Close,
+];
+
+/// Commands without side effects, which may be sent as `GET` requests.
+const READ_ONLY_OPS: &[Op] = &[
+    Op::Help,
+    Op::Ip,
+    Op::Whois,
+    Op::Clients,
+    Op::Servers,
+    Op::Channels,
+    Op::Groups,
+    Op::Who,
+    Op::History,
+    Op::Search,
+    Op::Conversations,
+    Op::People,
+    Op::Members,
+    Op::Invites,
+    Op::Schedules,
+    Op::Routes,
+    Op::PushKey,
+    Op::Alerts,
+    Op::Silences,
+    Op::Heartbeats,
+    Op::Services,
+    Op::Reverse,
+    Op::Ping,
+    Op::Stats,
+    Op::Access,
+    Op::Retained,
+    Op::Sessions,
+    Op::Topic,
+    Op::Welcome,
+];
+
+/// Returns the commands that are available under `/v1`.
+pub(crate) fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
+    COMMANDS.iter().filter(|spec| {
+        spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op)
+    })
+}
+
+/// Returns `true` if the command may be sent as a `GET` request.
+pub(crate) fn is_read_only(spec: &CommandSpec) -> bool {
+    READ_ONLY_OPS.contains(&spec.op)
+}
+
+/// Looks up the command served at `/v1/NAME`.
+pub(crate) fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
+    if let Some(spec) = supported_commands().find(|spec| spec.name == name) {
+        return Ok(spec);
+    }
+    Err(
+        match COMMANDS
+            .iter()
+            .find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly)
+        {
+            Some(_) => HttpError::new(
+                40000,
+                format!(
+                    "{name} requires a persistent connection; use the WebSocket at /v1/connect"
+                ),
+            ),
+            None => HttpError::new(
+                40401,
+                format!("unknown endpoint /v1/{name}; see /openapi.json"),
+            ),
+        },
+    )
+}
+
+/// The arguments of a request, from which a [`Command`] borrows.
+// There is only one value per request, on the stack. Boxing it would add an allocation.
+#[allow(clippy::large_enum_variant)]
+pub(crate) enum Arguments<'a> {
+    /// Values from the query string, in the order of the command's arguments.
+    Query([Option<Cow<'a, str>>; MAX_ARGS]),
+    /// A complete command in the JSON encoding.
+    Json(String),
+}
+
+impl<'a> Arguments<'a> {
+    /// Extracts the arguments from the JSON body, or from the query string if the body is empty.
+    pub(crate) fn parse(
+        spec: &'static CommandSpec,
+        request: &Request<'a>,
+        body: &[u8],
+    ) -> Result<Arguments<'a>, HttpError> {
+        if !matches!(request.method, "GET" | "POST" | "PUT")
+            || request.method == "GET" && !is_read_only(spec)
+        {
+            return Err(HttpError::new(
+                40500,
+                format!("send a POST request to /v1/{}", spec.name),
+            ));
+        }
+
+        if body.trim_ascii().is_empty() {
+            let mut query_values: [Option<Cow<'a, str>>; MAX_ARGS] = Default::default();
+            for (name, value) in request.query_pairs().filter(|(name, _)| name != "auth") {
+                let index = spec
+                    .args
+                    .iter()
+                    .position(|arg| arg.name == name)
+                    .ok_or_else(|| {
+                        let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
+                        let message = format!(
+                            "unknown argument {name:?} for {}; expected one of: {}",
+                            spec.name,
+                            names.join(", ")
+                        );
+                        HttpError::new(40000, message)
+                    })?;
+                query_values[index] = Some(value);
+            }
+            // `topic` and `welcome` are read-only unless their second argument sets a new text.
+            if request.method == "GET"
+                && matches!(spec.op, Op::Topic | Op::Welcome)
+                && query_values[1].is_some()
+            {
+                return Err(HttpError::new(
+                    40500,
+                    format!("send a POST request to change the {}", spec.name),
+                ));
+            }
+            return Ok(Arguments::Query(query_values));
+        }
+
+        let body = if spec.args.iter().any(|arg| arg.kind == ArgKind::Data) {
+            lossy::decode(body)
+        } else {
+            std::str::from_utf8(body)
+                .map_err(|_| HttpError::new(40011, "the body is not UTF-8"))?
+                .into()
+        };
+        let Some(rest) = body.trim().strip_prefix('{') else {
+            return Err(HttpError::new(
+                40024,
+                "the body must be a JSON object with the arguments",
+            ));
+        };
+        let comma = if rest.trim_start().starts_with('}') {
+            ""
+        } else {
+            ","
+        };
+        Ok(Arguments::Json(format!(
+            r#"{{"op":"{}"{comma}{rest}"#,
+            spec.name
+        )))
+    }
+
+    /// Builds the command. It needs no id, because the HTTP response carries the reply.
+    pub(crate) fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
+        match self {
+            Arguments::Json(text) => {
+                let command =
+                    json::parse(text).map_err(|failure| HttpError::from(failure.error))?;
+                Ok(Command {
+                    id: None,
+                    ..command
+                })
+            }
+            Arguments::Query(query_values) => {
+                let mut values = [None; MAX_ARGS];
+                for (value, query_value) in values.iter_mut().zip(query_values) {
+                    *value = query_value.as_deref().map(Value::Text);
+                }
+                let missing = spec
+                    .args
+                    .iter()
+                    .zip(&values)
+                    .find(|(arg, value)| arg.required && value.is_none());
+                if let Some((arg, _)) = missing {
+                    return Err(HttpError::new(
+                        40000,
+                        format!("{} requires the argument {}", spec.name, arg.name),
+                    ));
+                }
+                Ok(Command {
+                    spec,
+                    id: None,
+                    values,
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Inbound webhooks: converts the notifications of other services to messages.
+//!
+//! Each format is a pure function from a request body to a [`Converted`]. The message then takes
+//! the ordinary publish path, on which its `alert` header changes an alert.
+
+mod alertmanager;
+mod grafana;
+pub(super) mod pagerduty;
+mod slack;
+
+use crate::body::Body;
+use crate::endpoint::WebhookFormat;
+use crate::error::HttpError;
+use crate::ntfy::json;
+use crate::ntfy::publication::{self, MAX_TEXT, MAX_TITLE, Publication};
+use crate::ntfy::template::Fields;
+use crate::ntfy::template::webhooks::truncate;
+use crate::request::{Request, check_json_size};
+use crate::response::{self, Response};
+use crate::session::Session;
+use hubbub_shared::message::Headers;
+use hubbub_shared::message::alert::{self, AlertState};
+use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// The maximum length of a click URL in bytes. Longer URLs are dropped, because Web Push could not
+/// carry them along with the text.
+const MAX_CLICK_BYTES: usize = 2048;
+
+/// The result of converting a webhook.
+#[derive(Debug, Default)]
+struct Converted {
+    /// The message to publish, or `None` if the event is valid but of no interest.
+    message: Option<Notification>,
+    /// The response that the sender expects on success. By default, the message is echoed.
+    response: Option<Response>,
+}
+
+/// The content of a message. Empty strings are omitted.
+#[derive(Debug, Default)]
+struct Notification {
+    title: String,
+    text: String,
+    click: String,
+    priority: Option<u8>,
+    /// The alert's requested state and its key.
+    alert: Option<(AlertState, String)>,
+    /// The value of the [`alert::MEMBERS`] header.
+    members: String,
+}
+
+impl Session {
+    /// Publishes an inbound webhook to `channel`.
+    ///
+    /// The response is sent after the commit. A storage failure has a 5xx status, which makes the
+    /// sender retry.
+    pub(super) async fn receive_webhook(
+        &mut self,
+        format: WebhookFormat,
+        channel: &str,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        if request.method == "GET" {
+            return Err(HttpError::new(40500, "send webhooks as POST requests"));
+        }
+        let channel = validate_channel_name(channel)?;
+        let access = &self.shared.server.access;
+        self.caller
+            .authorize(Permission::Write, SubjectKind::Channel, channel, access)?;
+        let priority = request.priority();
+        let priority = priority.map(|text| publication::parse_priority(&text));
+        let priority = priority.transpose()?;
+
+        let bytes = self.read_body(body).await?;
+        let convert = move || match format {
+            WebhookFormat::Alertmanager => alertmanager::convert(&bytes),
+            WebhookFormat::Grafana => grafana::convert(&bytes),
+            WebhookFormat::PagerDuty => pagerduty::convert(&bytes),
+            WebhookFormat::Slack => slack::convert(&bytes),
+        };
+        let converted = if self.has_large_body {
+            self.render(convert).await?
+        } else {
+            convert()?
+        };
+
+        let Some(mut message) = converted.message else {
+            return Ok(response::json(&serde_json::json!({})));
+        };
+        if matches!(message.alert, None | Some((AlertState::Open, _))) {
+            message.priority = priority.or(message.priority);
+        }
+        let published = self.publish(message.into_publication(channel), request, body);
+        let echo = response::into_result(published.await?).await?;
+        Ok(converted.response.unwrap_or(echo))
+    }
+}
+
+impl Notification {
+    /// Takes the title, text and click URL from the output of a built-in template.
+    fn from_fields(mut fields: Fields) -> Notification {
+        let [title, text, click] =
+            ["title", "message", "click"].map(|name| fields.remove(name).unwrap_or_default());
+        Notification {
+            title,
+            text,
+            click,
+            ..Notification::default()
+        }
+    }
+
+    fn into_publication(mut self, channel: &str) -> Publication<'_> {
+        if self.text.trim().is_empty() {
+            self.text = std::mem::take(&mut self.title);
+        }
+        if self.click.len() > MAX_CLICK_BYTES {
+            self.click.clear();
+        }
+
+        let (state, key) = self
+            .alert
+            .as_ref()
+            .map(|(state, key)| (state.as_str(), key.as_str()))
+            .unwrap_or_default();
+        let priority = self.priority.map(|priority| priority.to_string());
+        let mut headers = Headers::default();
+        for (name, value) in [
+            ("title", truncate(self.title.trim(), MAX_TITLE).as_str()),
+            ("click", &self.click),
+            ("priority", priority.as_deref().unwrap_or_default()),
+            (alert::STATE, state),
+            (alert::KEY, key),
+            (alert::MEMBERS, &self.members),
+        ] {
+            if !value.is_empty() {
+                headers.append(name, value);
+            }
+        }
+
+        Publication {
+            channel: channel.into(),
+            text: truncate(self.text.trim(), MAX_TEXT).into(),
+            headers,
+            ..Publication::default()
+        }
+    }
+}
+
+/// Parses a body that must be a JSON object. Fails with 400 if it is not, and with 413 if it has
+/// too many values.
+fn parse_object(body: &[u8]) -> Result<Value, HttpError> {
+    check_json_size(body)?;
+    match json::parse(body) {
+        Ok(value) if value.is_object() => Ok(value),
+        Ok(_) => Err(HttpError::new(40024, "the body is not a JSON object")),
+        Err(error) => Err(HttpError::new(
+            40024,
+            format!("the body is not JSON: {error}"),
+        )),
+    }
+}
+
+/// Derives an alert key of 16 hexadecimal digits from a sender's identifier.
+fn hash_key(identifier: &str) -> String {
+    let digest = Sha256::digest(identifier);
+    digest[..8]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+/// Returns `identifier` if it is a valid sequence id, and its hash otherwise.
+fn to_key(identifier: &str) -> String {
+    publication::check_sequence_id(identifier).map_or_else(|_| hash_key(identifier), str::to_owned)
+}
+
+/// Maps a conventional severity name to a priority. Returns `None` for an unknown name.
+fn priority_of(severity: &str) -> Option<u8> {
+    match severity.to_ascii_lowercase().as_str() {
+        "critical" | "emergency" | "fatal" | "page" => Some(5),
+        "error" | "high" | "major" => Some(4),
+        "warning" | "warn" | "medium" | "minor" => Some(3),
+        "info" | "low" | "none" => Some(2),
+        _ => None,
+    }
+}

@@ -1,0 +1,187 @@
+//! PagerDuty's Events API v2. The `routing_key` in the body is a Hubbub token.
+
+use super::{Converted, Notification, parse_object, priority_of, to_key};
+use crate::body::Body;
+use crate::error::HttpError;
+use crate::ntfy::publication;
+use crate::ntfy::template::webhooks::{first_non_empty, text, truncate};
+use crate::response::{self, Response, ResponseExt};
+use hubbub_shared::message::alert::AlertState;
+use hyper::StatusCode;
+use schemars::JsonSchema;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserializer, Serialize};
+use serde_json::Value;
+use std::fmt;
+
+/// How much of the body is searched for the routing key, in bytes. The sender is unauthenticated
+/// until then, so this is no more than any connection may buffer.
+const ROUTING_KEY_WINDOW: usize = 64 << 10;
+/// The maximum length of a `dedup_key` in characters, as in PagerDuty.
+const MAX_DEDUP_KEY_CHARS: usize = 255;
+/// The maximum length of an alert's text in bytes. Push services accept up to 4 KiB.
+const MAX_TEXT_BYTES: usize = 4000;
+
+/// The response to a PagerDuty event.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PagerDutyResponse")]
+pub(crate) struct Accepted<'a> {
+    /// Always `success`.
+    status: &'a str,
+    /// Always `Event processed`.
+    message: &'a str,
+    /// The key with which later events refer to the alert. It is generated if the event had none.
+    dedup_key: &'a str,
+}
+
+/// The response to a PagerDuty event that has failed.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PagerDutyError")]
+pub(crate) struct Rejected<'a> {
+    /// The kind of failure, such as `invalid event`.
+    status: &'a str,
+    /// A description of that kind of failure.
+    message: &'a str,
+    /// The specific reasons.
+    errors: Vec<&'a str>,
+}
+
+/// Returns the routing key from the start of the body, without consuming the body.
+pub(crate) async fn peek_routing_key(body: &mut Body) -> Result<Option<String>, HttpError> {
+    Ok(find_routing_key(&body.peek(ROUTING_KEY_WINDOW).await?))
+}
+
+/// Returns an error response with the fields that PagerDuty's clients expect.
+pub(crate) fn error_response(error: &HttpError) -> Response {
+    let (status, message) = match error.status() {
+        401 | 403 => ("unauthorized", "The routing key was rejected"),
+        429 => ("throttle exceeded", "Too many requests"),
+        500.. => ("server error", "The event was not processed"),
+        _ => ("invalid event", "Event object is invalid"),
+    };
+    let body = Rejected {
+        status,
+        message,
+        errors: vec![&error.message],
+    };
+    response::error_with_body(error, response::json(&body))
+}
+
+/// Converts an event. Fails with 400 if a required field is missing or invalid.
+pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
+    let event = parse_object(body)?;
+    let invalid = |message: &'static str| Err(HttpError::new(40000, message));
+    let state = match text(&event["event_action"]) {
+        "trigger" => AlertState::Open,
+        "acknowledge" => AlertState::Acked,
+        "resolve" => AlertState::Resolved,
+        _ => return invalid("event_action must be trigger, acknowledge or resolve"),
+    };
+    let dedup_key = match &event["dedup_key"] {
+        Value::String(key) if key.chars().count() > MAX_DEDUP_KEY_CHARS => {
+            return invalid("dedup_key may have at most 255 characters");
+        }
+        Value::String(key) if !key.is_empty() => key.clone(),
+        Value::Number(key) => key.to_string(),
+        _ if state == AlertState::Open => uuid::Uuid::now_v7().simple().to_string(),
+        _ => return invalid("acknowledge and resolve require the dedup_key of the trigger"),
+    };
+
+    let payload = &event["payload"];
+    let summary = text(&payload["summary"]).trim();
+    let content = match state {
+        AlertState::Open if summary.is_empty() => {
+            return invalid(
+                r#"trigger requires a summary, as in "payload":{"summary":"disk full"}"#,
+            );
+        }
+        AlertState::Open => Notification {
+            title: summary.to_owned(),
+            text: truncate(&details(payload), MAX_TEXT_BYTES),
+            click: first_non_empty([&event["links"][0]["href"], &event["client_url"]]).to_owned(),
+            priority: priority_of(text(&payload["severity"])),
+            ..Notification::default()
+        },
+        AlertState::Acked | AlertState::Resolved => Notification {
+            title: summary.to_owned(),
+            text: publication::default_alert_text(state, &dedup_key).unwrap_or_default(),
+            ..Notification::default()
+        },
+    };
+
+    let accepted = Accepted {
+        status: "success",
+        message: "Event processed",
+        dedup_key: &dedup_key,
+    };
+    Ok(Converted {
+        message: Some(Notification {
+            alert: Some((state, to_key(&dedup_key))),
+            ..content
+        }),
+        response: Some(response::json(&accepted).with_status(StatusCode::ACCEPTED)),
+    })
+}
+
+/// Lists the payload's descriptive fields and custom details as `name: value` lines.
+fn details(payload: &Value) -> String {
+    let mut fields: Vec<(&str, &Value)> = ["source", "component", "group", "class"]
+        .map(|name| (name, &payload[name]))
+        .into();
+    match &payload["custom_details"] {
+        Value::Object(custom) => fields.extend(custom.iter().map(|(name, v)| (name.as_str(), v))),
+        custom => fields.push(("details", custom)),
+    }
+
+    let line = |(name, value): (&str, &Value)| match value {
+        Value::Null => None,
+        Value::String(text) if text.trim().is_empty() => None,
+        Value::String(text) => Some(format!("{name}: {}\n", text.trim())),
+        value => Some(format!("{name}: {value}\n")),
+    };
+    fields.into_iter().filter_map(line).collect()
+}
+
+/// Returns the top-level `routing_key` of a JSON object that may be truncated. Other values are
+/// skipped without building a tree.
+fn find_routing_key(json: &[u8]) -> Option<String> {
+    struct Finder<'a>(&'a mut Option<String>);
+
+    impl<'de> Visitor<'de> for Finder<'_> {
+        type Value = ();
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+            while let Some(name) = map.next_key::<String>()? {
+                if name == "routing_key" {
+                    *self.0 = map.next_value()?;
+                    break;
+                }
+                map.next_value::<IgnoredAny>()?;
+            }
+            Ok(())
+        }
+    }
+
+    let mut key = None;
+    // The visitor stops in the middle of the object, which the parser reports as an error.
+    let _ = serde_json::Deserializer::from_slice(json).deserialize_map(Finder(&mut key));
+    key.filter(|key| !key.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_top_level_routing_key_is_found() {
+        let json = br#"{"payload":{"routing_key":"inner"},"routing_key":"outer","cut":"of"#;
+        assert_eq!(find_routing_key(json).as_deref(), Some("outer"));
+        for json in [r#"{"routing_key":"cut"#, r#"{"routing_key":1}"#, "[]", ""] {
+            assert_eq!(find_routing_key(json.as_bytes()), None, "{json}");
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Slack's incoming webhooks, which Mattermost and Rocket.Chat also accept. A payload becomes an
+//! ordinary plain-text message.
+
+use super::{Converted, Notification, parse_object};
+use crate::error::HttpError;
+use crate::ntfy::template::webhooks::{list, text};
+use crate::response::{self, TEXT};
+use serde_json::Value;
+
+/// Converts a JSON body, or a form with the JSON in its `payload` field. Fails with 400 if it is
+/// neither, or contains no text.
+pub(super) fn convert(body: &[u8]) -> Result<Converted, HttpError> {
+    // `Content-Type` is no guide, because `curl -d` labels JSON as a form.
+    let is_json = body.trim_ascii_start().starts_with(b"{");
+    let form_field = (!is_json)
+        .then(|| form_urlencoded::parse(body).find(|(name, _)| name == "payload"))
+        .flatten();
+    let payload = parse_object(
+        form_field
+            .as_ref()
+            .map_or(body, |(_, json)| json.as_bytes()),
+    )?;
+
+    let mut message = Notification::default();
+    push_blocks(&payload["blocks"], &mut message);
+    // Next to blocks, `text` is only a fallback.
+    if message.text.is_empty() {
+        push_line(text(&payload["text"]), &mut message);
+    }
+    for attachment in list(&payload["attachments"]) {
+        push_attachment(attachment, &mut message);
+    }
+    if message.title.is_empty() && message.text.is_empty() {
+        let example = r#"{"text":"disk full"}"#;
+        let reason = format!("the payload has no text, blocks or attachments; send {example}");
+        return Err(HttpError::new(40000, reason));
+    }
+
+    Ok(Converted {
+        message: Some(message),
+        // Alertmanager treats any other body as a failure.
+        response: Some(response::ok(TEXT, "ok")),
+    })
+}
+
+fn push_attachment(attachment: &Value, message: &mut Notification) {
+    let length = |message: &Notification| message.title.len() + message.text.len();
+    let length_before = length(message);
+
+    push_line(text(&attachment["pretext"]), message);
+    push_heading(text(&attachment["title"]), message);
+    push_line(text(&attachment["text"]), message);
+    for field in list(&attachment["fields"]) {
+        let value = match &field["value"] {
+            Value::Number(number) => number.to_string(),
+            value => text(value).to_owned(),
+        };
+        match text(&field["title"]) {
+            "" => push_line(&value, message),
+            title => push_line(&format!("{title}: {value}"), message),
+        }
+    }
+    push_blocks(&attachment["blocks"], message);
+    if length(message) == length_before {
+        push_line(text(&attachment["fallback"]), message);
+    }
+    push_line(text(&attachment["footer"]), message);
+
+    if message.click.is_empty() {
+        message.click = text(&attachment["title_link"]).to_owned();
+    }
+}
+
+/// Appends the text of Block Kit blocks. Images and interactive elements are skipped, except for
+/// buttons that open a URL.
+fn push_blocks(blocks: &Value, message: &mut Notification) {
+    for block in list(blocks) {
+        match text(&block["type"]) {
+            "header" => push_heading(text(&block["text"]["text"]), message),
+            "markdown" => push_line(text(&block["text"]), message),
+            "section" => {
+                for object in [&block["text"]].into_iter().chain(list(&block["fields"])) {
+                    push_line(text(&object["text"]), message);
+                }
+                push_button(&block["accessory"], message);
+            }
+            "context" => {
+                for element in list(&block["elements"]) {
+                    push_line(text(&element["text"]), message);
+                }
+            }
+            "actions" => {
+                for element in list(&block["elements"]) {
+                    push_button(element, message);
+                }
+            }
+            "rich_text" => push_rich_text(block, &mut message.text),
+            _ => {}
+        }
+    }
+}
+
+fn push_button(element: &Value, message: &mut Notification) {
+    if let Some(url) = element["url"].as_str() {
+        let label = text(&element["text"]["text"]);
+        push_line(&format!("{label}: {url}"), message);
+    }
+}
+
+/// Appends the text of a rich text element and its descendants, which is not escaped. The JSON
+/// parser's nesting limit bounds the recursion.
+fn push_rich_text(element: &Value, out: &mut String) {
+    match text(&element["type"]) {
+        "text" => out.push_str(text(&element["text"])),
+        "link" => push_link(text(&element["url"]), text(&element["text"]), out),
+        "emoji" => out.extend([":", text(&element["name"]), ":"]),
+        _ => {
+            let children = list(&element["elements"]);
+            for child in children {
+                push_rich_text(child, out);
+            }
+            if !children.is_empty() && !out.is_empty() && !out.ends_with('\n') {
+                out.push('\n');
+            }
+        }
+    }
+}
+
+/// Uses the first heading as the title, and appends later ones to the text.
+fn push_heading(markup: &str, message: &mut Notification) {
+    if message.title.is_empty() {
+        message.title = to_plain_text(markup.trim());
+    } else {
+        push_line(markup, message);
+    }
+}
+
+fn push_line(markup: &str, message: &mut Notification) {
+    if !markup.trim().is_empty() {
+        message.text += &to_plain_text(markup.trim());
+        message.text.push('\n');
+    }
+}
+
+/// Replaces Slack's `<target|label>` sequences and its three HTML entities. Angle brackets around
+/// anything else are kept, because many senders do not escape them.
+fn to_plain_text(markup: &str) -> String {
+    let mut pieces = markup.split('<');
+    let mut out = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        match piece.split_once('>') {
+            Some((sequence, rest)) if push_sequence(sequence, &mut out) => out.push_str(rest),
+            _ => out.extend(["<", piece]),
+        }
+    }
+    out.replace("&lt;", "<")
+        .replace("&gt;", ">")
+        .replace("&amp;", "&")
+}
+
+/// Appends a link, mention or date. Returns `false` if `sequence` is none of these.
+fn push_sequence(sequence: &str, out: &mut String) -> bool {
+    let (target, label) = sequence.split_once('|').unwrap_or((sequence, ""));
+    match target.split_at_checked(1) {
+        Some(("!", name)) if label.is_empty() => out.extend(["@", name]),
+        Some(("!", _)) => out.push_str(label),
+        Some(("@" | "#", _)) if label.is_empty() => out.push_str(target),
+        Some((sigil @ ("@" | "#"), _)) => out.extend([sigil, label]),
+        _ if target.contains("://") || target.starts_with("mailto:") => {
+            push_link(target, label, out);
+        }
+        _ => return false,
+    }
+    true
+}
+
+fn push_link(url: &str, label: &str, out: &mut String) {
+    if label.is_empty() || label == url {
+        out.push_str(url);
+    } else {
+        out.extend([label, " (", url, ")"]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn markup_becomes_plain_text() {
+        for (markup, expected) in [
+            ("<https://ci/?a=1&amp;b=2|#7>", "#7 (https://ci/?a=1&b=2)"),
+            ("<https://ci> <!here> <#C1|ops>", "https://ci @here #ops"),
+            ("<!date^1^{date}|today> <@U1>", "today @U1"),
+            ("&lt;https://x|y&gt; &amp;lt;", "<https://x|y> &lt;"),
+            ("1 < 2, Vec<é> <", "1 < 2, Vec<é> <"),
+        ] {
+            assert_eq!(to_plain_text(markup), expected);
+        }
+    }
+}

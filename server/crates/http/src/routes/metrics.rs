@@ -1,0 +1,338 @@
+//! Exports server metrics in the OpenMetrics format. No label value is client-controlled, so
+//! cardinality is bounded.
+
+use hubbub_core::Server;
+use hubbub_hub::{Hub, Traffic};
+use hubbub_runtime::logging::audit;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::reply::StatsReply;
+use hubbub_store::repository::{alerts, monitors, queue, routes, schedule};
+use hubbub_store::{Error, Sql};
+use parking_lot::Mutex;
+use prometheus_client::encoding::text;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// The kinds of durable queues, each with an SQL `LIKE` pattern for its queue names.
+const QUEUES: [(&str, &str); 5] = [
+    ("group", "group/%"),
+    ("schedule", schedule::QUEUE),
+    ("inbox", "inbox/%"),
+    ("mqtt", "mqtt/session/%"),
+    ("route", "route/%"),
+];
+/// The maximum number of jobs to count for each kind of queue. Counting this many is estimated to
+/// occupy a database connection for 10 ms.
+const MAX_COUNTED_JOBS: usize = 100_000;
+/// How long a scrape waits for the database. Prometheus times out after ten seconds by default.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Label = [(&'static str, &'static str); 1];
+
+#[derive(PartialEq)]
+enum Kind {
+    Counter,
+    Gauge,
+}
+
+/// A metric derived from [`StatsReply`]: its name, kind, help text and accessor.
+type StatsMetric = (&'static str, Kind, &'static str, fn(&StatsReply) -> f64);
+
+const STATS_METRICS: &[StatsMetric] = &[
+    (
+        "uptime_seconds",
+        Kind::Gauge,
+        "Seconds since the server started.",
+        |s| s.uptime_s,
+    ),
+    ("clients", Kind::Gauge, "Connected clients.", |s| {
+        s.clients as f64
+    }),
+    ("connections", Kind::Counter, "Connections accepted.", |s| {
+        s.clients_total as f64
+    }),
+    (
+        "clients_refused",
+        Kind::Counter,
+        "Connections rejected because the server was full.",
+        |s| s.clients_refused as f64,
+    ),
+    (
+        "channels",
+        Kind::Gauge,
+        "Current number of channels.",
+        |s| s.channels as f64,
+    ),
+    (
+        "subscriptions",
+        Kind::Gauge,
+        "Current number of subscriptions.",
+        |s| s.subscriptions as f64,
+    ),
+    (
+        "messages_received",
+        Kind::Counter,
+        "Messages published by clients.",
+        |s| s.messages_in as f64,
+    ),
+    (
+        "messages_sent",
+        Kind::Counter,
+        "Messages queued to clients.",
+        |s| s.messages_out as f64,
+    ),
+    ("received_bytes", Kind::Counter, "Bytes read.", |s| {
+        s.bytes_in as f64
+    }),
+    ("sent_bytes", Kind::Counter, "Bytes written.", |s| {
+        s.bytes_out as f64
+    }),
+    (
+        "slow_consumers",
+        Kind::Counter,
+        "Clients disconnected for reading too slowly.",
+        |s| s.slow_consumers as f64,
+    ),
+    ("refusals", Kind::Counter, "Commands rejected.", |s| {
+        s.refusals as f64
+    }),
+    ("services", Kind::Gauge, "Registered services.", |s| {
+        s.services as f64
+    }),
+    (
+        "requests_open",
+        Kind::Gauge,
+        "Requests awaiting a reply.",
+        |s| s.requests_open as f64,
+    ),
+    ("requests", Kind::Counter, "Requests to services.", |s| {
+        s.requests_total as f64
+    }),
+    (
+        "history_bytes",
+        Kind::Gauge,
+        "Size of the history cache in bytes.",
+        |s| s.history_bytes as f64,
+    ),
+    (
+        "memory_bytes",
+        Kind::Gauge,
+        "Allocated memory in bytes.",
+        |s| s.memory_bytes as f64,
+    ),
+    ("peers", Kind::Gauge, "Connected peer servers.", |s| {
+        s.peers as f64
+    }),
+    (
+        "link_received_bytes",
+        Kind::Counter,
+        "Bytes read from peers.",
+        |s| s.link_bytes_in as f64,
+    ),
+    (
+        "link_sent_bytes",
+        Kind::Counter,
+        "Bytes written to peers.",
+        |s| s.link_bytes_out as f64,
+    ),
+];
+
+/// State retained between scrapes.
+#[derive(Default)]
+pub struct Metrics {
+    /// The highest totals reported for each protocol. A scrape can miss clients that close while it
+    /// is counting, and counters must never decrease.
+    totals: Mutex<BTreeMap<&'static str, Traffic>>,
+}
+
+impl Metrics {
+    /// Encodes all metrics. The database query that this needs counts against the quota of
+    /// `tenant`.
+    pub(crate) async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
+        let mut registry = Registry::with_prefix("hubbub");
+        for (name, kind, help, value) in STATS_METRICS {
+            // The registry appends the period.
+            let help = help.trim_end_matches('.');
+            if *kind == Kind::Counter {
+                registry.register(*name, help, ConstCounter::new(value(stats) as u64));
+            } else if value(stats).fract() == 0.0 {
+                registry.register(*name, help, ConstGauge::new(value(stats) as i64));
+            } else {
+                registry.register(*name, help, ConstGauge::new(value(stats)));
+            }
+        }
+        let version = gauges("version", [(env!("CARGO_PKG_VERSION"), 1)]);
+        registry.register("build_info", "The version, as a label", version);
+        let help = "Time from reading client input until all resulting output is written";
+        registry.register(
+            "delivery_seconds",
+            help,
+            server.hub.counters.delivery_latency.0.clone(),
+        );
+        registry.register(
+            "logins",
+            "Logins by method and result",
+            audit::LOGINS.clone(),
+        );
+        self.register_protocols(
+            server.hub.clone(),
+            registry.sub_registry_with_prefix("protocol"),
+        )
+        .await;
+        hubbub_core::register_delivery_metrics(&mut registry);
+        register_store(server, tenant, &mut registry).await;
+
+        let mut encoded = String::new();
+        text::encode(&mut encoded, &registry).expect("writing to a String cannot fail");
+        encoded
+    }
+
+    async fn register_protocols(&self, hub: Arc<Hub>, registry: &mut Registry) {
+        let count = move || {
+            // Read the closed clients' totals first, so that no client is counted twice.
+            let mut traffic = hub.counters.closed_traffic.lock().clone();
+            let mut connected = BTreeMap::new();
+            for client in hub.clients.all() {
+                let name = client.format().name;
+                traffic.entry(name).or_default().add(
+                    client.messages_in.load(Ordering::Relaxed),
+                    client.outbox.messages(),
+                );
+                *connected.entry(name).or_default() += 1;
+            }
+            (traffic, connected)
+        };
+        let (traffic, connected) = rt::unblock(count).await;
+        registry.register(
+            "clients",
+            "Connected clients",
+            gauges("protocol", connected),
+        );
+
+        let mut totals = self.totals.lock();
+        for (name, current) in traffic {
+            let total = totals.entry(name).or_default();
+            total.messages_in = total.messages_in.max(current.messages_in);
+            total.messages_out = total.messages_out.max(current.messages_out);
+        }
+        let [received, sent] = [(); 2].map(|()| Family::<Label, Counter>::default());
+        for (name, total) in totals.iter() {
+            received
+                .get_or_create(&[("protocol", name)])
+                .inc_by(total.messages_in);
+            sent.get_or_create(&[("protocol", name)])
+                .inc_by(total.messages_out);
+        }
+        registry.register(
+            "messages_received",
+            "Messages published by clients",
+            received,
+        );
+        registry.register("messages_sent", "Messages queued to clients", sent);
+    }
+}
+
+async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
+    let Some(store) = &server.store else {
+        return;
+    };
+    let counters = &server.hub.counters;
+    let in_flight = server.hub.groups.deliveries.leases().len();
+    registry.register(
+        "store_commit_seconds",
+        "Transaction duration",
+        counters.commit_latency.0.clone(),
+    );
+    let failures = ConstCounter::new(counters.failed_commits.get());
+    registry.register("store_commit_failures", "Failed transactions", failures);
+    let queued = ConstGauge::new(store.queued_bytes() as i64);
+    registry.register(
+        "store_queued_bytes",
+        "Bytes waiting to be committed",
+        queued,
+    );
+    let is_writable = ConstGauge::new(i64::from(
+        store.health().is_none_or(|health| health.writable),
+    ));
+    registry.register(
+        "store_writable",
+        "Whether the database accepts commits",
+        is_writable,
+    );
+    let in_flight = ConstGauge::new(in_flight as i64);
+    registry.register(
+        "queue_jobs_in_flight",
+        "Jobs being processed by clients of this server",
+        in_flight,
+    );
+
+    let counts = store.query(tenant, |sql| StoredCounts::read(sql));
+    // The series are omitted while the database is unavailable.
+    let counts = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, counts)
+        .await
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
+    registry.register("queue_jobs", help, gauges("kind", counts.jobs));
+    for (name, help, values) in [
+        ("routes", "Routes in the cluster", counts.routes),
+        ("alerts", "Unresolved alerts in the cluster", counts.alerts),
+        (
+            "monitors",
+            "Heartbeat monitors in the cluster",
+            counts.monitors,
+        ),
+    ] {
+        registry.register(name, help, gauges("state", values));
+    }
+}
+
+/// The gauges that are read from the database, each as a list of label values and counts.
+#[derive(Default)]
+struct StoredCounts {
+    jobs: Vec<(&'static str, i64)>,
+    routes: Vec<(&'static str, i64)>,
+    alerts: Vec<(&'static str, i64)>,
+    monitors: Vec<(&'static str, i64)>,
+}
+
+impl StoredCounts {
+    fn read(sql: &mut dyn Sql) -> Result<StoredCounts, Error> {
+        let depth =
+            |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
+        let jobs = QUEUES
+            .into_iter()
+            .map(depth)
+            .collect::<Result<_, Error>>()?;
+
+        let [ok, failing, ended] = routes::count_by_state(sql)?.map(|count| count as i64);
+        let [open, acked] = alerts::count_unresolved(sql)?.map(|count| count as i64);
+        let [up, down] = monitors::count_by_state(sql)?.map(|count| count as i64);
+        Ok(StoredCounts {
+            jobs,
+            routes: vec![("ok", ok), ("failing", failing), ("ended", ended)],
+            alerts: vec![("open", open), ("acked", acked)],
+            monitors: vec![("up", up), ("down", down)],
+        })
+    }
+}
+
+/// Builds a family of gauges, with one gauge for each value of `label`.
+fn gauges(
+    label: &'static str,
+    values: impl IntoIterator<Item = (&'static str, i64)>,
+) -> Family<Label, Gauge> {
+    let family = Family::<Label, Gauge>::default();
+    for (name, value) in values {
+        family.get_or_create(&[(label, name)]).set(value);
+    }
+    family
+}

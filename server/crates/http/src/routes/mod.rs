@@ -1,0 +1,835 @@
+//! Request routing and handlers.
+//!
+//! In the ntfy-compatible routes, a *topic* is a channel. A *sequence id* is a name that a
+//! publisher gives a notification in order to replace or delete it later.
+
+mod ack;
+pub(crate) mod attachments;
+pub(crate) mod commands;
+mod inbound;
+pub(crate) mod metrics;
+pub(crate) mod openapi;
+mod ping;
+pub(crate) mod websocket;
+
+use self::attachments::NewFile;
+use self::commands::Arguments;
+use self::inbound::pagerduty;
+use self::websocket::{WebSocketTunnel, handshake_response};
+use super::body::Body;
+use super::endpoint::{Endpoint, PingCredential, WebhookFormat};
+use super::error::HttpError;
+use super::request::{MAX_HEAD, Request};
+use super::response::{self, JSON, REPLY_FORMAT, Response, ResponseExt, TEXT};
+use super::session::credentials::Credentials;
+use super::session::{HttpContext, Session};
+use super::web;
+use crate::ntfy::publication::{self, Draft, MAX_TEXT, Publication};
+use crate::ntfy::stream::{self, StreamRequest};
+use crate::ntfy::{account, message};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use hubbub_core::{BlockingTask, Call, Outcome, RequestContext};
+use hubbub_engine::attachments::RETENTION_MS;
+use hubbub_hub::{DeliveryScope, Now, TurnContext};
+use hubbub_net::connection_handler::{Protocol, wait_until};
+use hubbub_runtime::rt;
+use hubbub_shared::Op;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Headers;
+use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
+use hubbub_shared::protocol::command::{COMMANDS, Command, CommandSpec, MAX_ARGS, Value};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::{Reply, StatsReply};
+use hyper::body::Incoming;
+use hyper::{StatusCode, header};
+use serde_json::json;
+
+/// Parsing a body of at least this size counts as long-running work. It is estimated to take 0.1 ms
+/// or more.
+const LARGE_BODY_BYTES: usize = 32 << 10;
+
+/// A function that converts an error to a response.
+type ErrorFormat = fn(&HttpError) -> Response;
+
+impl Session {
+    /// Handles one request.
+    pub(crate) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
+        self.writer.input_gate.wait().await;
+        let (parts, incoming) = request.into_parts();
+        self.has_large_body = false;
+        let mut body = Body::new(incoming, &self.client, &self.activity);
+        let mut should_close = true;
+        let mut error_response: ErrorFormat = response::error;
+        let mut has_secret = false;
+        let result = async {
+            let request = Request::new(&parts)?;
+            self.caller.hops = request.hops()?;
+            let result = if let Some(endpoint) = Endpoint::parse(&request) {
+                error_response = error_format(endpoint);
+                has_secret = endpoint.has_secret();
+                let credentials = Box::pin(credentials_for(endpoint, &request, &mut body)).await?;
+                self.admit(&request, credentials).await?;
+                Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
+            } else {
+                self.admit(&request, Credentials::from_request(&request))
+                    .await?;
+                self.dispatch(&request, &mut body).await
+            };
+            if result.is_err() && request.header("expect").is_none() {
+                // Consume a short body so that the connection can be reused.
+                body.discard_if_unread(MAX_HEAD.min(self.max_body())).await;
+            }
+            should_close = !body.is_fully_received();
+            result
+        }
+        .await;
+        self.activity.lock().awaits_head = true;
+
+        let mut response = result.unwrap_or_else(|error| {
+            let server = &self.shared.server;
+            server.hub.counters.errors.add(1);
+            // Only failures are throttled, so that nobody can block the pings of a shared address.
+            if has_secret
+                && matches!(error.status(), 401 | 404)
+                && !self.is_authenticated()
+                && let Err(throttled) = server
+                    .passwords
+                    .throttle_wrong_url(&self.client, parts.uri.path())
+            {
+                return error_response(&throttled.into());
+            }
+            error_response(&error)
+        });
+
+        // A handler that changed the output format without setting a completion has started an
+        // open-ended stream. Such a stream lasts until the connection closes.
+        should_close |= self.completion.is_none() && *self.client.format() != REPLY_FORMAT;
+        if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response = response.with_header(header::CONNECTION, "close");
+        } else if !should_close && self.completion.is_none() {
+            self.release_quota();
+        }
+
+        // Any page may read the response, because `admit` has already rejected unwanted cross-site
+        // requests. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
+        response
+            .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
+            .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+    }
+
+    /// Handles an inbound webhook, a ping or an acknowledgment link.
+    async fn dispatch_endpoint(
+        &mut self,
+        endpoint: Endpoint<'_>,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        match endpoint {
+            Endpoint::Webhook {
+                format, channel, ..
+            } => self.receive_webhook(format, channel, request, body).await,
+            Endpoint::Ping {
+                credential,
+                channel,
+                signal,
+            } => self.ping(credential, channel, signal, request, body).await,
+            Endpoint::Ack { token } => self.open_ack_link(token, request, body).await,
+        }
+    }
+
+    /// Authorizes and handles a request. Routes whose body may be a file are handled here, and all
+    /// others in [`Session::route`].
+    async fn dispatch(
+        &mut self,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        self.authorize_path(request)?;
+        let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
+        let (topic, sequence_id) = match (request.method, &path[..]) {
+            _ if request.is_upload() => return Box::pin(self.upload(request, body)).await,
+            ("PUT" | "POST", &[topic]) if topic != "v1" => (topic, None),
+            ("PUT" | "POST", &[topic, sequence_id]) if topic != "v1" => (topic, Some(sequence_id)),
+            ("GET", &[topic, "publish" | "send" | "trigger"])
+                if !["v1", "static", "file"].contains(&topic) =>
+            {
+                if request.is_head {
+                    return Err(HttpError::new(40500, "a HEAD request cannot publish"));
+                }
+                (topic, None)
+            }
+            _ => return Box::pin(self.route(&path, request, body)).await,
+        };
+
+        let mut draft = Draft::new(topic, request);
+        let bytes = if self.shared.files.is_some() && draft.may_be_file() {
+            self.read_text(body).await?
+        } else {
+            Some(self.read_body(body).await?)
+        };
+        draft.set_body(bytes.as_deref());
+        if let Some(sequence_id) = sequence_id {
+            draft.set_sequence_id(sequence_id)?;
+        }
+        let publication = self.finish_draft(draft).await?;
+        self.publish(publication, request, body).await
+    }
+
+    fn max_body(&self) -> usize {
+        self.shared.server.limits_for(&self.caller).max_frame
+    }
+
+    /// Reads the entire body, up to the caller's size limit.
+    async fn read_body(&mut self, body: &mut Body) -> Result<Bytes, HttpError> {
+        let bytes = body.peek_all(self.max_body()).await;
+        self.after_read(bytes).await
+    }
+
+    /// Reads the body, or returns `None` if it is longer than [`MAX_TEXT`].
+    async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, HttpError> {
+        if body.known_length() > MAX_TEXT {
+            return Ok(None);
+        }
+        let prefix = body.peek(MAX_TEXT + 1).await;
+        Ok(Some(self.after_read(prefix).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
+    }
+
+    /// Checks that the client is still open after a body read, and refreshes its permissions. If
+    /// the body is large, first yields to other connections.
+    async fn after_read(&mut self, bytes: Result<Bytes, HttpError>) -> Result<Bytes, HttpError> {
+        self.require_open()?;
+        let bytes = bytes?;
+        self.has_large_body = bytes.len() >= LARGE_BODY_BYTES;
+        if self.has_large_body {
+            rt::acquire_time_slice().await;
+        }
+        self.caller.refresh();
+        Ok(bytes)
+    }
+
+    /// Checks write permission for the channel in the request path or, for a subscription, the
+    /// number of channels. Runs before the body is buffered or parsed.
+    fn authorize_path(&self, request: &Request<'_>) -> Result<(), HttpError> {
+        let server = &self.shared.server;
+        let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
+        match (request.method, segment(0), segment(1)) {
+            // Commands, uploads and the Matrix gateway do not specify their channel in the path.
+            (_, Some("v1"), _) => {}
+            (_, Some("_matrix"), _) if request.path.len() == 4 => {}
+            ("PUT" | "POST" | "DELETE", Some(topic), _)
+            | ("GET", Some(topic), Some("publish" | "send" | "trigger")) => {
+                self.caller.authorize(
+                    Permission::Write,
+                    SubjectKind::Channel,
+                    validate_channel_name(topic)?,
+                    &server.access,
+                )?;
+            }
+            (_, Some(topics), _) => {
+                hubbub_core::check_channel_count(
+                    topics.split(',').count(),
+                    server.hub.limits.max_subscriptions,
+                )?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Stores a file for the channel or user given in the query string, without publishing a
+    /// message.
+    async fn upload(
+        &mut self,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        // The `person:` prefix denotes a user.
+        let usage = || {
+            ProtocolError::bad_argument(
+                "missing or invalid recipient: expected ?for=CHANNEL or ?for=person:NAME",
+            )
+        };
+        let Subject { kind, pattern } = request
+            .query_parameter(&["for"])
+            .ok_or_else(usage)?
+            .parse()?;
+        if kind == SubjectKind::Service {
+            return Err(usage().into());
+        }
+        let name = request
+            .parameter(publication::parameter_names("filename"))
+            .unwrap_or_default();
+        let file = NewFile {
+            name: &name,
+            kind,
+            subject: &pattern,
+            message_bytes: 0,
+        };
+        let (attachment, upload) = self.store_file(file, request, body).await?;
+        self.wait_for(upload.accept()).await;
+        Ok(response::json(&attachments::UploadResponse { attachment }))
+    }
+
+    /// Routes a request whose body cannot be a file upload.
+    async fn route(
+        &mut self,
+        path: &[&str],
+        request: &Request<'_>,
+        raw_body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let shared = self.shared.clone();
+        let body = &self.read_body(raw_body).await?;
+        let not_found = || HttpError::new(40401, "page not found");
+        let publication = match (request.method, path) {
+            ("PUT" | "POST", []) => self.finish_draft(Draft::from_json(request, body)?).await?,
+            ("POST", ["_matrix", "push", "v1", "notify"]) => {
+                match publication::from_matrix(body, &self.base_url(request))? {
+                    Ok(publication) => publication,
+                    Err(pushkey) => return Ok(response::json(&json!({"rejected": [pushkey]}))),
+                }
+            }
+            ("OPTIONS", _) => {
+                return Ok(response::empty(StatusCode::OK)
+                    .with_header(
+                        header::ACCESS_CONTROL_ALLOW_METHODS,
+                        "GET, PUT, POST, PATCH, DELETE",
+                    )
+                    .with_header(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
+                    .with_header(header::ACCESS_CONTROL_MAX_AGE, "86400"));
+            }
+            (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
+                return Box::pin(self.route_api(rest, request, body)).await;
+            }
+            ("GET", _) => {
+                return Box::pin(self.route_get(&shared, path, request))
+                    .await?
+                    .ok_or_else(not_found);
+            }
+            ("PUT" | "POST", [topic, sequence_id, "clear" | "read"]) => {
+                publication::control_message(topic, "message_clear", sequence_id)?
+            }
+            ("DELETE", [topic, sequence_id]) => {
+                return Box::pin(self.delete(topic, sequence_id)).await;
+            }
+            _ => return Err(not_found()),
+        };
+        self.publish(publication, request, raw_body).await
+    }
+
+    /// Routes a request under `/v1`.
+    async fn route_api(
+        &mut self,
+        path: &[&str],
+        request: &Request<'_>,
+        body: &Bytes,
+    ) -> Result<Response, HttpError> {
+        match (request.method, path) {
+            ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
+            ("GET", ["connect"]) => {
+                let response = handshake_response(request, None)?;
+                self.upgrade(|Session { shared, client, .. }, turn| {
+                    let inner = (shared.native_protocol)(client, turn);
+                    Ok(Box::new(WebSocketTunnel::native(
+                        shared.server.clone(),
+                        client,
+                        inner,
+                    )))
+                })
+                .await?;
+                Ok(response)
+            }
+            ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
+            ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
+            ("GET", ["account"]) => Ok(response::json(&account::Account::new(
+                &self.caller,
+                &self.shared.server,
+            ))),
+            ("POST", ["account", "token"]) => {
+                let arguments = account::token_arguments(&self.caller, body)?;
+                self.run_command(command_spec(Op::Token), request, arguments.as_bytes())
+                    .await
+            }
+            (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
+            _ => Err(HttpError::new(40401, "page not found")),
+        }
+    }
+
+    /// Routes a `GET` or `HEAD` request outside `/v1`. Returns `None` if no route matches.
+    async fn route_get(
+        &mut self,
+        shared: &HttpContext,
+        path: &[&str],
+        request: &Request<'_>,
+    ) -> Result<Option<Response>, HttpError> {
+        let server = &shared.server;
+        let response = match path {
+            [] | [_] if request.is_websocket_upgrade() => {
+                // Many clients are configured with only a host and port, so the root path selects
+                // the first protocol.
+                let found = shared
+                    .websocket_protocols
+                    .iter()
+                    .find(|(name, _)| path.first().is_none_or(|path| path == name));
+                let (name, factory) = found.ok_or_else(|| {
+                    HttpError::new(
+                        40401,
+                        "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws",
+                    )
+                })?;
+                let response = handshake_response(request, Some(name))?;
+                self.upgrade(|Session { client, .. }, turn| {
+                    Ok(Box::new(WebSocketTunnel::byte_stream(
+                        server.clone(),
+                        client,
+                        factory(client, turn),
+                    )))
+                })
+                .await?;
+                response
+            }
+            ["openapi.json"] => response::ok(JSON, openapi::document().await),
+            ["metrics"] => {
+                let stats = self.stats().await?;
+                if stats.redacted {
+                    let message = "metrics require the token of an admin, which may be restricted";
+                    return Err(HttpError::new(40301, message));
+                }
+                let scrape = shared
+                    .metrics
+                    .scrape(server, &stats, self.client.tenant().id);
+                response::ok(metrics::MEDIA_TYPE, self.wait_for(scrape).await)
+            }
+            [_] if request.is_enabled(&["up", "unifiedpush"]) => {
+                response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
+            }
+            // Browsers get the web client, both at the root and at any channel path.
+            [] | [_]
+                if request
+                    .header("accept")
+                    .is_some_and(|types| types.contains("text/html")) =>
+            {
+                return Ok(web::respond("index.html", request).await);
+            }
+            [] | [_] => response::ok(TEXT, format!("{PLAIN_TEXT_INDEX}{}\n", server.hub.name)),
+            ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
+            ["_matrix", "push", "v1", "notify"] => {
+                response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
+            }
+            ["file", name] => {
+                let files = shared.files.clone().ok_or_else(|| {
+                    HttpError::new(40401, "attachments are disabled on this server")
+                })?;
+                server.admit_public(&self.client, Now::read().instant)?;
+                let file = self
+                    .wait_for(files.find((*name).to_owned(), self.client.tenant().id))
+                    .await?;
+                let file = file.ok_or_else(|| HttpError::new(40401, "file not found"))?;
+                attachments::download(files, name, file, request, self)?
+            }
+            [topics, "auth"] => {
+                for topic in topics.split(',') {
+                    self.caller.authorize(
+                        Permission::Read,
+                        SubjectKind::Channel,
+                        topic,
+                        &server.access,
+                    )?;
+                }
+                response::json(&account::Authorized { success: true })
+            }
+            [topics, name] => match stream::STREAM_KINDS.iter().find(|kind| kind.name == *name) {
+                Some(kind) => self.subscribe(kind, topics, request).await?,
+                None => return Ok(None),
+            },
+            _ => return Ok(None),
+        };
+        Ok(Some(response))
+    }
+
+    /// Responds with a message stream.
+    async fn subscribe(
+        &mut self,
+        kind: &'static stream::StreamKind,
+        topics: &str,
+        request: &Request<'_>,
+    ) -> Result<Response, HttpError> {
+        let server = self.shared.server.clone();
+        let handshake = (kind.name == "ws")
+            .then(|| handshake_response(request, None))
+            .transpose()?;
+        let mut stream_request =
+            StreamRequest::parse(&server, &self.client, kind, topics, request)?;
+        if stream_request.reads_history_only() {
+            // Check up front, because an HTTP status is the only error signal that all clients
+            // understand.
+            self.wait_for(hubbub_core::check_database(&server, &self.caller))
+                .await?;
+        }
+        if let Some(patterns) = stream_request.scheduled_patterns(request) {
+            stream_request.add_scheduled(
+                &self
+                    .wait_for(hubbub_core::list_scheduled(&server, &self.caller, patterns))
+                    .await?,
+            );
+        }
+
+        let is_poll = stream_request.is_poll();
+        let start = |session: &mut Session,
+                     turn: &mut TurnContext|
+         -> Result<Box<dyn Protocol>, HttpError> {
+            Ok(Box::new(stream_request.start(
+                &server,
+                &session.client,
+                turn,
+            )?))
+        };
+        if let Some(response) = handshake {
+            self.upgrade(start).await?;
+            return Ok(response);
+        }
+
+        let pipe = self.pipe.clone();
+        let body =
+            futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
+        let response = if request.is_head {
+            response::stream(kind.media_type, body)
+        } else if is_poll {
+            response::stream(
+                kind.media_type,
+                body.take_until(self.begin_ntfy_poll(start).await?),
+            )
+        } else {
+            self.stream_body(start).await?;
+            response::stream(kind.media_type, body)
+        };
+        // `X-Accel-Buffering` stops nginx from buffering the stream.
+        Ok(response
+            .with_header(header::CACHE_CONTROL, "no-cache")
+            .with_header("x-accel-buffering", "no"))
+    }
+
+    /// Returns the server's statistics, if the caller is permitted to read them.
+    async fn stats(&mut self) -> Result<StatsReply, HttpError> {
+        let command = Command {
+            spec: command_spec(Op::Stats),
+            id: None,
+            values: [None; MAX_ARGS],
+        };
+        self.run_turn(|Session { shared, caller, .. }, turn| {
+            match hubbub_core::run(Call {
+                server: &shared.server,
+                caller,
+                command: &command,
+                turn,
+            })? {
+                Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
+                _ => Err(HttpError::new(50001, "statistics are unavailable")),
+            }
+        })
+        .await
+    }
+
+    /// Renders the draft's templates on the worker thread and validates the result.
+    async fn finish_draft<'a>(
+        &self,
+        mut draft: Draft<'_, 'a>,
+    ) -> Result<Publication<'a>, HttpError> {
+        if let Some(job) = draft.take_template() {
+            let server = &self.shared.server;
+            // A JSON body specifies its own channel, which `authorize_path` has not checked.
+            self.caller.authorize(
+                Permission::Write,
+                SubjectKind::Channel,
+                validate_channel_name(&draft.channel)?,
+                &server.access,
+            )?;
+            draft.set_rendered(self.render(move || job.render()).await?);
+        }
+        draft.finish()
+    }
+
+    /// Runs `work` on the thread that renders templates.
+    async fn render<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, HttpError> + Send + 'static,
+    ) -> Result<T, HttpError> {
+        let rendering = BlockingTask::start(&self.shared.server.template_pool, &self.client, work)?;
+        wait_until(&self.client, || !self.client.is_waiting()).await;
+        rendering
+            .take()
+            .ok_or_else(|| HttpError::new(50001, "template rendering failed"))?
+    }
+
+    /// Publishes or schedules a message, and echoes it in the response. If the publication has an
+    /// attached file, the file's content is read from `body`.
+    async fn publish(
+        &mut self,
+        publication: Publication<'_>,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let Publication {
+            channel,
+            text,
+            mut headers,
+            due,
+            is_transient,
+            filename,
+            reply,
+        } = publication;
+        let scope = if is_transient {
+            DeliveryScope::Transient
+        } else {
+            DeliveryScope::Cluster
+        };
+        let mut file = None;
+        if let Some(name) = &filename {
+            if due
+                .as_ref()
+                .is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS)
+            {
+                return Err(HttpError::new(
+                    40015,
+                    "the attachment would expire before the message is published; attachments \
+                     expire after 7 days",
+                ));
+            }
+            let grant =
+                self.shared
+                    .server
+                    .authorize_publish(&self.caller, &channel, Now::read())?;
+            let message_bytes = text.len() + headers.byte_len();
+            let new_file = NewFile {
+                name,
+                kind: SubjectKind::Channel,
+                subject: grant.name(),
+                message_bytes,
+            };
+            let (stored, upload) = Box::pin(self.store_file(new_file, request, body)).await?;
+            file = Some(upload);
+            headers.set(
+                "attachment",
+                &serde_json::to_string(&stored).unwrap_or_default(),
+            );
+        }
+
+        let sequence_id = headers.get("sequence");
+        let response_fields = reply.map_or_else(
+            || encode_response_fields(&channel, &headers, &text),
+            str::to_owned,
+        );
+
+        let published = self.execute(Some(&response_fields), |server, caller, turn| {
+            let arguments = [
+                ("channel", Some(Value::Text(&channel))),
+                ("key", sequence_id.as_deref().map(Value::Text)),
+                ("data", Some(Value::Text(&text))),
+                ("headers", headers.as_json().map(Value::Json)),
+            ];
+            let command = build_command(
+                if due.is_some() {
+                    Op::Schedule
+                } else {
+                    Op::Publish
+                },
+                Some(&response_fields),
+                &arguments,
+            );
+            if file.is_some() {
+                // The rate limit was already charged before the upload, so disable it for this
+                // command. It is restored before the connection's next command.
+                caller.rate = None;
+            }
+            match due {
+                Some(due) => hubbub_core::schedule_notification(
+                    Call {
+                        server,
+                        caller,
+                        command: &command,
+                        turn,
+                    },
+                    due,
+                ),
+                None => hubbub_core::publish_one(server, caller, &command, scope, turn),
+            }
+        });
+        let result = published.await;
+
+        // A 4xx status means that the message was rejected, so its file can be dropped. After any
+        // other failure, the message may have been delivered.
+        let status = result.as_ref().map_or_else(HttpError::status, |response| {
+            response.status().as_u16().into()
+        });
+        if let Some(upload) = file
+            && !(400..500).contains(&status)
+        {
+            Box::pin(self.wait_for(upload.accept())).await;
+        }
+        result
+    }
+
+    /// Cancels any scheduled message with the given sequence id. Then publishes an event that makes
+    /// subscribers remove the notification.
+    async fn delete(&mut self, topic: &str, sequence_id: &str) -> Result<Response, HttpError> {
+        let Publication {
+            channel,
+            text,
+            headers,
+            ..
+        } = publication::control_message(topic, "message_delete", sequence_id)?;
+        let response_fields = encode_response_fields(&channel, &headers, &text);
+        let publish = move |context: RequestContext<'_>, was_never_published| {
+            if was_never_published {
+                return hubbub_core::reply_done("");
+            }
+            let arguments = [
+                ("channel", Some(Value::Text(&channel))),
+                ("data", Some(Value::Text(&text))),
+                ("headers", headers.as_json().map(Value::Json)),
+            ];
+            let command = build_command(Op::Publish, context.id, &arguments);
+            hubbub_core::publish_one(
+                context.server,
+                context.caller,
+                &command,
+                DeliveryScope::Cluster,
+                context.turn,
+            )
+        };
+
+        let id = Some(response_fields.as_str());
+        self.execute(id, |server, caller, turn| {
+            hubbub_core::cancel_notification(
+                RequestContext {
+                    server,
+                    caller,
+                    id,
+                    turn,
+                },
+                topic,
+                sequence_id,
+                publish,
+            )
+        })
+        .await
+    }
+
+    /// Returns the hub's base URL as seen by the sender of `request`.
+    pub(crate) fn base_url(&self, request: &Request<'_>) -> String {
+        if let Some(url) = &self.shared.web.base_url {
+            return url.clone();
+        }
+        let is_encrypted = self
+            .client
+            .stream()
+            .is_some_and(|stream| stream.is_encrypted())
+            || request.header("x-forwarded-proto") == Some("https");
+        let scheme = if is_encrypted { "https" } else { "http" };
+        format!("{scheme}://{}", request.header("host").unwrap_or_default())
+    }
+
+    /// Executes a hub command and returns its reply as the response.
+    async fn run_command(
+        &mut self,
+        spec: &'static CommandSpec,
+        request: &Request<'_>,
+        body: &[u8],
+    ) -> Result<Response, HttpError> {
+        let arguments = Arguments::parse(spec, request, body)?;
+        let command = &arguments.to_command(spec)?;
+        self.execute(None, |server, caller, turn| match spec.op {
+            Op::Publish => {
+                hubbub_core::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
+            }
+            _ => hubbub_core::run(Call {
+                server,
+                caller,
+                command,
+                turn,
+            }),
+        })
+        .await
+    }
+}
+
+/// The text served to non-browser clients in place of the web client. The hub's name is appended.
+const PLAIN_TEXT_INDEX: &str = "This is a Hubbub hub.\n\n  \
+    curl -d 'disk full' HOST/ops      publish to the channel ops\n  \
+    curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
+    curl HOST/v1/channels             run a command; see /openapi.json\n\nName: ";
+
+/// Returns the credentials of a request to `endpoint`. Like those in a header, they apply to this
+/// request only.
+async fn credentials_for(
+    endpoint: Endpoint<'_>,
+    request: &Request<'_>,
+    body: &mut Body,
+) -> Result<Option<Credentials>, HttpError> {
+    Ok(match endpoint {
+        Endpoint::Webhook {
+            token: Some(token), ..
+        }
+        | Endpoint::Ping {
+            credential: PingCredential::Token(token),
+            ..
+        } => Some(Credentials::token(token)),
+        Endpoint::Webhook { format, .. } => match Credentials::from_request(request) {
+            None if format == WebhookFormat::PagerDuty => pagerduty::peek_routing_key(body)
+                .await?
+                .map(Credentials::token),
+            credentials => credentials,
+        },
+        Endpoint::Ping { .. } | Endpoint::Ack { .. } => None,
+    })
+}
+
+/// Returns the error format that the users of `endpoint` expect.
+fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
+    match endpoint {
+        Endpoint::Webhook {
+            format: WebhookFormat::PagerDuty,
+            ..
+        } => pagerduty::error_response,
+        Endpoint::Webhook { .. } => response::error,
+        Endpoint::Ping { .. } => ping::error_response,
+        Endpoint::Ack { .. } => ack::error_response,
+    }
+}
+
+fn command_spec(op: Op) -> &'static CommandSpec {
+    COMMANDS
+        .iter()
+        .find(|spec| spec.op == op)
+        .expect("every command is in the table")
+}
+
+/// Builds the command `op`, ignoring any `arguments` that this command does not accept.
+///
+/// `response_fields` comes from [`encode_response_fields`]. If present, it is passed as the
+/// command's id, from which [`REPLY_FORMAT`] builds an ntfy-style response.
+fn build_command<'a>(
+    op: Op,
+    response_fields: Option<&'a str>,
+    arguments: &[(&str, Option<Value<'a>>)],
+) -> Command<'a> {
+    let mut command = Command {
+        spec: command_spec(op),
+        id: response_fields,
+        values: [None; MAX_ARGS],
+    };
+    for (name, value) in arguments {
+        if let Some(index) = command.spec.args.iter().position(|arg| arg.name == *name) {
+            command.values[index] = *value;
+        }
+    }
+    command
+}
+
+/// Encodes the fields of an ntfy response that follow `id` and `time`.
+fn encode_response_fields(channel: &str, headers: &Headers<'_>, text: &str) -> String {
+    let mut response_fields = Vec::new();
+    message::push_remaining_fields(channel, headers, Payload::Text(text), &mut response_fields);
+    String::from_utf8(response_fields).unwrap_or_default()
+}

@@ -1,0 +1,525 @@
+//! Generates the OpenAPI 3.1 document.
+//!
+//! Request schemas are derived from the command table, and response schemas from the serialized
+//! types, whose doc comments become the descriptions.
+
+use super::attachments::UploadResponse;
+use super::commands::{is_read_only, supported_commands};
+use super::inbound::pagerduty;
+use crate::error::ErrorBody;
+use crate::ntfy::account::{Account, Authorized, Health, Stats, Version};
+use crate::ntfy::message::JsonEvent;
+use crate::ntfy::stream::{self, STREAM_KINDS};
+use crate::response::JSON;
+use hubbub_runtime::rt;
+use hubbub_shared::Op;
+use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec};
+use hubbub_shared::protocol::{conversation, delivery, people, reply};
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Map, Value, json};
+use std::sync::OnceLock;
+
+/// Returns the document as JSON. The first call generates it on the blocking pool.
+pub(crate) async fn document() -> &'static str {
+    static DOCUMENT: OnceLock<String> = OnceLock::new();
+    if let Some(document) = DOCUMENT.get() {
+        return document;
+    }
+    rt::unblock(|| DOCUMENT.get_or_init(|| format!("{}\n", generate()))).await
+}
+
+fn generate() -> Value {
+    let settings = SchemaSettings::draft2020_12()
+        .for_serialize()
+        .with(|settings| settings.definitions_path = "/components/schemas".into());
+    let mut api = Builder {
+        schemas: settings.into_generator(),
+        paths: json!({}),
+    };
+    for spec in supported_commands() {
+        api.add_command(spec);
+    }
+    api.add_server_info();
+    api.add_publishing();
+    api.add_files();
+    api.add_webhooks();
+    api.add_pings();
+    api.add_ack_links();
+    for kind in &STREAM_KINDS {
+        api.add_stream(kind);
+    }
+
+    let error = api.schema::<ErrorBody<'_>>();
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Hubbub", "version": env!("CARGO_PKG_VERSION")},
+        "paths": api.paths,
+        "security": [{}, {"token": []}, {"password": []}],
+        "components": {
+            "securitySchemes": {
+                "token": {"type": "http", "scheme": "bearer"},
+                "password": {"type": "http", "scheme": "basic"},
+            },
+            "responses": {
+                "Error": {
+                    "description": "The request failed.",
+                    "content": {JSON: {"schema": error}},
+                },
+            },
+            "schemas": api.schemas.take_definitions(true),
+        },
+    })
+}
+
+struct Builder {
+    schemas: SchemaGenerator,
+    paths: Value,
+}
+
+impl Builder {
+    /// Registers the schema of `T` as a component and returns a reference to it.
+    fn schema<T: JsonSchema>(&mut self) -> Value {
+        self.schemas.subschema_for::<T>().into()
+    }
+
+    fn any_of<A: JsonSchema, B: JsonSchema>(&mut self) -> Value {
+        json!({"anyOf": [self.schema::<A>(), self.schema::<B>()]})
+    }
+
+    /// Adds an operation, including its path parameters and the default error response, and returns
+    /// the operation. `route` has the form `METHOD PATH`.
+    fn add(&mut self, route: &str, id: &str, summary: &str, mut responses: Value) -> &mut Value {
+        let (method, path) = route.split_once(' ').expect("a route has a method");
+        let names = path
+            .split('/')
+            .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+        let path_parameter = |name: &str| {
+            json!({
+                "name": name,
+                "in": "path",
+                "required": true,
+                "schema": {"type": "string"},
+            })
+        };
+        self.paths[path]["parameters"] = names.map(path_parameter).collect();
+
+        if responses.get("default").is_none() {
+            responses["default"] = json!({"$ref": "#/components/responses/Error"});
+        }
+        let operation = &mut self.paths[path][method.to_lowercase()];
+        *operation = json!({"operationId": id, "summary": summary, "responses": responses});
+        operation
+    }
+
+    /// Adds an operation that responds with a `T`.
+    fn add_json<T: JsonSchema>(&mut self, route: &str, id: &str, summary: &str) -> &mut Value {
+        let responses = success(self.schema::<T>());
+        self.add(route, id, summary, responses)
+    }
+
+    fn add_command(&mut self, spec: &'static CommandSpec) {
+        let (name, reply) = (spec.name, self.reply_schema(spec.op));
+        let properties: Map<_, _> = spec
+            .args
+            .iter()
+            .map(|arg| (arg.name.to_owned(), argument_schema(arg)))
+            .collect();
+        let required: Vec<_> = spec
+            .args
+            .iter()
+            .filter(|arg| arg.required)
+            .map(|arg| arg.name)
+            .collect();
+        let object = json!({"type": "object", "properties": properties, "required": required});
+        self.add(
+            &format!("POST /v1/{name}"),
+            name,
+            spec.about,
+            success(reply.clone()),
+        )["requestBody"] =
+            json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
+
+        if is_read_only(spec) {
+            // `GET /v1/stats` is also an ntfy endpoint, so its response has additional fields.
+            let reply = if spec.op == Op::Stats {
+                self.schema::<Stats>()
+            } else {
+                reply
+            };
+            let parameter = |arg: &Arg| {
+                json!({
+                    "name": arg.name,
+                    "in": "query",
+                    "required": arg.required,
+                    "schema": {"type": "string"},
+                })
+            };
+            self.add(
+                &format!("GET /v1/{name}"),
+                &format!("{name}_get"),
+                spec.about,
+                success(reply),
+            )["parameters"] = spec.args.iter().map(parameter).collect();
+        }
+    }
+
+    /// Returns the schema of a command's reply.
+    fn reply_schema(&mut self, op: Op) -> Value {
+        match op {
+            Op::Access => self.any_of::<reply::AccessReply, reply::DecisionReply>(),
+            Op::Alert => self.schema::<delivery::AlertReply>(),
+            Op::Alerts => self.schema::<delivery::AlertsReply>(),
+            Op::Channels => self.schema::<reply::ChannelsReply>(),
+            Op::Clients | Op::Who => self.schema::<reply::ClientsReply>(),
+            Op::Conversation => self.any_of::<conversation::ConversationsReply, reply::Done>(),
+            Op::Conversations => self.schema::<conversation::ConversationsReply>(),
+            Op::Search => self.schema::<reply::SearchReply>(),
+            Op::People | Op::Profile => self.schema::<people::PeopleReply>(),
+            Op::Private | Op::Members => self.schema::<people::MembersReply>(),
+            Op::Invite => self.any_of::<people::InviteReply, reply::Done>(),
+            Op::Invites => self.schema::<people::InvitesReply>(),
+            Op::Qr => self.schema::<people::QrReply>(),
+            Op::Create => self.schema::<reply::CreateReply>(),
+            Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
+            Op::Groups => self.schema::<reply::GroupsReply>(),
+            Op::Heartbeat => self.any_of::<delivery::HeartbeatReply, reply::Done>(),
+            Op::Heartbeats => self.schema::<delivery::HeartbeatsReply>(),
+            Op::Help => self.schema::<reply::HelpReply>(),
+            Op::History => self.schema::<reply::HistoryReply>(),
+            Op::Import => self.schema::<reply::ImportReply>(),
+            Op::Ip => self.schema::<reply::IpReply>(),
+            Op::Msg => self.schema::<reply::MsgReply>(),
+            Op::Ping => self.schema::<reply::PongReply>(),
+            Op::Publish => self.schema::<reply::PublishedReply>(),
+            Op::PushKey => self.schema::<delivery::PushKeyReply>(),
+            Op::Request => self.schema::<reply::RequestReply>(),
+            Op::Retained => self.schema::<reply::RetainedReply>(),
+            Op::Reverse | Op::Welcome => self.schema::<reply::TextReply>(),
+            Op::Route => json!({"anyOf": [
+                self.schema::<delivery::RouteReply>(),
+                self.schema::<delivery::RouteTestReply>(),
+                self.schema::<reply::Done>(),
+            ]}),
+            Op::Routes => self.schema::<delivery::RoutesReply>(),
+            Op::Schedule => self.schema::<reply::ScheduleReply>(),
+            Op::Schedules => self.schema::<reply::SchedulesReply>(),
+            Op::Servers => self.schema::<reply::ServersReply>(),
+            Op::Services => self.schema::<reply::ServicesReply>(),
+            Op::Sessions => self.schema::<reply::SessionsReply>(),
+            Op::Silence => self.any_of::<delivery::SilencesReply, reply::Done>(),
+            Op::Silences => self.schema::<delivery::SilencesReply>(),
+            Op::Stats => self.schema::<reply::StatsReply>(),
+            Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
+            Op::Topic => self.schema::<reply::TopicReply>(),
+            Op::Whois => self.schema::<reply::ClientInfo>(),
+            // If a new command needs an arm here and lacks one, `tests/interop/openapi.py` fails.
+            // That test calls every command and validates each reply against its schema.
+            _ => self.schema::<reply::Done>(),
+        }
+    }
+
+    fn add_server_info(&mut self) {
+        self.add_json::<Health>(
+            "GET /v1/health",
+            "health",
+            "check the server and its database",
+        );
+        self.add_json::<Version>("GET /v1/version", "version", "show the server's version");
+        self.add_json::<Account<'_>>("GET /v1/account", "account_get", "show your account");
+        self.add_json::<Authorized>(
+            "GET /{channel}/auth",
+            "auth",
+            "check that you may read channels",
+        );
+        self.add_json::<reply::TokenReply>(
+            "POST /v1/account/token",
+            "account_token",
+            "create a token for your account",
+        )["requestBody"] = json_request_body("Optionally `label`, and `expires` in Unix seconds.");
+    }
+
+    fn add_publishing(&mut self) {
+        let headers = json!([
+            parameter("header", "Title", "The notification's title."),
+            parameter(
+                "header",
+                "Priority",
+                "1 to 5, or min, low, default, high, max."
+            ),
+            parameter("header", "Tags", "Tags, separated by commas."),
+            parameter(
+                "header",
+                "Click",
+                "The URL to open when the notification is clicked."
+            ),
+            parameter(
+                "header",
+                "At",
+                "When to publish the message: a time, or a delay."
+            ),
+            parameter(
+                "header",
+                "Alert",
+                "The alert's new state: open, acked or resolved."
+            ),
+            parameter(
+                "header",
+                "Alert-For",
+                "How long an acknowledgment lasts, such as 2h."
+            ),
+        ]);
+        for (route, id, summary) in [
+            (
+                "PUT /{channel}",
+                "put",
+                "publish a message (ntfy-compatible)",
+            ),
+            (
+                "POST /{channel}",
+                "post",
+                "publish a message (ntfy-compatible)",
+            ),
+            (
+                "PUT /{channel}/{sequence_id}",
+                "replace",
+                "publish a message that replaces a notification",
+            ),
+        ] {
+            let operation = self.add_json::<JsonEvent<'_>>(route, id, summary);
+            operation["parameters"] = headers.clone();
+            operation["requestBody"] =
+                json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+        }
+
+        self.add_json::<JsonEvent<'_>>(
+            "POST /",
+            "post_json",
+            "publish a message from a JSON body",
+        )["requestBody"] =
+            json_request_body("`topic`, `message`, and the other fields of ntfy's API.");
+        self.add_json::<JsonEvent<'_>>(
+            "GET /{channel}/publish",
+            "trigger",
+            "publish a message without a request body",
+        )["parameters"] = json!([parameter("query", "message", "The payload.")]);
+        self.add_json::<JsonEvent<'_>>(
+            "PUT /{channel}/{sequence_id}/clear",
+            "clear",
+            "mark a notification as read",
+        );
+        self.add_json::<JsonEvent<'_>>(
+            "DELETE /{channel}/{sequence_id}",
+            "retract",
+            "delete a notification",
+        );
+    }
+
+    fn add_files(&mut self) {
+        let mut target = parameter(
+            "query",
+            "for",
+            "The channel, or person:NAME, that the file will be sent to.",
+        );
+        target["required"] = true.into();
+        let upload = self.add_json::<UploadResponse>(
+            "PUT /v1/file",
+            "upload",
+            "store a file without publishing a message",
+        );
+        upload["parameters"] = json!([target, parameter("query", "filename", "The file's name.")]);
+        upload["requestBody"] = json!({"content": {"application/octet-stream": {}}});
+
+        let file = json!({"200": {"description": "The file.", "content": {"*/*": {}}}});
+        self.add(
+            "GET /file/{name}",
+            "download",
+            "download an attachment",
+            file,
+        );
+    }
+
+    fn add_webhooks(&mut self) {
+        let message = success(self.any_of::<JsonEvent<'_>, reply::Done>());
+        let event = json!({
+            "202": {
+                "description": "The event was committed.",
+                "content": {JSON: {"schema": self.schema::<pagerduty::Accepted<'_>>()}},
+            },
+            "default": {
+                "description": "The request failed.",
+                "content": {JSON: {"schema": self.schema::<pagerduty::Rejected<'_>>()}},
+            },
+        });
+        let ok = json!({"200": text_response("text/plain", "The text `ok`.")});
+
+        for (path, id, sender, responses) in [
+            (
+                "alertmanager/{channel}",
+                "alertmanager",
+                "Alertmanager",
+                &message,
+            ),
+            ("grafana/{channel}", "grafana", "Grafana", &message),
+            ("pagerduty/{channel}", "pagerduty", "PagerDuty", &event),
+            (
+                "pagerduty/{channel}/v2/enqueue",
+                "pagerduty_enqueue",
+                "PagerDuty",
+                &event,
+            ),
+            ("slack/{channel}", "slack", "Slack", &ok),
+            ("slack/{channel}/{token}", "slack_token", "Slack", &ok),
+        ] {
+            let summary = format!("publish a webhook in the format of {sender}");
+            let operation = self.add(&format!("POST /v1/{path}"), id, &summary, responses.clone());
+            operation["requestBody"] = json_request_body(&format!("As defined by {sender}."));
+            operation["parameters"] = json!([parameter(
+                "query",
+                "priority",
+                "Overrides the sender's severity."
+            )]);
+        }
+    }
+
+    fn add_pings(&mut self) {
+        let responses = json!({
+            "200": text_response("text/plain", "The text `OK`."),
+            "201": text_response("text/plain", "The text `OK`. The monitor was created."),
+        });
+        let create = parameter("query", "create", "Set to 1 to create a missing monitor.");
+
+        for (suffix, id, summary) in [
+            (
+                "",
+                "heartbeat_ping",
+                "report a success to a heartbeat monitor",
+            ),
+            (
+                "/{signal}",
+                "heartbeat_signal",
+                "report start, fail, log or an exit status to a heartbeat monitor",
+            ),
+        ] {
+            let path = format!("/v1/ping/{{token}}/{{channel}}{suffix}");
+            let get = self.add(
+                &format!("GET {path}"),
+                &format!("{id}_get"),
+                summary,
+                responses.clone(),
+            );
+            get["parameters"] = json!([create]);
+
+            let post = self.add(&format!("POST {path}"), id, summary, responses.clone());
+            post["parameters"] = json!([create]);
+            post["requestBody"] =
+                json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+        }
+    }
+
+    fn add_ack_links(&mut self) {
+        let responses = json!({
+            "200": text_response("text/html", "A page that shows the alert."),
+            "default": text_response("text/html", "A page that explains the error."),
+        });
+        for (route, id, summary) in [
+            (
+                "GET /v1/ack/{token}",
+                "ack_link_get",
+                "show a notification's alert",
+            ),
+            (
+                "POST /v1/ack/{token}",
+                "ack_link",
+                "acknowledge a notification's alert",
+            ),
+        ] {
+            self.add(route, id, summary, responses.clone())["security"] = json!([]);
+        }
+    }
+
+    /// Adds a subscription endpoint. OpenAPI 3.1 cannot describe streams, so the schema describes a
+    /// single event.
+    fn add_stream(&mut self, kind: &stream::StreamKind) {
+        let media_type = kind.media_type.split(';').next().unwrap_or_default();
+        let event = self.schema::<JsonEvent<'_>>();
+        let (status, description, media_type, schema) = match kind.name {
+            "ws" => (
+                "101",
+                "A WebSocket with one event in each message.",
+                JSON,
+                event,
+            ),
+            "sse" => (
+                "200",
+                "Server-sent events, with one event in each `data` field.",
+                media_type,
+                event,
+            ),
+            "raw" => (
+                "200",
+                "One payload per line. Other events are empty lines.",
+                media_type,
+                json!({"type": "string"}),
+            ),
+            _ => ("200", "One event per line.", media_type, event),
+        };
+        let responses = json!({
+            status: {"description": description, "content": {media_type: {"schema": schema}}},
+        });
+
+        let (route, id) = (
+            format!("GET /{{channel}}/{}", kind.name),
+            format!("subscribe_{}", kind.name),
+        );
+        let summary = "receive the messages of one or more channels, separated by commas";
+        self.add(&route, &id, summary, responses)["parameters"] = json!([
+            parameter(
+                "query",
+                "since",
+                "Where to start: all, none, a message id, a Unix time in seconds, or a duration \
+                 such as 10m."
+            ),
+            parameter(
+                "query",
+                "poll",
+                "Set to 1 to return stored messages and then close the stream."
+            ),
+            parameter(
+                "query",
+                "scheduled",
+                "Set to 1 to include scheduled messages that are not yet due."
+            ),
+        ]);
+    }
+}
+
+fn success(schema: Value) -> Value {
+    json!({"200": {"description": "The request succeeded.", "content": {JSON: {"schema": schema}}}})
+}
+
+fn text_response(media_type: &str, description: &str) -> Value {
+    json!({"description": description, "content": {media_type: {"schema": {"type": "string"}}}})
+}
+
+fn parameter(location: &str, name: &str, description: &str) -> Value {
+    json!({"name": name, "in": location, "description": description, "schema": {"type": "string"}})
+}
+
+fn json_request_body(description: &str) -> Value {
+    json!({
+        "required": true,
+        "description": description,
+        "content": {JSON: {"schema": {"type": "object"}}},
+    })
+}
+
+fn argument_schema(arg: &Arg) -> Value {
+    match arg.kind {
+        ArgKind::Word | ArgKind::Flag => json!({"type": ["string", "number"]}),
+        ArgKind::RestOfLine => json!({"type": "string"}),
+        ArgKind::Choice(words) => json!({"type": "string", "enum": words}),
+        ArgKind::Words => json!({"type": ["string", "array"], "items": {"type": "string"}}),
+        ArgKind::Data | ArgKind::JsonOnly => json!({}),
+    }
+}

@@ -1,0 +1,91 @@
+//! Extracts credentials from the `Authorization` header or the `auth` query parameter.
+
+use crate::request::Request;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+
+/// A user name and password, or a token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Credentials {
+    /// The user name, or `None` if the secret is a token.
+    pub name: Option<String>,
+    /// The password or token.
+    pub secret: String,
+}
+
+impl Credentials {
+    /// Creates the credentials for a token.
+    pub(crate) fn token(secret: impl Into<String>) -> Credentials {
+        Credentials {
+            name: None,
+            secret: secret.into(),
+        }
+    }
+
+    /// Extracts the credentials of a request.
+    ///
+    /// The query parameter exists because browsers cannot set headers on every kind of request.
+    /// Unknown authorization schemes are ignored, because UnifiedPush application servers send a
+    /// scheme of their own, such as `vapid`.
+    pub(crate) fn from_request(request: &Request<'_>) -> Option<Credentials> {
+        let from_query = request.query_parameter(&["auth"]).and_then(|text| {
+            let bytes = BASE64_URL_SAFE_NO_PAD
+                .decode(text.trim_end_matches('='))
+                .ok()?;
+            String::from_utf8(bytes).ok()
+        });
+        let text = from_query.or_else(|| request.header("authorization").map(str::to_owned))?;
+        let (scheme, value) = text.trim().split_once(' ')?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Credentials::token(value.trim()));
+        }
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+        let (name, secret) = decoded.split_once(':')?;
+        Some(Credentials {
+            name: Some(name.to_owned()).filter(|name| !name.is_empty()),
+            secret: secret.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(head: &str) -> Option<(Option<String>, String)> {
+        let text = format!("GET {head}\r\n\r\n");
+        let request = Request::parse(&text);
+        Credentials::from_request(&request).map(|Credentials { name, secret }| (name, secret))
+    }
+
+    #[test]
+    fn credentials_are_read_from_header_or_query() {
+        let ann = Some((Some("ann".to_owned()), "a:b".to_owned()));
+        assert_eq!(
+            parse("/ HTTP/1.1\r\nAuthorization: Basic YW5uOmE6Yg=="),
+            ann
+        );
+        // The Base64 encoding of `Basic YW5uOmE6Yg==`.
+        assert_eq!(
+            parse("/?auth=QmFzaWMgWVc1dU9tRTZZZz09 HTTP/1.1\r\nAuthorization: Bearer x"),
+            ann
+        );
+        assert_eq!(
+            parse("/ HTTP/1.1\r\nAuthorization: bearer tk_1"),
+            Some((None, "tk_1".to_owned()))
+        );
+        assert_eq!(
+            parse("/ HTTP/1.1\r\nAuthorization: Basic OnRrXzE="),
+            Some((None, "tk_1".to_owned()))
+        );
+        for header in [
+            "",
+            "\r\nAuthorization: vapid t=1, k=2",
+            "\r\nAuthorization: Basic ?",
+        ] {
+            assert_eq!(parse(&format!("/ HTTP/1.1{header}")), None);
+        }
+    }
+}

@@ -1,0 +1,457 @@
+//! Per-connection state: authenticates each request and executes commands for the handlers.
+
+pub(crate) mod completion;
+pub(crate) mod credentials;
+pub(crate) mod origin;
+pub(crate) mod proxy;
+
+use self::completion::Completion;
+use self::credentials::Credentials;
+use super::error::HttpError;
+use super::request::Request;
+use super::response::{self, Response};
+use super::routes::metrics::Metrics;
+use super::transport::Activity;
+
+use crate::WebConfig;
+use hubbub_core::{Caller, CommandSlot, Outcome, PendingLogin, Server};
+use hubbub_engine::attachments::Attachments;
+use hubbub_hub::{ANONYMOUS_PREFIX, Client, FlowControl, Now, PendingCommand, Pipe, TurnContext};
+use hubbub_net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
+use hubbub_net::listener::ProtocolFactory;
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::ProtocolError;
+use parking_lot::Mutex;
+use std::future::{Future, poll_fn};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// State shared by all HTTP connections.
+pub struct HttpContext {
+    pub server: Arc<Server>,
+    /// The HTTP configuration, including the base URL, allowed origins and trusted proxies.
+    pub web: WebConfig,
+    /// The attachment store, or `None` if attachments are disabled.
+    pub files: Option<Arc<Attachments>>,
+    /// State retained between scrapes of `/metrics`.
+    pub metrics: Metrics,
+    /// Creates the native protocol for WebSockets at `/v1/connect`.
+    pub native_protocol: ProtocolFactory,
+    /// Other protocols available over WebSockets, by name. The name is both the URL path and the
+    /// WebSocket subprotocol. These protocols receive raw message payloads and write WebSocket
+    /// frames themselves.
+    pub websocket_protocols: Vec<(&'static str, ProtocolFactory)>,
+    /// The total number of requests counted by [`Session::count_request`].
+    pub request_count: AtomicU64,
+}
+
+/// The protocol that takes over a connection after a response.
+pub(super) enum Successor {
+    /// A protocol whose output becomes the response body.
+    Body(Box<dyn Protocol>),
+    /// A protocol that takes over the socket after a 101 response.
+    Upgrade(Box<dyn Protocol>),
+}
+
+/// The state of one HTTP connection.
+pub(super) struct Session {
+    pub shared: Arc<HttpContext>,
+    pub client: Arc<Client>,
+    pub caller: Caller,
+    /// The in-memory pipe that receives the client's output: command replies and streamed bodies.
+    pub pipe: Arc<Pipe>,
+    pub activity: Arc<Mutex<Activity>>,
+    /// Whether the current request body is large enough to fill subscribers' outboxes.
+    pub has_large_body: bool,
+    /// Whether the current request is pipelined and may skip the wait for its messages to be
+    /// flushed to subscribers. Only the first request in each batch of pipelined requests waits.
+    pub is_batched: bool,
+    /// The remaining work for the current response.
+    pub completion: Option<Completion>,
+    pub writer: Arc<Writer>,
+    successor: Arc<Mutex<Option<Successor>>>,
+    /// The credentials of the last login. A proxy may send requests from many users over one
+    /// connection.
+    credentials: Option<Credentials>,
+    /// The ACL version at the last login. When it changes, the credentials are verified again.
+    acl_version: u64,
+    /// Whether the previous request gave the client a name, through the user name in its
+    /// credentials.
+    is_named: bool,
+    /// Whether a trusted proxy has forwarded a request on this connection.
+    is_forwarded: bool,
+    /// The value of [`HttpContext::request_count`] at this connection's previous request.
+    last_request_count: Option<u64>,
+}
+
+impl Session {
+    /// Creates the session of a client whose output goes to `pipe`.
+    pub(super) fn new(
+        shared: &Arc<HttpContext>,
+        writer: &Arc<Writer>,
+        client: &Arc<Client>,
+        pipe: &Arc<Pipe>,
+        activity: &Arc<Mutex<Activity>>,
+        successor: &Arc<Mutex<Option<Successor>>>,
+    ) -> Session {
+        Session {
+            shared: shared.clone(),
+            client: client.clone(),
+            caller: Caller::new(client.clone()),
+            pipe: pipe.clone(),
+            activity: activity.clone(),
+            has_large_body: false,
+            is_batched: false,
+            completion: None,
+            writer: writer.clone(),
+            successor: successor.clone(),
+            credentials: None,
+            acl_version: 0,
+            is_named: false,
+            is_forwarded: false,
+            last_request_count: None,
+        }
+    }
+
+    /// Counts a request. Returns `true` if any other connection has received a request since the
+    /// previous request on this connection.
+    pub(super) fn count_request(&mut self) -> bool {
+        let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
+        self.last_request_count
+            .replace(count)
+            .is_some_and(|last| last + 1 < count)
+    }
+
+    /// Fails with 503 if the hub has closed the client. A closed client must not run commands,
+    /// because its permissions are no longer updated.
+    pub(super) fn require_open(&self) -> Result<(), HttpError> {
+        if self.client.outbox.is_open() {
+            Ok(())
+        } else {
+            Err(closed_error())
+        }
+    }
+
+    /// Runs `work` in a turn (one scheduling slice of the connection). Then waits until any output
+    /// that `work` queued for other clients has been flushed.
+    ///
+    /// Fails without running `work` if the client is closed.
+    pub(super) async fn run_turn<T>(
+        &mut self,
+        work: impl FnOnce(&mut Session, &mut TurnContext) -> Result<T, HttpError>,
+    ) -> Result<T, HttpError> {
+        if self.has_large_body && self.writer.is_overloaded() {
+            rt::acquire_time_slice().await;
+        }
+        self.require_open()?;
+        self.caller.refresh();
+
+        let writer = self.writer.clone();
+        let mut turn = TurnContext::new(Now::read());
+        turn.start_timing();
+        let ((result, should_yield, has_output), flush) = writer.run_turn(turn, |turn| {
+            let result = work(self, turn);
+            turn.record_command();
+            (result, turn.should_yield(), turn.take_dirty(&self.client))
+        });
+        if has_output {
+            // Flushing this client's own output only copies it to the pipe, so there is no reason
+            // to defer it.
+            writer.flush(&self.client);
+        }
+
+        let needs_backpressure = flush.congested && (should_yield || self.has_large_body);
+        if !self.is_batched || should_yield || self.has_large_body {
+            flush.wait(&writer).await;
+        }
+        if needs_backpressure {
+            rt::sleep(PUBLISHER_PAUSE).await;
+        } else if should_yield {
+            rt::acquire_time_slice().await;
+        }
+        result
+    }
+
+    /// Starts a command by calling `start`, drives it to completion, and returns its reply.
+    ///
+    /// To get the reply in ntfy's format, pass that reply's pre-encoded fields as `id`. See
+    /// [`response::REPLY_FORMAT`].
+    pub(super) async fn execute(
+        &mut self,
+        id: Option<&str>,
+        start: impl FnOnce(&Server, &mut Caller, &mut TurnContext) -> Result<Outcome, ProtocolError>,
+    ) -> Result<Response, HttpError> {
+        let client = self.client.clone();
+        let mut command_slot = CommandSlot::default();
+        self.run_turn(|Session { shared, caller, .. }, turn| {
+            let outcome = start(&shared.server, caller, turn)?;
+            command_slot.handle_outcome(&client, id, outcome, &shared.server, turn);
+            Ok(())
+        })
+        .await?;
+        while !command_slot.is_empty() {
+            wait_until(&client, || !command_slot.is_blocked(&client)).await;
+            let resumed = self.run_turn(|Session { shared, caller, .. }, turn| {
+                command_slot.resume(caller, &shared.server, turn);
+                Ok(())
+            });
+            if resumed.await.is_err() {
+                break;
+            }
+        }
+        drop(command_slot);
+
+        let mut received = Vec::new();
+        while let Some(Ok(bytes)) = poll_fn(|context| self.pipe.poll_take(context)).await {
+            received = if received.is_empty() {
+                bytes
+            } else {
+                [received, bytes].concat()
+            };
+            if let Some(response) = response::decode_reply(&mut received) {
+                // The next request must not overtake work still pending from this one.
+                wait_until(&client, || !client.is_waiting()).await;
+                return Ok(response);
+            }
+        }
+        Err(closed_error())
+    }
+
+    /// Awaits server-side work. In the meantime the connection does not time out, and a graceful
+    /// shutdown (drain) waits for the work to finish.
+    pub(super) async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+        let pending = PendingCommand::new(&self.client);
+        let output = work.await;
+        drop(pending);
+        // A draining server watches this counter to detect that pending work has finished.
+        self.shared.server.hub.counters.deferred_replies.add(1);
+        output
+    }
+
+    /// Hands the connection to the protocol created by `start` after `101 Switching Protocols`.
+    pub(super) async fn upgrade(
+        &mut self,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<(), HttpError> {
+        let protocol = self.start_protocol(FlowControl::Paused, start).await?;
+        *self.successor.lock() = Some(Successor::Upgrade(protocol));
+        Ok(())
+    }
+
+    /// Lets the protocol created by `start` write the response body until the connection closes.
+    pub(super) async fn stream_body(
+        &mut self,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<(), HttpError> {
+        let protocol = self.start_protocol(FlowControl::Bounded, start).await?;
+        *self.successor.lock() = Some(Successor::Body(protocol));
+        Ok(())
+    }
+
+    /// Sets the pipe's flow control and runs `start`. On failure, flow control is reset.
+    pub(super) async fn start_protocol(
+        &mut self,
+        flow: FlowControl,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<Box<dyn Protocol>, HttpError> {
+        self.pipe.set_flow(flow);
+        self.run_turn(start)
+            .await
+            .inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
+    }
+
+    /// Logs in with a request's `credentials`, or logs out if it has none, and checks the sender's
+    /// quota. Also rejects cross-site requests from browsers.
+    pub(super) async fn admit(
+        &mut self,
+        request: &Request<'_>,
+        credentials: Option<Credentials>,
+    ) -> Result<(), HttpError> {
+        let shared = self.shared.clone();
+        let HttpContext { server, web, .. } = &*shared;
+        let forwarded = proxy::forwarded_for(&web.trusted_proxies, request, self.client.addr.ip());
+        self.is_forwarded |= forwarded.is_some();
+        let login = if self.is_forwarded || self.is_named || !self.is_logged_in_with(&credentials) {
+            let login = self.run_turn(|session, turn| {
+                session.apply_forwarded_addr(forwarded, server, turn)?;
+                session.begin_login(credentials, server, turn)
+            });
+            login.await?
+        } else {
+            // The credentials are the same as in the previous request, so skip the login.
+            self.require_open()?;
+            self.caller.refresh();
+            None
+        };
+        if let Some((mut pending_login, credentials)) = login {
+            loop {
+                wait_until(&self.client, || !self.client.is_waiting()).await;
+                let polled = self.run_turn(|session, turn| {
+                    Ok(pending_login.poll(server, &session.client, turn))
+                });
+                if let Some(result) = polled.await? {
+                    break self.finish_login(result, credentials, server)?;
+                }
+            }
+        }
+
+        if self.is_forwarded {
+            server.assign_tenant(
+                &self.client,
+                self.caller.login.as_deref(),
+                Now::read().instant,
+            )?;
+            self.caller.refresh();
+        }
+        server.require_admitted(Some(&self.client))?;
+        let is_authenticated = self.is_authenticated();
+        if !is_authenticated && !origin::is_public(request) {
+            origin::check(web, request, server.access.has_any_permission(None, None))?;
+        }
+        origin::check_get_publish(request, is_authenticated)
+    }
+
+    /// Returns `true` if the current request has logged in.
+    pub(super) fn is_authenticated(&self) -> bool {
+        let login = self.caller.login.as_ref();
+        login.is_some_and(|login| login.is_authenticated())
+    }
+
+    /// Releases the quota that the finished request held. A connection from a proxy also stops
+    /// counting against its tenant's quotas, because the next request may come from another tenant.
+    pub(super) fn release_quota(&self) {
+        self.shared.server.revoke_public_admission(&self.client);
+        if self.is_forwarded && self.successor.lock().is_none() {
+            self.shared.server.park(&self.client, Now::read().instant);
+        }
+    }
+
+    /// On a connection from a proxy, sets the client's address to the address from which the
+    /// request originated. Fails if that address is banned.
+    fn apply_forwarded_addr(
+        &mut self,
+        forwarded: Option<IpAddr>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<(), HttpError> {
+        if !self.is_forwarded {
+            return Ok(());
+        }
+
+        let addr = forwarded.unwrap_or(self.client.addr.ip());
+        if addr != self.client.ip() {
+            self.client.set_ip(addr);
+            // A request from a new address inherits no state from the previous request. Log out, so
+            // that even identical credentials are subject to the login rate limit.
+            self.credentials = None;
+            server.log_out(&self.client, turn);
+            // Ignore the error, because an address that is over quota may still log in.
+            let _ = server.assign_tenant(&self.client, None, turn.now.instant);
+            server.hub.notify_client_updated(&self.client, turn);
+            self.caller.refresh();
+        }
+        server.access.check_address(addr, turn.now.unix_ms)?;
+        Ok(())
+    }
+
+    /// Renames the client if `name` is valid and available.
+    fn try_set_name(&mut self, name: &str, server: &Server, turn: &mut TurnContext) {
+        if let Some(name) = ClientName::parse(name)
+            .ok()
+            .filter(|name| *name != self.client.name())
+        {
+            let _ = server.rename(&mut self.caller, name, turn);
+        }
+    }
+
+    /// Returns `true` if the credentials are those of the last login and need not be verified
+    /// again.
+    fn is_logged_in_with(&self, credentials: &Option<Credentials>) -> bool {
+        *credentials == self.credentials
+            && (credentials.is_none()
+                || self.acl_version == self.shared.server.access.acl_version(None))
+    }
+
+    /// Logs in with a request's credentials, unless the previous request had the same ones. Returns
+    /// the pending login if the password is still being verified.
+    fn begin_login(
+        &mut self,
+        mut credentials: Option<Credentials>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<Option<(PendingLogin, Credentials)>, HttpError> {
+        if !server.access.has_accounts() {
+            // Without accounts there is nothing to verify, but the user name still becomes the
+            // client name.
+            match credentials
+                .take_if(|credentials| credentials.name.is_some())
+                .and_then(|credentials| credentials.name)
+            {
+                Some(name) => self.try_set_name(&name, server, turn),
+                // The previous request may have come from a different user.
+                None if self.is_named => {
+                    server.log_out(&self.client, turn);
+                    self.caller.refresh();
+                }
+                None => {}
+            }
+            let is_generated = self.client.name().as_str().starts_with(ANONYMOUS_PREFIX);
+            self.is_named = self.credentials.is_none() && !is_generated;
+        }
+        if self.is_logged_in_with(&credentials) {
+            return Ok(None);
+        }
+
+        if self.credentials.take().is_some() {
+            server.log_out(&self.client, turn);
+            self.caller.refresh();
+        }
+        let Some(credentials) = credentials else {
+            return Ok(None);
+        };
+        match server.log_in(
+            &self.client,
+            credentials.name.as_deref(),
+            &credentials.secret,
+            turn,
+        ) {
+            Ok(Some(pending_login)) => Ok(Some((pending_login, credentials))),
+            result => self
+                .finish_login(result.map(drop), credentials, server)
+                .map(|()| None),
+        }
+    }
+
+    fn finish_login(
+        &mut self,
+        result: Result<(), ProtocolError>,
+        credentials: Credentials,
+        server: &Server,
+    ) -> Result<(), HttpError> {
+        self.caller.refresh();
+        match result {
+            Ok(()) => {
+                self.credentials = Some(credentials);
+                self.acl_version = server.access.acl_version(None);
+            }
+            // A hub without accounts ignores invalid credentials.
+            Err(_) if !server.access.has_accounts() => {}
+            Err(rejection) => {
+                let error = HttpError::from(rejection);
+                return Err(HttpError {
+                    // ntfy's codes for "too many failed logins" and "unauthorized".
+                    code: if error.status() == 429 { 42909 } else { 40101 },
+                    ..error
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn closed_error() -> HttpError {
+    HttpError::new(50301, "connection closed by the hub; retry the request")
+}

@@ -1,0 +1,329 @@
+//! Adapts a client's socket to hyper's I/O traits.
+
+use bytes::{Buf, Bytes};
+use hubbub_hub::{Client, Hub, Pipe, Stream};
+use hubbub_net::connection_handler::{classify_read_error, return_read_buffer, take_read_buffer};
+use hubbub_net::writer::Recipient;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use parking_lot::Mutex;
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+/// The maximum number of response bytes to coalesce into one write when requests are pipelined.
+/// This holds about sixty publish replies.
+const MAX_COALESCED: usize = 16 << 10;
+
+/// Connection state shared by the transport, the request handler and the timeouts.
+pub(super) struct Activity {
+    /// When a request or body data was last received, or when response data was last sent. An
+    /// incomplete request head does not count.
+    pub last_progress: Instant,
+    /// Whether the last write would have blocked.
+    pub is_write_blocked: bool,
+    /// Whether the connection is between requests, so that the next bytes belong to a request head.
+    pub awaits_head: bool,
+    /// The number of requests handled since the last socket read. If it exceeds 1, the client is
+    /// pipelining.
+    pub requests_since_read: usize,
+    /// The close reason after a failed read.
+    pub failure: Option<&'static str>,
+}
+
+/// The I/O object that hyper uses for one connection.
+pub(super) struct Transport {
+    pub socket: Arc<SharedSocket>,
+    /// Bytes read from the socket but not yet passed to hyper.
+    pub unread: Bytes,
+}
+
+/// The socket behind a [`Transport`], which remains accessible while hyper owns the transport.
+///
+/// Responses to pipelined requests are coalesced into one write, so [`SharedSocket::poll_drain`]
+/// must be called after each poll of the hyper connection.
+///
+/// hyper's own `pipeline_flush` option is unsuitable. It buffers streamed bodies without limit, and
+/// it delays responses while the next request is incomplete.
+pub(super) struct SharedSocket {
+    hub: Arc<Hub>,
+    client: Arc<Client>,
+    /// The in-memory pipe through which the client's output reaches hyper.
+    pipe: Arc<Pipe>,
+    pub activity: Arc<Mutex<Activity>>,
+    coalesced: Mutex<Coalesced>,
+}
+
+/// Responses that are buffered to be sent in one write.
+#[derive(Default)]
+struct Coalesced {
+    bytes: Vec<u8>,
+    needs_flush: bool,
+}
+
+impl Transport {
+    /// Wraps a client's socket. `unread` holds the bytes already read during protocol detection.
+    pub(super) fn new(
+        hub: Arc<Hub>,
+        client: Arc<Client>,
+        pipe: Arc<Pipe>,
+        unread: Vec<u8>,
+    ) -> Transport {
+        let activity = Activity {
+            last_progress: Instant::now(),
+            is_write_blocked: false,
+            awaits_head: true,
+            requests_since_read: 0,
+            failure: None,
+        };
+        let unread = escape_target(&unread).unwrap_or(unread).into();
+        let activity = Arc::new(Mutex::new(activity));
+        Transport {
+            socket: Arc::new(SharedSocket {
+                hub,
+                client,
+                pipe,
+                activity,
+                coalesced: Mutex::default(),
+            }),
+            unread,
+        }
+    }
+
+    /// Performs one read into `buffer` and stores any excess in `self.unread`.
+    fn try_read(&mut self, buffer: &mut ReadBufCursor<'_>) -> io::Result<()> {
+        let mut received = take_read_buffer();
+        let result = self.socket.stream()?.try_read(&mut received);
+        self.socket.hub.counters.bytes_in.add(received.len() as u64);
+
+        let mut activity = self.socket.activity.lock();
+        activity.requests_since_read = 0;
+        let escaped = activity
+            .awaits_head
+            .then(|| escape_target(&received))
+            .flatten();
+        let bytes = escaped.as_deref().unwrap_or(&received);
+        let (fitting, excess) = bytes.split_at(bytes.len().min(buffer.remaining()));
+        buffer.put_slice(fitting);
+        self.unread = Bytes::copy_from_slice(excess);
+        return_read_buffer(received);
+        result.map(drop)
+    }
+}
+
+impl SharedSocket {
+    /// Sends the coalesced responses.
+    pub(super) fn poll_drain(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let coalesced = &mut *self.coalesced.lock();
+        while !coalesced.bytes.is_empty() {
+            let written = ready!(self.poll_write(context, &[IoSlice::new(&coalesced.bytes)]))?;
+            if written == 0 {
+                return Poll::Ready(Err(ErrorKind::WriteZero.into()));
+            }
+            coalesced.bytes = coalesced.bytes.split_off(written);
+        }
+        if coalesced.needs_flush {
+            ready!(self.poll_flush(context))?;
+            *coalesced = Coalesced::default();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Buffers response data if more responses are likely to follow immediately. Returns the number
+    /// of bytes buffered, or `None` if the caller must write them.
+    fn coalesce(&self, slices: &[IoSlice<'_>]) -> Option<usize> {
+        let is_pipelined = self.activity.lock().requests_since_read > 1;
+        let mut coalesced = self.coalesced.lock();
+        let length = slices.iter().map(|slice| slice.len()).sum();
+        if !is_pipelined && coalesced.bytes.is_empty()
+            || coalesced.bytes.len() + length > MAX_COALESCED
+        {
+            return None;
+        }
+        for slice in slices {
+            coalesced.bytes.extend_from_slice(slice);
+        }
+        coalesced.needs_flush = true;
+        Some(length)
+    }
+
+    fn poll_write(
+        &self,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(self.poll_write_op(context, |stream| stream.try_write(slices)))?;
+        self.activity.lock().last_progress = Instant::now();
+        self.hub.counters.bytes_out.add(written as u64);
+        self.pipe.record_forwarded(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_write_op(context, |stream| stream.try_flush()))?;
+        if self.pipe.record_flush() {
+            self.client.on_drained();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn stream(&self) -> io::Result<&dyn Stream> {
+        self.client
+            .stream()
+            .ok_or_else(|| ErrorKind::NotConnected.into())
+    }
+
+    /// Retries `write` until it no longer returns `WouldBlock`, recording progress for the stall
+    /// timeout.
+    fn poll_write_op<T>(
+        &self,
+        context: &mut Context<'_>,
+        write: impl Fn(&dyn Stream) -> io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        let stream = self.stream()?;
+        loop {
+            let sent_before = stream.bytes_sent();
+            let result = write(stream);
+            let is_blocked = result
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+            let mut activity = self.activity.lock();
+            if stream.bytes_sent() != sent_before || is_blocked && !activity.is_write_blocked {
+                activity.last_progress = Instant::now();
+            }
+            activity.is_write_blocked = is_blocked;
+            drop(activity);
+            if !is_blocked {
+                return Poll::Ready(result);
+            }
+            ready!(stream.poll_writable(context));
+        }
+    }
+}
+
+impl Read for Transport {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        mut buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        // Report EOF once the hub has closed the client.
+        if !self.socket.client.outbox.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        if !self.unread.is_empty() {
+            let length = self.unread.len().min(buffer.remaining());
+            buffer.put_slice(&self.unread[..length]);
+            self.unread.advance(length);
+            if self.unread.is_empty() {
+                self.unread = Bytes::new();
+            }
+            return Poll::Ready(Ok(()));
+        }
+
+        loop {
+            // Wait for the reactor before every read, so that other connections are not starved.
+            ready!(self.socket.stream()?.poll_readable(context));
+            let Err(error) = self.try_read(&mut buffer) else {
+                return Poll::Ready(Ok(()));
+            };
+            if let Some(failure) = classify_read_error(&error, &self.socket.client) {
+                self.socket.activity.lock().failure = Some(failure);
+                return Poll::Ready(Err(error));
+            }
+        }
+    }
+}
+
+impl Write for Transport {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if let Some(length) = self.socket.coalesce(slices) {
+            return Poll::Ready(Ok(length));
+        }
+        ready!(self.socket.poll_drain(context))?;
+        self.socket.poll_write(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.socket.coalesced.lock().needs_flush {
+            return Poll::Ready(Ok(()));
+        }
+        self.socket.poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.socket.poll_drain(context))?;
+        Poll::Ready(
+            self.socket
+                .stream()
+                .map(|stream| stream.shutdown(Shutdown::Write)),
+        )
+    }
+}
+
+/// Percent-encodes bytes in a request target that hyper would reject or truncate. Returns `None` if
+/// there are none, or if `bytes` does not start with a request line.
+///
+/// curl and many scripts send URLs unescaped, such as `/ops.>/json` or `?title="x"`, and ntfy
+/// accepts them.
+fn escape_target(bytes: &[u8]) -> Option<Vec<u8>> {
+    let needs_escaping = |byte: &u8| matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..);
+    let line = &bytes[..memchr::memchr(b'\n', bytes)?];
+    if !line.iter().any(needs_escaping) {
+        return None;
+    }
+    let (start, end) = (memchr::memchr(b' ', line)?, memchr::memrchr(b' ', line)?);
+    if !line[..start].iter().all(u8::is_ascii_uppercase) || !line[end..].starts_with(b" HTTP/1.") {
+        return None;
+    }
+
+    let mut escaped = line[..start].to_vec();
+    for byte in &line[start..end] {
+        if needs_escaping(byte) {
+            escaped.extend_from_slice(percent_encoding::percent_encode_byte(*byte).as_bytes());
+        } else {
+            escaped.push(*byte);
+        }
+    }
+    escaped.extend_from_slice(&bytes[end..]);
+    Some(escaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_request_target_is_escaped() {
+        let escaped =
+            escape_target(b"GET /a.>/json?t=\"\xfc#\" HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>");
+        let expected = b"GET /a.%3E/json?t=%22%FC%23%22 HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>";
+        assert_eq!(escaped.as_deref(), Some(&expected[..]));
+        for unchanged in [
+            "GET /a HTTP/1.1\r\nTitle: \"x\"\r\n",
+            "Title: \"x\" HTTP/1.1\r\n",
+            "GET /\"",
+            "\"\n",
+        ] {
+            assert_eq!(escape_target(unchanged.as_bytes()), None, "{unchanged:?}");
+        }
+    }
+}

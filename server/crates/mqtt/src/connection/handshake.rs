@@ -1,0 +1,316 @@
+//! The MQTT handshake: authenticates a `CONNECT`, validates its will and opens its session.
+
+use super::{Connection, MAX_TOPIC_ALIASES};
+use crate::codec::decode::{self, ApplicationMessage, Connect, Packet, Version, validate_topic};
+use crate::codec::encode::{WireFormat, text_property, u32_property};
+use crate::codec::message::{self, output_format};
+use crate::codec::packet::property::*;
+use crate::codec::packet::{CONNACK, CONNECT, MqttError, ensure, reason};
+use crate::session::Outbound;
+use crate::sessions::record::{SessionKey, Will};
+use crate::sessions::{Mqtt, OpenedSession, SessionRequest};
+use hubbub_core::translate::TOPICS;
+use hubbub_core::{Caller, ClientTask, PendingLogin};
+use hubbub_hub::{Client, CloseReason, TurnContext};
+use hubbub_net::connection_handler::{Input, Protocol};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_SESSION_EXPIRY_S;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The maximum number of unacknowledged messages per client, unless its Receive Maximum is lower.
+/// Enough for 10,000 messages per second at a round-trip time of 10 ms.
+const MAX_IN_FLIGHT: u32 = 128;
+/// The maximum size of a will's payload (MQTT 5.0, section 3.1.3.4). The will is part of `CONNECT`,
+/// so it is buffered before the client is authenticated.
+const MAX_WILL_BYTES: usize = u16::MAX as usize;
+
+/// The protocol state of a connection until its `CONNACK` is sent.
+pub(crate) struct Handshake {
+    mqtt: Arc<Mqtt>,
+    client: Arc<Client>,
+    wire: WireFormat,
+    started_at: Instant,
+    /// The password verification in progress. `CONNECT` is decoded again when it completes.
+    pending_login: Option<PendingLogin>,
+    /// The stored session being opened. `CONNECT` is decoded again when it is ready.
+    opening: Option<PendingOpen>,
+    /// The established connection, which takes over once `CONNECT` is accepted.
+    successor: Option<Box<dyn Protocol>>,
+}
+
+struct PendingOpen {
+    key: SessionKey,
+    task: ClientTask<Result<OpenedSession, ProtocolError>>,
+}
+
+impl Handshake {
+    pub(crate) fn new(mqtt: &Arc<Mqtt>, client: &Arc<Client>, is_websocket: bool) -> Handshake {
+        Handshake {
+            mqtt: mqtt.clone(),
+            client: client.clone(),
+            wire: WireFormat {
+                is_v5: false,
+                is_websocket,
+            },
+            started_at: Instant::now(),
+            pending_login: None,
+            opening: None,
+            successor: None,
+        }
+    }
+
+    /// Advances the handshake. Returns the length of the `CONNECT` once it is accepted, and 0 until
+    /// then.
+    fn process_connect(
+        &mut self,
+        bytes: &[u8],
+        turn: &mut TurnContext,
+    ) -> Result<usize, MqttError> {
+        let (server, client) = (&self.mqtt.server, &self.client);
+        ensure(
+            bytes.first().is_none_or(|first| *first == CONNECT),
+            reason::PROTOCOL_ERROR,
+            "the first packet must be CONNECT",
+        )?;
+
+        let version = Version::detect(bytes);
+        self.wire.is_v5 = version == Version::V5;
+        let mut caller = Caller::new(client.clone());
+        let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES)
+            .min(server.hub.limits.max_packet);
+        let decoded = decode::decode(bytes, version, max)?;
+        let Some((Packet::Connect(connect), length)) = decoded else {
+            return Ok(0);
+        };
+
+        if let Some(opening) = &self.opening {
+            let Some(opened) = opening.task.take() else {
+                return Ok(0);
+            };
+            self.accept(&connect, opened?, turn);
+            return Ok(length);
+        }
+
+        client.begin_stream(output_format(self.wire));
+        let has_method = connect.properties.contains(AUTHENTICATION_METHOD);
+        ensure(
+            !has_method,
+            reason::BAD_AUTHENTICATION_METHOD,
+            "enhanced authentication is not supported; use a password, a token or a certificate",
+        )?;
+        let is_valid_id = !connect.client_id.is_empty()
+            || self.wire.is_v5
+            || connect.clean_start && version != Version::V31;
+        ensure(
+            is_valid_id,
+            reason::BAD_CLIENT_ID,
+            "MQTT 3.1 and persistent sessions require a client ID",
+        )?;
+
+        if self.pending_login.is_none() {
+            self.pending_login = server.authenticate(
+                client,
+                connect.user,
+                &String::from_utf8_lossy(connect.password),
+                turn,
+            )?;
+        }
+        if let Some(login) = &mut self.pending_login {
+            let Some(result) = login.poll(server, client, turn) else {
+                return Ok(0);
+            };
+            result?;
+        }
+
+        server.finish_connect(&mut caller, connect.client_id, turn)?;
+        let Some(opened) = self.open_session(&connect, &caller, turn)? else {
+            return Ok(0);
+        };
+        self.accept(&connect, opened, turn);
+        Ok(length)
+    }
+
+    /// Opens the client's session. Returns `None` if it is being loaded from the database.
+    fn open_session(
+        &mut self,
+        connect: &Connect<'_>,
+        caller: &Caller,
+        turn: &mut TurnContext,
+    ) -> Result<Option<OpenedSession>, MqttError> {
+        let client = self.client.clone();
+        let number = |id| connect.properties.number(id);
+
+        let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
+        // Many libraries set a will automatically. If the client may not publish it, drop the will
+        // instead of rejecting the client.
+        let will = will.filter(|will| {
+            let allowed = caller.authorize(
+                Permission::Write,
+                SubjectKind::Channel,
+                &will.channel,
+                &self.mqtt.server.access,
+            );
+            allowed
+                .inspect_err(|error| self.mqtt.log_rejection(caller.name.as_str(), error, turn))
+                .is_ok()
+        });
+        if let Some(will) = &will {
+            caller.charge_rate_limit(1, || will.message.byte_len(), turn.now)?;
+        }
+
+        let client_id = self
+            .assigned_id(connect)
+            .unwrap_or_else(|| connect.client_id.to_owned());
+        let key = SessionKey::new(&caller.principal().namespace(), &client_id);
+        let window = number(RECEIVE_MAXIMUM)
+            .unwrap_or(MAX_IN_FLIGHT)
+            .min(MAX_IN_FLIGHT) as usize;
+        let max_packet = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize);
+        let mut request = SessionRequest {
+            outbound: Outbound::new(&client, self.wire, window, max_packet),
+            client: client.clone(),
+            key,
+            client_id,
+            clean_start: connect.clean_start,
+            expiry_s: self.requested_expiry_s(connect).min(MAX_SESSION_EXPIRY_S),
+            will,
+            replaced: None,
+        };
+        let needs_database = self.mqtt.prepare_open(&mut request, turn)?;
+        if !needs_database {
+            return Ok(Some(self.mqtt.open_in_memory(request, turn)));
+        }
+
+        let mqtt = self.mqtt.clone();
+        let task = ClientTask::detached(&client, async move { mqtt.open_stored(request).await });
+        self.opening = Some(PendingOpen { key, task });
+        Ok(None)
+    }
+
+    /// Sends the `CONNACK`, then starts delivering the session's messages.
+    fn accept(&mut self, connect: &Connect<'_>, opened: OpenedSession, turn: &mut TurnContext) {
+        let (client, wire) = (&self.client, self.wire);
+        let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];
+        properties.extend(u32_property(
+            MAXIMUM_PACKET_SIZE,
+            self.mqtt.server.hub.limits.max_packet as u32,
+        ));
+        properties.extend(
+            self.assigned_id(connect)
+                .iter()
+                .flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)),
+        );
+        if self.requested_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
+            properties.extend(u32_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
+        }
+
+        // The Session Present flag is reserved in MQTT 3.1.
+        let variable_header = [
+            u8::from(opened.is_resumed && connect.version != Version::V31),
+            reason::SUCCESS,
+        ];
+        turn.write(client, 0, |out| {
+            wire.push_framed(out, |out| {
+                wire.push_packet(CONNACK, &variable_header, &properties, &[], out)
+            })
+        });
+
+        let session = self.mqtt.start_delivery(opened, turn);
+        self.successor = Some(Box::new(Connection::new(
+            &self.mqtt,
+            client,
+            session,
+            wire,
+            connect,
+            turn.now.instant,
+        )));
+    }
+
+    fn assigned_id(&self, connect: &Connect<'_>) -> Option<String> {
+        connect
+            .client_id
+            .is_empty()
+            .then(|| self.client.id.to_string())
+    }
+
+    fn requested_expiry_s(&self, connect: &Connect<'_>) -> u32 {
+        // Before MQTT 5, a session without Clean Session never expires.
+        let default = if self.wire.is_v5 || connect.clean_start {
+            0
+        } else {
+            u32::MAX
+        };
+        connect.properties.number(SESSION_EXPIRY).unwrap_or(default)
+    }
+
+    fn convert_will(will: &ApplicationMessage<'_>) -> Result<Box<Will>, MqttError> {
+        validate_topic(will.topic)?;
+        let channel = TOPICS.valid_channel(will.topic)?.into_owned();
+        let delay_s = will.properties.number(WILL_DELAY).unwrap_or(0);
+        let expiry_s = will.properties.number(MESSAGE_EXPIRY);
+        Ok(Box::new(Will {
+            channel,
+            message: message::to_hub_message(will, None)?.into_owned(),
+            delay_s,
+            expiry_s,
+        }))
+    }
+}
+
+impl Protocol for Handshake {
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        self.process_connect(input.unread(), turn)
+            .unwrap_or_else(|error| {
+                let mut close_frame = Vec::new();
+                self.wire.push_framed(&mut close_frame, |out| {
+                    self.wire.push_connack_error(error.0, &error.1, out)
+                });
+                super::close(&self.mqtt, &self.client, error, close_frame, turn);
+                input.unread().len()
+            })
+    }
+
+    fn take_next_protocol(&mut self) -> Option<Box<dyn Protocol>> {
+        self.successor.take()
+    }
+
+    fn is_finished(&self) -> bool {
+        !self.client.outbox.is_open()
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.client.is_waiting()
+    }
+
+    fn has_work(&self) -> bool {
+        self.opening
+            .as_ref()
+            .map_or(self.pending_login.is_some(), |opening| {
+                opening.task.is_ready()
+            })
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.started_at + Duration::from_secs(self.mqtt.server.hub.limits.idle_timeout_s))
+    }
+
+    fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
+        if let Some(opening) = &self.opening {
+            self.mqtt
+                .server
+                .hub
+                .close(&self.client, CloseReason::Silent(reason), turn);
+            self.mqtt.disconnect(opening.key, &self.client, turn);
+        }
+    }
+
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        self.mqtt.server.hub.close(
+            &self.client,
+            CloseReason::Silent("timed out waiting for CONNECT"),
+            turn,
+        );
+    }
+}

@@ -1,0 +1,132 @@
+//! Incremental delivery of retained messages to a new subscription.
+//!
+//! A scan advances only as fast as the client receives, and reads each message from the cache when
+//! it is sent. The session defers live messages until all of its scans are complete.
+
+use super::index::Search;
+use super::{RetainedMessage, RetainedStore};
+use crate::codec::message::{Delivery, MessageAttributes};
+use crate::filter::{ParsedFilter, TopicFilter};
+use crate::queue::QueueEntry;
+use crate::session::{MESSAGE_COST, Session};
+use hubbub_hub::TurnContext;
+use std::sync::Arc;
+
+/// A cursor over the retained messages that a subscription has yet to receive.
+pub(crate) struct RetainedScan {
+    pub filter: TopicFilter,
+    parsed: ParsedFilter,
+    search: Search,
+    /// The next channel and its message, while the scan waits to find out whether the subscription
+    /// receives that as a live message instead.
+    unsettled: Option<(Arc<str>, Arc<RetainedMessage>)>,
+}
+
+/// The result of [`RetainedScan::step`].
+pub(crate) enum ScanStep {
+    /// There may be more messages.
+    More,
+    /// The next message may also be on its way as a live message. Call [`RetainedStore::catch_up`],
+    /// then step again.
+    NeedsCatchUp,
+    /// The scan is complete.
+    Done,
+}
+
+impl RetainedScan {
+    /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
+    pub(crate) fn new(filter: TopicFilter) -> Option<RetainedScan> {
+        let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
+        let mut search = Search::new(&parsed.pattern);
+        // The parent sorts before the pattern's prefix if they are escaped differently, as in `%/#`.
+        if let Some(parent) = parsed
+            .parent
+            .as_ref()
+            .filter(|parent| !parent.has_wildcards())
+        {
+            search.advance_to(&parent.as_str().into());
+        }
+        Some(RetainedScan {
+            search,
+            filter,
+            parsed,
+            unsettled: None,
+        })
+    }
+
+    /// Examines the next message, and sends it if it matches.
+    pub(crate) fn step(
+        &mut self,
+        retained: &RetainedStore,
+        session: &Session,
+        turn: &mut TurnContext,
+    ) -> ScanStep {
+        let Some((channel, mut message)) = retained.candidate(&self.search) else {
+            return ScanStep::Done;
+        };
+        let awaited = self
+            .unsettled
+            .take()
+            .filter(|(awaited, _)| *awaited == channel);
+        let number = self.filter.number;
+        let login = session.client.login();
+        turn.consume_budget(MESSAGE_COST / 4 * self.search.lookups());
+        if self
+            .parsed
+            .parent
+            .iter()
+            .chain([&self.parsed.pattern])
+            .any(|pattern| {
+                session
+                    .server
+                    .access
+                    .matches(login.as_deref(), pattern, &channel)
+            })
+            && !self.filter.excludes(&channel)
+            && session.can_read(&channel)
+        {
+            // Check `is_settled` before `is_superseded`. In the other order, the live message could
+            // arrive between the two checks and be sent twice.
+            let is_settled = retained.is_settled(&message);
+            let mut state = session.state.lock();
+            let should_send = !state.is_superseded(number, &channel);
+            if should_send && !is_settled {
+                let Some((_, awaited)) = awaited else {
+                    self.search.advance_to(&channel);
+                    self.unsettled = Some((channel, message));
+                    return ScanStep::NeedsCatchUp;
+                };
+                // The cached message was replaced during the wait. Send the old one, because its
+                // replacement will follow as a live message.
+                message = awaited;
+            }
+
+            if should_send && message.expires_ms > turn.now.unix_ms {
+                turn.consume_budget(MESSAGE_COST + message.content.byte_len());
+                let id = (
+                    session
+                        .server
+                        .hub
+                        .channels
+                        .history
+                        .next_id(turn.now.unix_ms, 1),
+                    number,
+                );
+                let delivery = self.filter.delivery(&MessageAttributes::from_headers(
+                    message.content.headers.as_json(),
+                ));
+                let entry = QueueEntry::new(
+                    id,
+                    Delivery {
+                        retain: true,
+                        ..delivery
+                    },
+                );
+                session.deliver_now(&mut state, entry, &channel, &message.content.item(), turn);
+            }
+        }
+
+        self.search.advance_past(&channel);
+        ScanStep::More
+    }
+}

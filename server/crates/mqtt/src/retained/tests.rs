@@ -1,0 +1,135 @@
+//! Tests that updates to retained messages stay in order when some are *staged*: held back from the
+//! database while others are saved.
+
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use futures::executor::block_on;
+use hubbub_auth::AccessControl;
+use hubbub_cluster::ClusterView;
+use hubbub_hub::Hub;
+use hubbub_persistence::Store;
+use hubbub_services::Services;
+use hubbub_shared::message::Headers;
+use hubbub_store::Sqlite;
+
+const CHANNEL: &str = "a";
+
+/// Returns a task that saves only when the test calls it.
+fn task() -> SyncTask {
+    let (services, access) = (
+        Arc::<Services>::default(),
+        AccessControl::allow_all().into(),
+    );
+    let cluster = ClusterView::new(
+        "alpha",
+        uuid::Uuid::now_v7(),
+        Now::read(),
+        services.clone(),
+        access,
+    );
+    let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
+    let store =
+        Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
+    let completions = hubbub_engine::run_store_callbacks(store.clone(), Writer::start(hub.clone()));
+    std::thread::spawn(|| block_on(completions));
+
+    let server = Arc::new(Server::new(hub, services, cluster.into(), Some(store)));
+    let engine = server.engine().unwrap().clone();
+    SyncTask {
+        retained: RetainedStore::new(&server),
+        engine,
+        cursor: FeedCursor::default(),
+        has_expired: false,
+    }
+}
+
+fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
+    to_retained(
+        Message::from_bytes(text.as_bytes(), Headers::default(), None),
+        Tenant::default(),
+    )
+}
+
+/// Stages an update that was published `age_s` seconds ago, and returns its number.
+fn stage(task: &SyncTask, text: &'static str, age_s: u64) -> u64 {
+    let mut state = task.retained.state.lock();
+    let at = Instant::now() - Duration::from_secs(age_s);
+    let number = state.cache.push(&CHANNEL.into(), message(text), at);
+    state.staged.insert(number);
+    number
+}
+
+/// Saves a staged update and returns the stored payload, or an empty string if there is none.
+fn save(task: &mut SyncTask, number: u64) -> String {
+    task.retained.state.lock().staged.remove(&number);
+    block_on(task.save());
+    assert!(!task.retained.state.lock().writes_failing);
+
+    let changes = task.engine.store.query(Tenant::default().id, |sql| {
+        retained::changes(sql, FeedCursor::default())
+    });
+    let rows = block_on(changes).unwrap().rows;
+    rows.iter()
+        .map(|(_, row)| String::from_utf8(row.message.to_bytes().into_owned()).unwrap())
+        .collect()
+}
+
+#[test]
+fn staged_update_does_not_overwrite_newer_peer_update() {
+    // An empty payload is a deletion.
+    for peer_payload in ["later", ""] {
+        let mut task = task();
+        let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
+        let peer_update = task.engine.store.transact(move |sql| {
+            let message = message(peer_payload)
+                .as_deref()
+                .map(RetainedMessage::to_row);
+            retained::save(
+                sql,
+                &[Update {
+                    channel: CHANNEL,
+                    message,
+                    at: Instant::now(),
+                    not_before_ms: 0,
+                }],
+            )
+        });
+        block_on(peer_update).unwrap();
+
+        // A staged update must keep its old timestamp, both across an unrelated save and when an
+        // earlier update of the same channel is saved.
+        block_on(task.save());
+        for number in staged {
+            assert_eq!(save(&mut task, number), peer_payload);
+        }
+    }
+}
+
+#[test]
+fn delayed_update_does_not_outlive_newer_message_that_expired() {
+    let mut task = task();
+    let delayed = stage(&task, "older", 60);
+    let peer_update = task.engine.store.transact(|sql| {
+        let mut row = message("newer").unwrap().to_row();
+        row.expires_ms = Some(1);
+        retained::import(sql, CHANNEL, Some(&row), Now::read().unix_ms - 30_000)?;
+        retained::delete_expired(sql)
+    });
+    block_on(peer_update).unwrap();
+
+    assert_eq!(save(&mut task, delayed), "");
+}
+
+#[test]
+fn local_updates_keep_their_order() {
+    // Converting a publish time to the database's clock is inexact. Simulate a large error by
+    // making the later updates appear a minute older.
+    let mut task = task();
+    let (first, second) = (stage(&task, "first", 0), stage(&task, "second", 60));
+    assert_eq!(save(&mut task, first), "first");
+    assert_eq!(save(&mut task, second), "second");
+
+    let third = stage(&task, "third", 60);
+    assert_eq!(save(&mut task, third), "third");
+}

@@ -1,0 +1,497 @@
+//! Dispatches published messages to the persistent MQTT sessions that subscribe to them.
+//!
+//! This is normally done by the server that *accepts* a message from its publisher. A *target* is
+//! one matching subscription of a session.
+
+use super::super::filter::NO_LOCAL;
+use super::super::queue::{QueueEntry, SharedGroup};
+use super::super::quota;
+use super::super::session::{MESSAGE_COST, is_live_only};
+use super::Mqtt;
+use super::buffer::{EnqueueBatch, SessionWrite};
+use super::commit::commit;
+use super::hold::{AckHold, AckWaiter};
+use super::index::{SessionIndex, StoredSession, Target};
+use super::packet_ids::PacketIds;
+use super::record::SessionKey;
+use crate::codec::message::MessageAttributes;
+use hubbub_engine::{CommitHook, Hint, WriteOp};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{
+    AcceptedBatch, Audience, Client, Handler, HandlerAction, Item, Now, PendingCommand,
+    PublishHook, Subscription, TurnContext,
+};
+use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::sessions;
+use hubbub_store::{Error, Transaction};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long messages for offline clients are buffered when no publisher is waiting for them.
+const LINGER: Duration = Duration::from_millis(20);
+
+impl PublishHook for Mqtt {
+    #[inline]
+    fn on_accepted(&self, batch: &AcceptedBatch<'_>, turn: &mut TurnContext) -> u64 {
+        if !self.has_targets.load(Ordering::Acquire) {
+            return 0;
+        }
+        let mut targets = self.select_targets_for_accepted(batch.channel, true, turn);
+
+        // For non-shared subscriptions, a durable batch was already queued in the transaction that
+        // committed it. Only shared subscriptions remain, because the receiving member is chosen
+        // now.
+        let is_durable = batch.first_id.position().is_some();
+        let mut offline_count = 0;
+        let mut any_connected = false;
+        for Target { session, .. } in
+            targets.extract_if(.., |target| is_durable && target.route().group.is_none())
+        {
+            let is_local = self
+                .connected_session_by_id(session.key, session.fence.session)
+                .is_some();
+            offline_count += u64::from(!is_local && !self.is_connected_to_peer(&session));
+            any_connected |= is_local || session.connected_server.is_some();
+        }
+        if any_connected {
+            self.backend().engine.hints.broadcast(Hint::Sessions);
+        }
+        offline_count + self.dispatch(batch, targets, None, turn)
+    }
+
+    fn on_forwarded(
+        &self,
+        batch: &hubbub_hub::MessageBatch<'_>,
+        Audience { ungrouped, groups }: Audience<'_>,
+        turn: &mut TurnContext,
+    ) {
+        // Without a shared database, the sending peer has no record of this server's sessions.
+        let ungrouped = ungrouped && !self.has_shared_database;
+        if !self.has_targets.load(Ordering::Acquire) || !ungrouped && groups.is_empty() {
+            return;
+        }
+        let hubbub_hub::MessageBatch {
+            channel,
+            first_seq,
+            first_id,
+            items,
+            ..
+        } = *batch;
+        if items.first().is_some_and(|item| {
+            MessageAttributes::from_headers(item.headers).is_transient(first_seq)
+        }) {
+            return;
+        }
+
+        // A group's last local member may have disconnected while the batch was in transit. In that
+        // case, queue the batch for an offline member.
+        let skip_group = |target: &Target, group: &str| {
+            !groups.contains(&group)
+                || self
+                    .server
+                    .hub
+                    .channels
+                    .interest(&target.route().pattern)
+                    .groups
+                    .contains_key(group)
+        };
+        let batch = AcceptedBatch {
+            channel,
+            first_id,
+            items,
+            publisher: None,
+            receipt: None,
+        };
+        self.dispatch(
+            &batch,
+            self.select_targets(channel, ungrouped, skip_group, turn),
+            None,
+            turn,
+        );
+    }
+}
+
+impl CommitHook for Mqtt {
+    fn write(
+        &self,
+        transaction: &mut dyn Transaction,
+        jobs: &[Box<dyn WriteOp>],
+    ) -> Result<(), Error> {
+        if !jobs.iter().any(|job| has_batches(&**job)) {
+            return Ok(());
+        }
+        let mut writes = Vec::new();
+        let mut turn = TurnContext::new(Now::read());
+        let unindexed = self.read_unindexed(transaction, &mut turn)?;
+        if !unindexed.has_targets() && !self.has_targets.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let mut collect = |batch: &AcceptedBatch<'_>| {
+            let mut targets = self.select_targets(batch.channel, true, |_, _| true, &mut turn);
+            if !is_live_only(batch.channel) {
+                unindexed.overlay(batch.channel, &mut targets);
+            }
+            targets.retain(|target| {
+                self.can_receive(target, batch.channel) && !self.is_suppressed_echo(batch, target)
+            });
+            if !targets.is_empty() {
+                writes.push(SessionWrite::Enqueue(EnqueueBatch::new(
+                    batch.channel,
+                    &queueable_messages(batch),
+                    targets,
+                    None,
+                )));
+            }
+        };
+        for job in jobs {
+            job.for_each_batch(&mut collect);
+        }
+        commit(transaction, &writes, &self.server.hub.limits).map(drop)
+    }
+}
+
+impl Mqtt {
+    /// Reads the sessions that have changed since the last index refresh. Runs no query if there
+    /// are none.
+    fn read_unindexed(
+        &self,
+        transaction: &mut dyn Transaction,
+        turn: &mut TurnContext,
+    ) -> Result<SessionIndex, Error> {
+        let (stored, indexed) = (transaction.sessions_version()?, self.index.read().version());
+        let mut unindexed = SessionIndex::default();
+        if stored == indexed {
+            return Ok(unindexed);
+        }
+        // The index's version may be ahead of the database's, because the index has just been
+        // refreshed or the database has lost commits.
+        for row in sessions::changed_after(transaction, indexed.min(stored))? {
+            let Some(key) = SessionKey::parse(&row.identity.key) else {
+                continue;
+            };
+            unindexed.put(key, Some(Arc::new(self.decode_session(key, row, turn))));
+        }
+        Ok(unindexed)
+    }
+
+    /// Returns the persistent subscriptions that should receive a channel's messages.
+    ///
+    /// Non-shared subscriptions are included if `include_ungrouped` is set. For each shared
+    /// subscription, one member is chosen: the one that disconnected most recently. Groups for
+    /// which `skip_group` returns `true` are omitted.
+    fn select_targets(
+        &self,
+        channel: &str,
+        include_ungrouped: bool,
+        skip_group: impl Fn(&Target, &str) -> bool,
+        turn: &mut TurnContext,
+    ) -> Vec<Target> {
+        if is_live_only(channel) {
+            return Vec::new();
+        }
+        let matching = self.index.read().matching(channel);
+        turn.consume_budget(MESSAGE_COST / 4 * matching.len());
+
+        let mut targets = Vec::new();
+        let mut groups = HashMap::<Arc<str>, Option<Target>>::new();
+        for mut target in matching
+            .into_iter()
+            .filter(|target| self.can_receive(target, channel))
+        {
+            let route = target.route();
+            let Some(name) = &route.group else {
+                if include_ungrouped {
+                    targets.push(target);
+                }
+                continue;
+            };
+            let group =
+                self.server
+                    .queue_group_name(Some(&target.session.login), &route.pattern, name);
+            target.group = Some(Box::new(SharedGroup {
+                name: Box::from(&*group),
+                filter: route.filter.text.clone(),
+            }));
+            let chosen = groups
+                .entry(group.clone())
+                .or_insert_with(|| Some(target.clone()));
+            let rank = |candidate: &Target| {
+                (
+                    candidate.session.disconnected_ms.unwrap_or(i64::MAX),
+                    candidate.session.fence.token,
+                )
+            };
+            if let Some(best) = chosen {
+                *chosen = (!skip_group(&target, &group))
+                    .then(|| std::cmp::max_by_key(best.clone(), target, rank));
+            }
+        }
+        targets.extend(groups.into_values().flatten());
+        targets
+    }
+
+    /// Like [`Mqtt::select_targets`], for a message that this server accepted. Skips the groups
+    /// that have a connected member on any server.
+    fn select_targets_for_accepted(
+        &self,
+        channel: &str,
+        include_ungrouped: bool,
+        turn: &mut TurnContext,
+    ) -> Vec<Target> {
+        let channels = &self.server.hub.channels;
+        self.select_targets(
+            channel,
+            include_ungrouped,
+            |target, group| channels.member_count(&target.route().pattern, group) > 0,
+            turn,
+        )
+    }
+
+    /// Queues a batch for the most recently disconnected member of `group`, if there is one.
+    ///
+    /// The returned receiver yields `()` if the queued copy is lost. It closes without a value once
+    /// the copy is committed or acknowledged.
+    pub(super) fn dispatch_to_offline_member(
+        &self,
+        batch: &AcceptedBatch<'_>,
+        group: &str,
+        turn: &mut TurnContext,
+    ) -> Option<async_channel::Receiver<()>> {
+        let targets = self.select_targets(batch.channel, false, |_, other| other != group, turn);
+        if targets.is_empty() {
+            return None;
+        }
+        let (sender, failures) = async_channel::bounded(1);
+        self.dispatch(batch, targets, Some(AckWaiter::Task(sender)), turn);
+        Some(failures)
+    }
+
+    /// Returns `true` if `channel` has a shared subscription whose members are all offline.
+    ///
+    /// Such a group's copy of a durable message is queued in a separate, later commit.
+    pub(in super::super) fn has_offline_group(
+        &self,
+        channel: &str,
+        turn: &mut TurnContext,
+    ) -> bool {
+        !self
+            .select_targets_for_accepted(channel, false, turn)
+            .is_empty()
+    }
+
+    /// Returns `true` if the target's session has read permission for `channel` and may receive
+    /// it through the target's pattern.
+    fn can_receive(&self, target: &Target, channel: &str) -> bool {
+        let access = &self.server.access;
+        access.matches(
+            Some(&target.session.login),
+            &target.route().pattern,
+            channel,
+        ) && access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
+    }
+
+    /// Returns `true` if the target has No Local set and published the batch itself.
+    fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &Target) -> bool {
+        let publisher = batch
+            .publisher
+            .filter(|_| target.route().filter.has_option(NO_LOCAL));
+        publisher.is_some_and(|client| {
+            self.connected_session(target.session.key)
+                .is_some_and(|session| session.client.key == client.key)
+        })
+    }
+
+    /// Delivers a batch to the targets connected to this server, and buffers it for the rest.
+    ///
+    /// Returns the number of offline targets, which the hub has not counted as subscribers. If
+    /// `waiter` is given, it waits instead of the publisher until the copies are stored or
+    /// acknowledged.
+    fn dispatch(
+        &self,
+        batch: &AcceptedBatch<'_>,
+        mut targets: Vec<Target>,
+        waiter: Option<AckWaiter>,
+        turn: &mut TurnContext,
+    ) -> u64 {
+        if targets.is_empty() {
+            return 0;
+        }
+
+        let messages = queueable_messages(batch);
+        // Only MQTT publishers have a receipt, and wait until the sessions' copies are safe. For
+        // other protocols, the hub does not guarantee delivery to persistent sessions.
+        let publisher = batch
+            .publisher
+            .filter(|_| !messages.is_empty() && batch.receipt.is_some());
+        let pending = publisher.map(|client| PendingCommand::with_receipt(client, batch.receipt));
+        let waiter = waiter.or(pending.map(AckWaiter::Publisher)).map(Arc::new);
+        let deadline = turn.now.instant + self.timeout();
+        let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
+
+        // The publisher's QoS 2 packet IDs can be stored together with the queued copies only if
+        // the batch causes no other write. Durable history and the jobs of groups and routes are
+        // written in separate transactions.
+        let is_only_write = batch.first_id.position().is_none() && turn.matched_queues == 0;
+        let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
+        let mut connected = Vec::new();
+
+        targets.retain(|target| {
+            let (stored, filter) = (&target.session, &target.route().filter);
+            let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session)
+            else {
+                return true;
+            };
+            let is_echo = self.is_suppressed_echo(batch, target);
+            let mut state = session.state.lock();
+            if state.outbound.is_none() {
+                return true;
+            }
+            if state.has_filter(filter) && !is_echo {
+                for (id, attrs, item) in &messages {
+                    let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
+                    let entry = QueueEntry {
+                        hold: hold(),
+                        group: target.group.clone(),
+                        ..entry
+                    };
+                    session.deliver(&mut state, entry, batch.channel, item, turn);
+                }
+                if packet_ids().is_some() {
+                    connected.push(session.clone());
+                }
+            }
+            false
+        });
+
+        let offline_count = targets
+            .iter()
+            .filter(|target| !self.is_connected_to_peer(&target.session))
+            .count();
+        // Copies that were sent immediately are usually acknowledged before they need to be stored.
+        let must_store =
+            !targets.is_empty() || connected.iter().any(|session| session.has_send_backlog());
+        if !must_store || messages.is_empty() {
+            return offline_count as u64;
+        }
+
+        let hold = hold();
+        let (buffered, capacity) = (
+            self.buffer.bytes(),
+            quota::capacity(&self.server.hub.limits),
+        );
+        turn.congested |= buffered > capacity / 16;
+        if buffered > capacity / 2 || !memory::may_hold(buffered) {
+            let error = ProtocolError::new(
+                Code::Storage,
+                "the database cannot keep up with persistent sessions",
+            );
+            self.log_rejection(
+                targets.first().map_or("", |target| &target.session.name),
+                &error,
+                turn,
+            );
+            return 0;
+        }
+
+        turn.consume_budget(
+            messages
+                .iter()
+                .map(|(.., item)| MESSAGE_COST / 4 + item.payload.len())
+                .sum(),
+        );
+        let is_urgent = hold.is_some() || offline_count < targets.len();
+        // Once a packet ID is stored, retransmissions of its message are ignored. The in-memory
+        // copies must therefore be committed no later than the ID.
+        for session in &connected {
+            session.save_all(turn);
+        }
+        let packet_ids = packet_ids().map(PacketIds::claim);
+        let write = SessionWrite::Enqueue(EnqueueBatch {
+            packet_ids,
+            ..EnqueueBatch::new(batch.channel, &messages, targets, hold)
+        });
+        self.buffer.push(
+            write,
+            turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER },
+        );
+        offline_count as u64
+    }
+
+    /// Returns `true` if the session is connected to another server that this one can currently
+    /// reach.
+    pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
+        session
+            .connected_server
+            .as_ref()
+            .is_some_and(|server_id| self.server.cluster.peers.is_linked(server_id))
+    }
+
+    /// Subscribes `proxy`, a session's placeholder client, to the session's patterns. Peers that do
+    /// not share the database then forward matching messages to this server.
+    pub(super) fn subscribe_proxy(
+        &self,
+        proxy: &Arc<Client>,
+        targets: impl IntoIterator<Item = Target>,
+        turn: &mut TurnContext,
+    ) {
+        for target in targets
+            .into_iter()
+            .filter(|target| target.route().group.is_none())
+        {
+            turn.consume_budget(MESSAGE_COST);
+            let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
+            let subscription = Subscription {
+                number,
+                handler: Some(Arc::new(Discard)),
+                ..Subscription::new(pattern)
+            };
+            let _ = self
+                .server
+                .hub
+                .channels
+                .subscribe(proxy, subscription, usize::MAX, turn.now);
+        }
+    }
+}
+
+/// Returns `true` if `job` appended durable messages.
+fn has_batches(job: &dyn WriteOp) -> bool {
+    let mut found = false;
+    job.for_each_batch(&mut |_| found = true);
+    found
+}
+
+/// Returns the QoS 1 and 2 messages of a batch, which are the only ones that sessions queue.
+fn queueable_messages<'a>(
+    batch: &AcceptedBatch<'a>,
+) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
+    let all = batch.items.iter().enumerate().map(|(n, item)| {
+        (
+            batch.first_id.offset_by(n),
+            MessageAttributes::from_headers(item.headers),
+            item,
+        )
+    });
+    all.filter(|(_, attrs, _)| attrs.qos > 0).collect()
+}
+
+/// The handler of a placeholder client, which discards all messages. The session receives them
+/// through [`PublishHook::on_forwarded`] instead.
+struct Discard;
+
+impl Handler for Discard {
+    fn on_messages<'a>(
+        &self,
+        _: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        _: Option<u64>,
+        _: &mut TurnContext,
+    ) -> HandlerAction {
+        HandlerAction::Deliver(0, 0)
+    }
+}

@@ -1,0 +1,411 @@
+//! An in-memory index of all persistent sessions, with a trie of their subscriptions.
+//!
+//! The server that accepts a message uses it to find the sessions that must receive the message.
+
+use super::record::SessionKey;
+use crate::filter::{ParsedFilter, TopicFilter};
+use crate::queue::SharedGroup;
+use crate::quota::Usage;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Client, Login, PatternTree};
+use hubbub_shared::names::Pattern;
+use hubbub_store::repository::mqtt::sessions::{self, Fence, Identity, SessionId};
+use parking_lot::RwLock;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+/// The estimated memory of a cached session, excluding its subscriptions.
+pub(crate) const SESSION_BYTES: usize = 512;
+
+/// Estimates the memory of a cached subscription in bytes. Each filter level may need a trie node.
+pub(crate) fn filter_bytes(text: &str) -> usize {
+    256 + 2 * text.len() + 128 * text.split('/').count()
+}
+
+/// The cached row of a persistent session. Subscriptions are updated in place; any other change
+/// replaces the whole value.
+pub(crate) struct StoredSession {
+    pub key: SessionKey,
+    /// The session ID and its current fencing token.
+    pub fence: Fence,
+    /// The row version.
+    pub version: AtomicI64,
+    /// The client name.
+    pub name: Box<str>,
+    /// The login of the most recent connection.
+    pub login: Arc<Login>,
+    /// The tenant that the session is charged to.
+    pub owner: Tenant,
+    /// The bytes charged for the will and the packet IDs.
+    pub extra_bytes: usize,
+    /// The ID of the server that the session is connected to, or `None` if it is disconnected.
+    pub connected_server: Option<Arc<str>>,
+    /// When the last connection closed, in milliseconds since the Unix epoch.
+    pub disconnected_ms: Option<i64>,
+    /// The session expiry interval in seconds.
+    pub expiry_s: u32,
+    /// The subscriptions by number. Modified only by the [`SessionIndex`].
+    pub subscriptions: RwLock<BTreeMap<u64, StoredSubscription>>,
+    /// A placeholder client that subscribes on the session's behalf, so that peers forward matching
+    /// messages to this server. Needed only if the servers do not share a database.
+    pub proxy: Option<Arc<Client>>,
+    /// Whether this server has ever found the login's principal (an account or token) to be valid.
+    /// If not, an unknown principal may be too new for this server's account cache, rather than
+    /// revoked.
+    pub was_valid: AtomicBool,
+    /// Whether the "queue full" warning has been logged.
+    pub has_warned: AtomicBool,
+}
+
+impl StoredSession {
+    /// Returns the bytes charged for this session.
+    pub(crate) fn bytes(&self) -> usize {
+        let filters: usize = self
+            .subscriptions
+            .read()
+            .values()
+            .map(StoredSubscription::bytes)
+            .sum();
+        SESSION_BYTES + self.extra_bytes + filters
+    }
+
+    pub(crate) fn filters(&self) -> Vec<TopicFilter> {
+        self.subscriptions
+            .read()
+            .values()
+            .map(|subscription| subscription.filter.clone())
+            .collect()
+    }
+
+    /// Returns a [`Target`] for each pattern of the session's QoS 1 and 2 subscriptions.
+    pub(crate) fn targets(self: &Arc<Self>) -> Vec<Target> {
+        self.subscriptions
+            .read()
+            .values()
+            .flat_map(|subscription| subscription.targets(self))
+            .collect()
+    }
+
+    /// Returns `true` if `row` differs from this session only in its subscriptions.
+    pub(crate) fn has_same_state(&self, row: &sessions::Session) -> bool {
+        let Identity {
+            connected_server,
+            expiry_s,
+            extra_bytes,
+            ..
+        } = &row.identity;
+        (
+            self.fence,
+            self.disconnected_ms,
+            self.connected_server.as_deref(),
+            self.expiry_s,
+            self.extra_bytes,
+        ) == (
+            row.fence,
+            row.disconnected_ms,
+            connected_server.as_deref(),
+            *expiry_s,
+            *extra_bytes,
+        )
+    }
+
+    /// Converts the session to a row, filling in only the fields that an index needs.
+    pub(crate) fn to_row(&self) -> sessions::Session {
+        let identity = Identity {
+            key: self.key.to_string(),
+            client_id: String::new(),
+            name: self.name.to_string(),
+            principal: self.login.principal.to_json(),
+            owner: self.owner.to_string(),
+            extra_bytes: self.extra_bytes,
+            connected_server: self.connected_server.as_deref().map(str::to_owned),
+            expiry_s: self.expiry_s,
+        };
+        sessions::Session {
+            fence: self.fence,
+            version: self.version.load(Ordering::Relaxed),
+            identity,
+            disconnected_ms: self.disconnected_ms,
+            queued: 0,
+            subscriptions: self.filters().iter().map(Into::into).collect(),
+        }
+    }
+}
+
+/// A subscription of a persistent session.
+pub(crate) struct StoredSubscription {
+    pub filter: TopicFilter,
+    /// One route per pattern of the filter. Empty for QoS 0, which is never queued.
+    routes: Vec<Arc<StoredRoute>>,
+}
+
+impl StoredSubscription {
+    pub(crate) fn new(row: sessions::Subscription) -> StoredSubscription {
+        let filter = TopicFilter::from(row);
+        let mut routes = Vec::new();
+        if let Some(Ok(ParsedFilter {
+            group,
+            pattern,
+            parent,
+        })) = (filter.qos() > 0).then(|| filter.parse())
+        {
+            let route = |pattern| {
+                Arc::new(StoredRoute {
+                    filter: filter.clone(),
+                    pattern,
+                    group: group.clone(),
+                })
+            };
+            routes.extend([pattern].into_iter().chain(parent).map(route));
+        }
+        StoredSubscription { filter, routes }
+    }
+
+    /// Pairs each route with `session`.
+    pub(crate) fn targets<'a>(
+        &'a self,
+        session: &'a Arc<StoredSession>,
+    ) -> impl Iterator<Item = Target> + 'a {
+        self.routes.iter().map(|route| Target {
+            session: session.clone(),
+            route: route.clone(),
+            group: None,
+        })
+    }
+
+    fn bytes(&self) -> usize {
+        filter_bytes(&self.filter.text)
+    }
+}
+
+/// One pattern of a stored subscription.
+pub(crate) struct StoredRoute {
+    pub filter: TopicFilter,
+    pub pattern: Pattern,
+    /// The group name, if the subscription is shared.
+    pub group: Option<Arc<str>>,
+}
+
+/// A destination for messages: a session, and one pattern that it subscribes to.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub session: Arc<StoredSession>,
+    route: Arc<StoredRoute>,
+    /// The shared subscription for which this target was chosen as the receiving member, if any.
+    pub group: Option<Box<SharedGroup>>,
+}
+
+impl Target {
+    pub(crate) fn route(&self) -> &StoredRoute {
+        &self.route
+    }
+
+    fn key(&self) -> (SessionId, u64) {
+        (self.session.fence.session, self.route.filter.number)
+    }
+}
+
+/// All persistent sessions, searchable by key and by channel.
+#[derive(Default)]
+pub(crate) struct SessionIndex {
+    sessions: HashMap<SessionKey, Arc<StoredSession>>,
+    tree: PatternTree<Subscribers>,
+    /// The bytes charged to each tenant.
+    pub usage: Usage,
+    /// The number of sessions per tenant.
+    pub counts: Usage,
+    /// The number of connected sessions, by server ID.
+    sessions_per_server: HashMap<Arc<str>, usize>,
+    /// The table version up to which all changes have been applied.
+    version: i64,
+    /// The sessions that peers have sent (*pushed*) to this server because it failed to refresh its
+    /// index in time. They are newer than `version`.
+    pushed: Option<Box<SessionIndex>>,
+}
+
+/// The targets that share one pattern.
+struct Subscribers {
+    pattern: Pattern,
+    targets: RwLock<BTreeMap<(SessionId, u64), Target>>,
+}
+
+impl AsRef<Pattern> for Subscribers {
+    fn as_ref(&self) -> &Pattern {
+        &self.pattern
+    }
+}
+
+impl SessionIndex {
+    pub(crate) fn get(&self, key: SessionKey) -> Option<&Arc<StoredSession>> {
+        self.sessions.get(&key)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<StoredSession>> {
+        self.sessions.values().cloned().collect()
+    }
+
+    /// Returns the ID of each server that has connected sessions, with their count.
+    pub(crate) fn sessions_per_server(&self) -> Vec<(Arc<str>, usize)> {
+        self.sessions_per_server
+            .iter()
+            .map(|(server_id, count)| (server_id.clone(), *count))
+            .collect()
+    }
+
+    /// Returns whether the index has any subscription for which messages are queued.
+    pub(crate) fn has_targets(&self) -> bool {
+        !self.tree.is_empty() || self.pushed.is_some()
+    }
+
+    /// Returns the QoS 1 and 2 subscriptions that match `channel`.
+    pub(crate) fn matching(&self, channel: &str) -> Vec<Target> {
+        let mut found = Vec::new();
+        self.tree.for_each_match(channel, &mut |node| {
+            found.extend(node.targets.read().values().cloned())
+        });
+        found.retain(|target| !target.route().filter.excludes(channel));
+        if let Some(pushed) = &self.pushed {
+            pushed.overlay(channel, &mut found);
+        }
+        found
+    }
+
+    /// Updates `targets`, the result of matching `channel` against an older index.
+    ///
+    /// For each session in this index, the old targets of its non-shared subscriptions are replaced
+    /// with current ones.
+    pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
+        targets.retain(|target| {
+            target.route().group.is_some() || self.get(target.session.key).is_none()
+        });
+        targets.extend(
+            self.matching(channel)
+                .into_iter()
+                .filter(|target| target.route().group.is_none()),
+        );
+    }
+
+    /// Returns the table version up to which all changes have been applied.
+    pub(crate) fn version(&self) -> i64 {
+        self.version
+    }
+
+    /// Records that all changes up to `version` have been applied, and drops the pushed sessions
+    /// that are now obsolete.
+    pub(crate) fn advance(&mut self, version: i64, is_snapshot: bool) {
+        self.version = version;
+        // After a full reload (a snapshot), drop all pushed sessions. The database may have failed
+        // over and lost commits, in which case the table may never reach their versions.
+        let pushed = self.pushed.take().filter(|_| !is_snapshot);
+        for session in pushed.iter().flat_map(|pushed| pushed.all()) {
+            self.add_pushed(session);
+        }
+    }
+
+    /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
+    /// [`SessionIndex::matching`].
+    pub(crate) fn add_pushed(&mut self, session: Arc<StoredSession>) {
+        let existing = self
+            .pushed
+            .as_ref()
+            .and_then(|pushed| pushed.get(session.key));
+        let version = |session: &Arc<StoredSession>| session.version.load(Ordering::Relaxed);
+        if version(&session) > existing.map_or(self.version, version) {
+            self.pushed
+                .get_or_insert_default()
+                .put(session.key, Some(session));
+        }
+    }
+
+    /// Replaces or removes a session, and returns the old one.
+    pub(crate) fn put(
+        &mut self,
+        key: SessionKey,
+        new: Option<Arc<StoredSession>>,
+    ) -> Option<Arc<StoredSession>> {
+        let old = self.sessions.remove(&key);
+        if let Some(old) = &old {
+            self.usage.remove(old.owner, old.bytes());
+            self.counts.remove(old.owner, 1);
+            if let Some((server_id, count)) = old
+                .connected_server
+                .as_ref()
+                .and_then(|server_id| self.sessions_per_server.remove_entry(server_id))
+            {
+                self.sessions_per_server
+                    .extend((count > 1).then(|| (server_id, count - 1)));
+            }
+            for target in old.targets() {
+                self.remove_target(&target);
+            }
+        }
+
+        if let Some(new) = new {
+            self.usage.add(new.owner, new.bytes());
+            self.counts.add(new.owner, 1);
+            if let Some(server_id) = &new.connected_server {
+                *self
+                    .sessions_per_server
+                    .entry(server_id.clone())
+                    .or_default() += 1;
+            }
+            for target in new.targets() {
+                self.add_target(target);
+            }
+            self.sessions.insert(key, new);
+        }
+        old
+    }
+
+    /// Removes the subscriptions whose numbers are in `removed` from an indexed session, then adds
+    /// those in `added`.
+    pub(crate) fn replace_subscriptions(
+        &mut self,
+        session: &Arc<StoredSession>,
+        removed: &[u64],
+        added: Vec<StoredSubscription>,
+    ) {
+        let mut subscriptions = session.subscriptions.write();
+        for old in removed
+            .iter()
+            .filter_map(|number| subscriptions.remove(number))
+        {
+            self.usage.remove(session.owner, old.bytes());
+            for target in old.targets(session) {
+                self.remove_target(&target);
+            }
+        }
+        for subscription in added {
+            self.usage.add(session.owner, subscription.bytes());
+            for target in subscription.targets(session) {
+                self.add_target(target);
+            }
+            subscriptions.insert(subscription.filter.number, subscription);
+        }
+    }
+
+    fn add_target(&mut self, target: Target) {
+        let pattern = &target.route().pattern;
+        let create = || Subscribers {
+            pattern: pattern.clone(),
+            targets: RwLock::default(),
+        };
+        let node = self
+            .tree
+            .find(pattern)
+            .unwrap_or_else(|| self.tree.insert(create()));
+        node.targets.write().insert(target.key(), target);
+    }
+
+    fn remove_target(&mut self, target: &Target) {
+        let Some(node) = self.tree.find(&target.route().pattern) else {
+            return;
+        };
+        let mut targets = node.targets.write();
+        targets.remove(&target.key());
+        if targets.is_empty() {
+            self.tree.remove(&node.pattern);
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Guarantees that a persistent session receives every message published after its `SUBACK`, no
+//! matter which server accepts the message.
+//!
+//! Each server holds a *lease* on its index of persistent sessions: the index is valid for
+//! [`INDEX_LEASE`] after a refresh, and the server accepts QoS 1 and 2 messages only while it is
+//! valid. Before sending `SUBACK`, the subscriber's server waits until every other server (peer)
+//! confirms the subscription. If a peer does not respond, the server waits until that peer's lease
+//! has certainly expired.
+//!
+//! Every periodic refresh renews the lease, so publishers have to wait only if their server has
+//! stalled.
+
+use super::index::StoredSession;
+use super::{Backend, Mqtt};
+use futures::future::join_all;
+use hubbub_hub::{Client, PendingCommand};
+use hubbub_runtime::rt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long the index is valid after a refresh begins. This is one and a half times the interval
+/// between periodic refreshes.
+pub(super) const INDEX_LEASE: Duration = Duration::from_millis(1_500);
+
+impl Mqtt {
+    /// Waits until the connected peers have applied all committed session changes.
+    ///
+    /// If a peer fails or times out, the `changed` sessions are pushed to it directly. Otherwise,
+    /// that peer would acknowledge messages without delivering them to those sessions.
+    pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
+        let Backend {
+            sync_rpc, push_rpc, ..
+        } = self.backend();
+        let expiry = Instant::now() + INDEX_LEASE;
+        let update = |peer: Arc<str>| async move {
+            let is_synced = sync_rpc.call(peer.clone(), (), self.timeout()).await == Some(true);
+            if is_synced || !self.has_shared_database {
+                return;
+            }
+            // A push does not need the database, so any live peer replies promptly.
+            let pushes = changed
+                .iter()
+                .map(|session| push_rpc.call(peer.clone(), session.to_row(), self.timeout() / 4));
+            if join_all(pushes)
+                .await
+                .iter()
+                .any(|reply| *reply != Some(true))
+            {
+                rt::sleep(expiry.saturating_duration_since(Instant::now())).await;
+            }
+        };
+        join_all(self.server.cluster.peers.origins().into_iter().map(update)).await;
+    }
+
+    /// If the lease has expired, blocks `client` until the index is refreshed and returns `true`.
+    ///
+    /// If the database fails or hangs, the lease is not enforced until the database recovers, so
+    /// that live traffic continues.
+    pub(in super::super) fn await_index(self: &Arc<Self>, client: &Arc<Client>) -> bool {
+        // Read the clock instead of using a cached time, because the process may have been
+        // suspended before it read the socket.
+        let Some(expiry) = self
+            .index_expiry
+            .lock()
+            .filter(|expiry| *expiry <= Instant::now())
+        else {
+            return false;
+        };
+        let (this, pending, refreshed) = (
+            self.clone(),
+            PendingCommand::new(client),
+            self.buffer.sync(),
+        );
+        rt::spawn(async move {
+            if rt::timeout_at(Instant::now() + this.timeout(), refreshed).await != Some(Ok(())) {
+                this.index_expiry
+                    .lock()
+                    .take_if(|current| *current == expiry);
+            }
+            drop(pending);
+        });
+        true
+    }
+}

@@ -1,0 +1,699 @@
+//! The lifecycle of MQTT sessions: opening, takeover, persistence and termination.
+//!
+//! The database holds all persistent sessions, and every server keeps an index of their
+//! subscriptions. The server that accepts a message delivers it to each matching session by exactly
+//! one of two paths:
+//!
+//! - directly, if the session is connected to that server;
+//! - otherwise, through the session's durable queue, which is read by the server that the session
+//!   is connected to.
+//!
+//! A disconnected session therefore belongs to no server. Messages on durable channels always take
+//! the second path, and are queued in the transaction that commits them.
+
+pub(crate) mod buffer;
+mod commit;
+mod dispatch;
+pub(crate) mod hold;
+pub(crate) mod index;
+mod lease;
+pub(crate) mod packet_ids;
+pub(crate) mod record;
+mod redelivery;
+mod relay;
+mod sync;
+mod timers;
+
+use self::buffer::{SessionWrite, WriteBuffer};
+use self::index::{SESSION_BYTES, SessionIndex, StoredSession};
+use self::record::{PendingWill, SessionKey, Will};
+use super::filter::TopicFilter;
+use super::queue::QueueEntry;
+use super::quota;
+use super::retained::RetainedStore;
+use super::session::{MESSAGE_COST, Outbound, Session, SessionState};
+use futures::future::{FutureExt, ready};
+use hubbub_core::Server;
+use hubbub_engine::{Engine, Hint, Rpc, await_commits};
+use hubbub_hub::quota::{Tenant, Tier, exceeded};
+use hubbub_hub::{Client, CloseReason, LogLimit, Now, TurnContext};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::session_queue;
+use hubbub_store::repository::mqtt::sessions::{
+    self, AttachOutcome, AttachRequest, Change, Fence, Identity, SessionId,
+};
+use hubbub_store::{Error, Sql};
+use parking_lot::{Mutex, RwLock};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// The maximum number of attempts to claim a session under contention.
+const ATTACH_ATTEMPTS: usize = 3;
+
+/// The state shared by all MQTT connections of a server.
+pub struct Mqtt {
+    pub(super) server: Arc<Server>,
+    pub(super) retained: Arc<RetainedStore>,
+    /// Whether the other servers of the cluster (the peers) use the same database.
+    has_shared_database: bool,
+    /// The sessions connected to this server. No other lock is acquired while this one is held.
+    connected: Mutex<HashMap<SessionKey, Arc<Session>>>,
+    /// The number of connections that are claiming a stored session.
+    opening: AtomicUsize,
+    index: RwLock<SessionIndex>,
+    /// When `index` must be refreshed before more QoS 1 and 2 messages are accepted (see the
+    /// [`lease`] module). `None` during a database outage, or if the database is not shared.
+    index_expiry: Mutex<Option<Instant>>,
+    /// Mirrors [`SessionIndex::has_targets`], so that a hub without persistent sessions pays only
+    /// one atomic load per batch.
+    has_targets: AtomicBool,
+    buffer: Arc<WriteBuffer>,
+    /// Set by [`Mqtt::start`] if the server has a database. Otherwise, no session is persistent.
+    backend: OnceLock<Backend>,
+    log_limit: Mutex<LogLimit>,
+}
+
+/// The database, and the RPCs to the peers, on which persistent sessions rely.
+struct Backend {
+    /// Access to the database. If the cluster does not share one, it holds only this server's
+    /// sessions.
+    engine: Engine,
+    writer: Arc<Writer>,
+    /// Makes a peer commit its write buffer and refresh its index. Fails if the peer cannot read
+    /// the database.
+    sync_rpc: Arc<Rpc>,
+    /// Sends a stored session to a peer whose index lacks it.
+    push_rpc: Arc<Rpc>,
+    /// During a database outage, sends a session's messages to the peer that it is connected to.
+    relay_rpc: Arc<Rpc>,
+}
+
+/// The session parameters from a client's `CONNECT`.
+pub(super) struct SessionRequest {
+    pub client: Arc<Client>,
+    pub key: SessionKey,
+    pub client_id: String,
+    /// Whether to discard any existing session.
+    pub clean_start: bool,
+    /// The session expiry interval in seconds.
+    pub expiry_s: u32,
+    pub will: Option<Box<Will>>,
+    pub outbound: Outbound,
+    /// The connection being replaced and its will, set by [`Mqtt::prepare_open`]. The will is
+    /// published only if the new connection fails to open the session.
+    pub replaced: Option<(Arc<Session>, Box<Will>)>,
+}
+
+/// A session that is open, but whose `CONNACK` has not been sent.
+pub(super) struct OpenedSession {
+    session: Arc<Session>,
+    /// Whether an existing session was resumed.
+    pub is_resumed: bool,
+    will: Option<Box<Will>>,
+    /// The messages that were stored in the session's durable queue.
+    backlog: Vec<QueueEntry>,
+    /// The queue position of the last message in `backlog`.
+    position: i64,
+}
+
+impl Mqtt {
+    pub fn new(server: &Arc<Server>) -> Arc<Mqtt> {
+        Arc::new(Mqtt {
+            server: server.clone(),
+            retained: RetainedStore::new(server),
+            has_shared_database: server.engine().is_ok(),
+            connected: Mutex::default(),
+            opening: AtomicUsize::new(0),
+            index: RwLock::default(),
+            index_expiry: Mutex::default(),
+            has_targets: AtomicBool::new(false),
+            buffer: Arc::default(),
+            backend: OnceLock::new(),
+            log_limit: Mutex::default(),
+        })
+    }
+
+    /// Loads the stored state and starts the background tasks. Call this before accepting clients.
+    ///
+    /// # Errors
+    /// Returns a `storage` error if the database cannot be read.
+    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
+        let Some(store) = self.server.store.clone() else {
+            return Ok(());
+        };
+        let engine = Engine {
+            store,
+            hints: self.server.cluster.peers.hints.clone(),
+        };
+        self.retained.start(&engine, writer).await?;
+
+        let cluster = &self.server.cluster;
+        let buffer = self.buffer.clone();
+        let (this, receiver) = (self.clone(), self.clone());
+        self.backend.get_or_init(|| Backend {
+            engine,
+            writer: writer.clone(),
+            sync_rpc: Rpc::start("mqtt-sessions", cluster, writer, move |(), _| {
+                buffer.sync().map(|result| result.is_ok())
+            }),
+            push_rpc: Rpc::start("mqtt-push", cluster, writer, move |row, turn| {
+                receiver.receive_session(row, turn);
+                ready(true)
+            }),
+            relay_rpc: Rpc::start("mqtt-relay", cluster, writer, move |request, turn| {
+                this.receive_relayed(request, turn)
+            }),
+        });
+
+        self.start_sync().await?;
+        self.backend().engine.store.set_commit_hook(self.clone());
+        let _ = self.server.hub.publish_hook.set(self.clone());
+        Ok(())
+    }
+
+    /// Refreshes the session index and starts processing delayed wills and redeliveries. Call this
+    /// after connecting to the peers.
+    pub async fn on_peers_connected(self: &Arc<Self>) {
+        let Some(backend) = self.backend.get() else {
+            return;
+        };
+        // Peers could not notify this server of session changes before it was connected to them.
+        let _ = self.buffer.sync().await;
+        self.start_timers(backend);
+        rt::spawn(self.clone().run_redelivery());
+    }
+
+    /// Detaches all connected sessions and flushes the write-behind buffers.
+    pub async fn flush(&self) {
+        let Some(Backend { writer, .. }) = self.backend.get() else {
+            return;
+        };
+        let mut turn = TurnContext::new(Now::read());
+        let connected: Vec<_> = self.connected.lock().values().cloned().collect();
+        for session in connected {
+            self.detach(&session, &mut turn);
+            writer.yield_if_needed(&mut turn).await;
+        }
+        let _ = writer.submit(turn);
+        let _ = self.buffer.sync().await;
+        self.retained.flush().await;
+    }
+
+    /// Logs a rejected packet. Before MQTT 5, clients receive no reason, so the log is the only
+    /// record of it.
+    pub(super) fn log_rejection(
+        &self,
+        client: &str,
+        error: &ProtocolError,
+        turn: &mut TurnContext,
+    ) {
+        turn.consume_budget(MESSAGE_COST);
+        self.server.hub.counters.errors.add(1);
+        if let Some(suppressed) = self.log_limit.lock().try_acquire(turn.now.instant) {
+            log::info!(client, reason:% = error, suppressed; "rejected an MQTT packet");
+        }
+    }
+
+    /// Authorizes a request to open a session, and closes any local connection to the same session.
+    ///
+    /// Returns `true` if the caller must continue with [`Mqtt::open_stored`], and `false` if it
+    /// must continue with [`Mqtt::open_in_memory`].
+    pub(super) fn prepare_open(
+        &self,
+        request: &mut SessionRequest,
+        turn: &mut TurnContext,
+    ) -> Result<bool, ProtocolError> {
+        let (old, stored) = (
+            self.connected_session(request.key),
+            self.stored_session(request.key),
+        );
+        self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
+        if request.expiry_s > 0 {
+            self.check_open_quota(request, stored.as_deref())?;
+        }
+
+        if let Some(old) = &old {
+            // As in Mosquitto, a client that resumes its session does not trigger its will.
+            let will = old
+                .state
+                .lock()
+                .will
+                .take_if(|_| old.is_persistent() && !request.clean_start);
+            request.replaced = will.map(|will| (old.clone(), will));
+            self.close_taken_over(old, turn);
+        }
+        let was_persistent = stored.is_some() || old.is_some_and(|old| old.is_persistent());
+        Ok(self.backend.get().is_some() && (request.expiry_s > 0 || was_persistent))
+    }
+
+    /// Opens a session that ends with its connection.
+    pub(super) fn open_in_memory(
+        &self,
+        request: SessionRequest,
+        turn: &mut TurnContext,
+    ) -> OpenedSession {
+        self.register(request, AttachOutcome::default(), turn)
+    }
+
+    /// Creates, resumes or discards a stored session.
+    ///
+    /// # Errors
+    /// Returns a `storage` error if the database is unavailable or another connection wins the
+    /// session, and `not-allowed` if the takeover is denied.
+    pub(super) async fn open_stored(
+        &self,
+        mut request: SessionRequest,
+    ) -> Result<OpenedSession, ProtocolError> {
+        let backend = self.backend();
+        self.opening.fetch_add(1, Ordering::Relaxed);
+        let attached = self.attach(&request).await;
+
+        if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
+            // Another connection attempt may have succeeded in the meantime.
+            if self.connected_session(old.key).is_none() {
+                let mut turn = TurnContext::new(Now::read());
+                self.restore_will(&old, will, &mut turn);
+                let _ = backend.writer.submit(turn);
+            }
+        }
+
+        let opened = attached.map(|mut attached| {
+            let mut turn = TurnContext::new(Now::read());
+            if let Some(will) = attached
+                .will
+                .take()
+                .and_then(|will| serde_json::from_str(&will).ok())
+            {
+                drop(self.publish_will(will, None, &mut turn));
+            }
+            let opened = self.register(request, attached, &mut turn);
+            if !opened.session.client.outbox.is_open() {
+                // The connection closed before the session was registered, so its disconnect
+                // handler found nothing to detach.
+                self.detach(&opened.session, &mut turn);
+            }
+            let _ = backend.writer.submit(turn);
+            opened
+        });
+        self.opening.fetch_sub(1, Ordering::Relaxed);
+        let mut opened = opened?;
+
+        // Wait for all servers to apply the takeover. Before it responds, the server that had the
+        // previous connection closes that connection and commits the session's queue.
+        backend.engine.hints.broadcast(Hint::Sessions);
+        let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
+        let current_token = self
+            .stored_session(opened.session.key)
+            .map(|stored| stored.fence.token);
+        if opened
+            .session
+            .fence
+            .is_some_and(|fence| Some(fence.token) < current_token)
+        {
+            return Err(ProtocolError::new(
+                Code::Storage,
+                "another connection has taken over this client ID",
+            ));
+        }
+
+        if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
+            let tenant = opened.session.client.tenant().id;
+            (opened.backlog, opened.position) = backend
+                .engine
+                .store
+                .query(tenant, move |sql| read_queue(sql, fence, 0))
+                .await?;
+        }
+        Ok(opened)
+    }
+
+    /// Starts delivering messages. Call this after sending `CONNACK`.
+    pub(super) fn start_delivery(
+        &self,
+        opened: OpenedSession,
+        turn: &mut TurnContext,
+    ) -> Arc<Session> {
+        let OpenedSession {
+            session,
+            will,
+            backlog,
+            position,
+            ..
+        } = opened;
+        session.state.lock().will = will;
+        session.load_stored(backlog, position, turn);
+        session.register_filters(turn);
+        if session.is_persistent() {
+            // Peers may have queued more messages since the backlog was read.
+            self.backend().engine.hints.notify_local(&Hint::Sessions);
+        }
+        session
+    }
+
+    /// Detaches a closed connection from its session, unless another connection has taken it over.
+    pub(super) fn disconnect(&self, key: SessionKey, client: &Client, turn: &mut TurnContext) {
+        if let Some(session) = self
+            .connected_session(key)
+            .filter(|session| session.client.key == client.key)
+        {
+            self.detach(&session, turn);
+        }
+    }
+
+    /// Withholds a client's acknowledgments until the retained messages are up to date. See
+    /// [`RetainedStore::catch_up`].
+    pub(super) fn catch_up_retained(self: &Arc<Self>, client: &Arc<Client>) {
+        self.retained
+            .catch_up(client, self.clone().await_stored_messages());
+    }
+
+    /// Waits until messages routed through the database have reached local subscriptions.
+    ///
+    /// This covers the durable messages and session queue entries that have been committed or
+    /// submitted so far.
+    async fn await_stored_messages(self: Arc<Self>) {
+        let store = &self.backend().engine.store;
+        // Transactions complete in order, so an empty one waits for all earlier ones.
+        let _ = store.transact_without_fsync(|_| Ok(())).await;
+        await_commits(store, &self.server.hub).await;
+        if self.has_targets.load(Ordering::Acquire) {
+            let _ = self.buffer.sync().await;
+        }
+    }
+
+    /// Checks that a tenant's persistent sessions may grow by `bytes`. Fails with `too-many`.
+    pub(super) fn check_session_quota(
+        &self,
+        owner: Tenant,
+        bytes: usize,
+    ) -> Result<(), ProtocolError> {
+        let capacity = quota::capacity(&self.server.hub.limits) / 2;
+        self.index
+            .read()
+            .usage
+            .check(owner, bytes, capacity, "persistent sessions")
+    }
+
+    fn backend(&self) -> &Backend {
+        self.backend
+            .get()
+            .expect("stored sessions require a started server")
+    }
+
+    fn connected_session(&self, key: SessionKey) -> Option<Arc<Session>> {
+        self.connected.lock().get(&key).cloned()
+    }
+
+    /// Returns the locally connected session for `key`, provided that its database ID is `id`.
+    fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<Session>> {
+        self.connected_session(key)
+            .filter(|session| session.fence.is_some_and(|fence| fence.session == id))
+    }
+
+    fn stored_session(&self, key: SessionKey) -> Option<Arc<StoredSession>> {
+        self.index.read().get(key).cloned()
+    }
+
+    /// Returns how long to wait for a peer, or for a subscriber during a database outage.
+    fn timeout(&self) -> Duration {
+        self.server.cluster.peer_timeout.max(lease::INDEX_LEASE)
+    }
+
+    /// Claims a stored session by acquiring its next fencing token.
+    async fn attach(&self, request: &SessionRequest) -> Result<AttachOutcome, ProtocolError> {
+        let SessionRequest { client, key, .. } = request;
+        let identity = Identity {
+            key: key.to_string(),
+            client_id: request.client_id.clone(),
+            name: client.name().to_string(),
+            principal: client.principal().to_json(),
+            owner: client.tenant().to_string(),
+            extra_bytes: extra_bytes(request),
+            connected_server: Some(self.server.hub.origin.clone()),
+            expiry_s: request.expiry_s,
+        };
+
+        for _ in 0..ATTACH_ATTEMPTS {
+            let _ = self.buffer.sync().await;
+            let stored = self.stored_session(*key);
+            self.check_takeover(client, None, stored.as_deref())?;
+            let is_revoked = |old: &Arc<StoredSession>| {
+                self.server
+                    .access
+                    .check_not_revoked(&old.login.principal, Now::read().unix_ms)
+                    .is_err()
+            };
+            let store = &self.backend().engine.store;
+            let claim = AttachRequest {
+                identity: identity.clone(),
+                is_clean: request.clean_start || stored.as_ref().is_some_and(is_revoked),
+                expected: stored.map(|old| old.fence),
+                discard_if_expired: store.may_expire(),
+            };
+            if let Some(attached) = store
+                .transact(move |sql| sessions::attach(sql, &claim))
+                .await?
+            {
+                return Ok(attached);
+            }
+        }
+        Err(ProtocolError::new(
+            Code::Storage,
+            "other connections keep taking over this client ID; try again",
+        ))
+    }
+
+    /// Creates the in-memory session, and closes any local connection that it replaces.
+    fn register(
+        &self,
+        request: SessionRequest,
+        attached: AttachOutcome,
+        turn: &mut TurnContext,
+    ) -> OpenedSession {
+        let SessionRequest {
+            client,
+            key,
+            expiry_s,
+            will,
+            outbound,
+            replaced,
+            ..
+        } = request;
+        let state = SessionState {
+            outbound: Some(outbound),
+            filters: attached
+                .subscriptions
+                .into_iter()
+                .map(TopicFilter::from)
+                .collect(),
+            unreleased_packet_ids: attached.received.into_iter().collect(),
+            expiry_s,
+            // The previous connection's will applies until `CONNACK` is sent.
+            will: replaced.map(|(_, will)| will),
+            ..SessionState::default()
+        };
+        let session = Arc::new(Session {
+            key,
+            server: self.server.clone(),
+            client,
+            fence: attached.fence,
+            buffer: self.buffer.clone(),
+            is_deferring: AtomicBool::new(false),
+            state: Mutex::new(state),
+        });
+
+        let old = self.connected.lock().insert(key, session.clone());
+        if let Some(old) = old {
+            self.close_taken_over(&old, turn);
+        }
+        OpenedSession {
+            session,
+            is_resumed: attached.is_resumed,
+            will,
+            backlog: Vec::new(),
+            position: 0,
+        }
+    }
+
+    fn check_open_quota(
+        &self,
+        request: &SessionRequest,
+        old: Option<&StoredSession>,
+    ) -> Result<(), ProtocolError> {
+        let owner = request.client.tenant();
+        if old.is_some_and(|old| old.owner == owner) {
+            // A client over quota may still resume its session, but may not add a large will.
+            let is_small = extra_bytes(request) <= SESSION_BYTES;
+            return if is_small {
+                Ok(())
+            } else {
+                self.check_session_quota(owner, extra_bytes(request))
+            };
+        }
+        // An anonymous address has the same limit for persistent sessions as for connections. A
+        // limit of 0 means unlimited.
+        let max = self.server.access.quota.connections as usize;
+        if owner.tier == Tier::Anonymous
+            && (1..=self.index.read().counts.used_by(owner)).contains(&max)
+        {
+            return Err(exceeded("persistent sessions"));
+        }
+        self.check_session_quota(
+            owner,
+            SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()),
+        )
+    }
+
+    /// Checks that a client may take over a session. Only a client whose access token has fewer
+    /// permissions than its account can fail this check.
+    ///
+    /// If the session was opened with another credential, the token must have read permission for
+    /// all of the session's filters. Otherwise, the takeover would discard messages that the token
+    /// has no access to.
+    fn check_takeover(
+        &self,
+        client: &Client,
+        connected: Option<&Session>,
+        stored: Option<&StoredSession>,
+    ) -> Result<(), ProtocolError> {
+        let (access, login) = (&self.server.access, client.login());
+        if !access.is_restricted(login.as_deref()) {
+            return Ok(());
+        }
+        let (principal, filters) = match (connected, stored) {
+            (Some(session), _) => (
+                session.client.principal(),
+                session.state.lock().filters.clone(),
+            ),
+            (None, Some(stored)) => (stored.login.principal.clone(), stored.filters()),
+            (None, None) => return Ok(()),
+        };
+
+        let mut patterns = filters
+            .iter()
+            .filter_map(|filter| Some(filter.parse().ok()?.pattern));
+        if principal == client.principal()
+            || patterns.all(|pattern| {
+                access.can_see(login.as_deref(), SubjectKind::Channel, pattern.as_str())
+            })
+        {
+            return Ok(());
+        }
+        let message =
+            "this client ID has a session that your token may not read; choose another client ID";
+        Err(ProtocolError::new(Code::NotAllowed, message))
+    }
+
+    /// Closes a connection whose client ID was claimed by a new one.
+    fn close_taken_over(&self, session: &Arc<Session>, turn: &mut TurnContext) {
+        let error =
+            ProtocolError::new(Code::NameTaken, "another connection has the same client ID");
+        self.server
+            .hub
+            .close(&session.client, CloseReason::Error(error), turn);
+        self.detach(session, turn);
+    }
+
+    /// Detaches a session from its connection, stores its unacknowledged messages, and publishes or
+    /// schedules its will.
+    fn detach(&self, session: &Arc<Session>, turn: &mut TurnContext) {
+        if !session.is_persistent() {
+            self.queue_redelivery(session, turn);
+        }
+
+        let will = session.state.lock().will.take();
+        let mut will = will.map(|will| session.pending_will(will));
+        let mut state = session.state.lock();
+        if let Some(mut outbound) = state.outbound.take() {
+            session.submit_progress(&mut outbound, true, turn);
+            self.push_detach(session, state.expiry_s, &mut will, turn);
+        }
+        drop(state);
+
+        let mut connected = self.connected.lock();
+        if connected
+            .get(&session.key)
+            .is_some_and(|current| Arc::ptr_eq(current, session))
+        {
+            connected.remove(&session.key);
+        }
+        drop(connected);
+
+        if let Some(will) = will {
+            drop(self.publish_will(will, None, turn));
+        }
+    }
+
+    /// Publishes or schedules the will of a replaced connection whose successor failed to open the
+    /// session.
+    fn restore_will(&self, old: &Session, will: Box<Will>, turn: &mut TurnContext) {
+        let mut will = Some(old.pending_will(will));
+        let expiry_s = old.state.lock().expiry_s;
+        self.push_detach(old, expiry_s, &mut will, turn);
+        if let Some(will) = will {
+            drop(self.publish_will(will, None, turn));
+        }
+    }
+
+    /// Buffers the write that detaches a persistent session. If `will` has a delay, it is taken and
+    /// stored in the same write.
+    fn push_detach(
+        &self,
+        session: &Session,
+        expiry_s: u32,
+        will: &mut Option<PendingWill>,
+        turn: &TurnContext,
+    ) {
+        let Some(fence) = session.fence else {
+            return;
+        };
+        let delayed = will
+            .take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0)
+            .map(|pending| {
+                (
+                    pending.will.delay_s,
+                    serde_json::to_string(&pending).expect("a will serializes to JSON"),
+                )
+            });
+        let detach = Change::Detach {
+            expiry_s,
+            will: delayed,
+        };
+        self.buffer.push(
+            SessionWrite::Change(session.key, fence, vec![detach], None),
+            turn.now.instant,
+        );
+    }
+}
+
+/// Returns the bytes that a session is charged for its client ID and its will.
+fn extra_bytes(request: &SessionRequest) -> usize {
+    request.client_id.len()
+        + request
+            .will
+            .as_ref()
+            .map_or(0, |will| will.message.byte_len())
+}
+
+/// Reads the entries of a session's stored queue that follow the position `after`. Returns those
+/// that are not already in memory, and the last position.
+fn read_queue(
+    sql: &mut dyn Sql,
+    fence: Fence,
+    after: i64,
+) -> Result<(Vec<QueueEntry>, i64), Error> {
+    let jobs = session_queue::read(sql, fence.session, after)?;
+    // A session's queue stores each job's position in `due_ms`.
+    let position = jobs.last().map_or(after, |job| job.due_ms);
+    Ok((
+        jobs.into_iter()
+            .filter_map(|job| record::decode(job, fence.token))
+            .collect(),
+        position,
+    ))
+}

@@ -1,0 +1,102 @@
+//! Persists the packet IDs of the QoS 2 messages that a persistent session publishes, so that
+//! retransmissions are recognized after a reconnect.
+//!
+//! If possible, the last transaction that stores a batch of messages *claims* the batch's IDs and
+//! writes them too. The batch is then stored exactly once. Otherwise, the IDs are written after the
+//! batch is committed, so a failure can duplicate a message but never lose it.
+
+use super::buffer::{SessionWrite, WriteBuffer};
+use super::record::SessionKey;
+use crate::session::Session;
+use hubbub_hub::{CommitReceipt, Completion, PendingCommand};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+/// The QoS 2 packet IDs of one batch.
+pub(crate) struct PacketIds {
+    key: SessionKey,
+    fence: Fence,
+    buffer: Arc<WriteBuffer>,
+    ids: Vec<u16>,
+    is_claimed: AtomicBool,
+    is_v5: bool,
+    publisher: PendingCommand,
+}
+
+impl PacketIds {
+    /// Returns a receipt that wraps `receipt` and also persists `ids`. Publish the batch with the
+    /// returned receipt; any failure propagates to `receipt`.
+    #[inline]
+    pub(crate) fn track(
+        ids: impl Iterator<Item = u16>,
+        session: &Session,
+        is_v5: bool,
+        receipt: &CommitReceipt,
+    ) -> CommitReceipt {
+        let mut ids = ids.peekable();
+        let Some(fence) = session.fence.filter(|_| ids.peek().is_some()) else {
+            return receipt.clone();
+        };
+        CommitReceipt::with_completion(PacketIds {
+            key: session.key,
+            fence,
+            buffer: session.buffer.clone(),
+            ids: ids.collect(),
+            is_claimed: AtomicBool::new(false),
+            is_v5,
+            publisher: PendingCommand::with_receipt(&session.client, Some(receipt)),
+        })
+    }
+
+    /// Returns the IDs attached to a receipt by [`PacketIds::track`], unless the batch has failed.
+    #[inline]
+    pub(crate) fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
+        receipt
+            .filter(|receipt| receipt.failure().is_none())?
+            .completion()
+    }
+
+    /// Returns the changes that persist the IDs. The caller must either commit them or fail the
+    /// receipt.
+    pub(crate) fn claim(&self) -> (Fence, Vec<Change>) {
+        self.is_claimed.store(true, Ordering::Relaxed);
+        (
+            self.fence,
+            self.ids.iter().copied().map(Change::Receive).collect(),
+        )
+    }
+}
+
+impl Completion for PacketIds {
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
+        let PacketIds {
+            key,
+            fence,
+            buffer,
+            ids,
+            is_claimed,
+            is_v5,
+            publisher,
+        } = *self;
+        if let Some(error) = failure {
+            publisher.fail(error);
+        }
+
+        let change = match (failure, is_claimed.into_inner()) {
+            (None, false) => Change::Receive,
+            // The commit was reported as failed, but may still have stored the IDs. A connected
+            // MQTT 5 client receives an error code and reuses the IDs for new messages, so release
+            // them. Other clients retransmit the same messages.
+            (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Change::Release,
+            _ => return,
+        };
+        let changes = ids.into_iter().map(change).collect();
+        buffer.push(
+            SessionWrite::Change(key, fence, changes, Some(publisher)),
+            Instant::now(),
+        );
+    }
+}

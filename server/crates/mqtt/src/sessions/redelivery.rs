@@ -1,0 +1,262 @@
+//! Redelivers the messages of a shared subscription to another member if a session ends without
+//! acknowledging them (MQTT 5.0, section 4.8.2).
+//!
+//! The messages pass through a single durable job queue that any server can consume. A persistent
+//! session's messages move there in the transaction that deletes the session. The messages of other
+//! sessions go through the write-behind buffer.
+
+use super::super::filter::{ParsedFilter, TopicFilter};
+use super::super::queue::{QueueEntry, SharedGroup};
+use super::super::quota;
+use super::super::session::{MESSAGE_COST, Session};
+use super::buffer::{Redelivery, SessionWrite};
+use super::timers::CLAIM_LIMITS;
+use super::{Backend, Mqtt, record};
+use crate::codec::message::{self, MessageAttributes};
+use hubbub_engine::Hint;
+use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
+use hubbub_runtime::rt;
+use hubbub_shared::names::RELAY_SENDER;
+use hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS;
+use hubbub_store::repository::mqtt::redeliveries;
+use hubbub_store::repository::queue::Job;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::{Duration, Instant};
+
+/// How long redelivery pauses once a member's queue is half full. Without the pause, the backlog of
+/// a slow member would overwhelm the member that inherits it.
+const BACKPRESSURE_DELAY: Duration = Duration::from_millis(100);
+/// The delay before a failed job is claimed again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The maximum number of times that a job is claimed while no member is reachable. This gives other
+/// servers about a minute to reconnect.
+const MAX_CLAIMS: u32 = 30;
+
+/// The result of redelivering one message.
+enum Outcome {
+    /// The message was delivered to a connected member, or discarded.
+    Done,
+    /// The message is being queued for an offline member. See [`Mqtt::dispatch_to_offline_member`].
+    Storing(async_channel::Receiver<()>),
+    /// A member may exist, but is currently unreachable.
+    Unreachable,
+}
+
+impl Mqtt {
+    /// Queues the shared-subscription messages that a terminated session has only in memory, so
+    /// that they are redelivered.
+    pub(super) fn queue_redelivery(&self, session: &Session, turn: &mut TurnContext) {
+        let entries = session.take_redeliverable();
+        if entries.is_empty() || self.backend.get().is_none() {
+            return;
+        }
+        turn.consume_budget(entries.iter().map(QueueEntry::bytes).sum());
+        if self.buffer.bytes() > quota::capacity(&self.server.hub.limits) / 2 {
+            return self.log_dropped(entries.len(), "the database cannot keep up");
+        }
+
+        let client = &session.client;
+        let redelivery = Redelivery {
+            entries,
+            principal: client.principal().to_json(),
+            owner: client.tenant().to_string(),
+            dropped: AtomicUsize::new(0),
+        };
+        self.buffer
+            .push(SessionWrite::Redeliver(redelivery), turn.now.instant);
+    }
+
+    /// Logs that `messages` were dropped instead of redelivered. Does nothing if the count is zero.
+    pub(super) fn log_dropped(&self, messages: usize, reason: &str) {
+        if messages == 0 {
+            return;
+        }
+        if let Some(suppressed) = self.log_limit.lock().try_acquire(Instant::now()) {
+            log::warn!(
+                messages, reason, suppressed;
+                "dropped unacknowledged messages of a shared subscription"
+            );
+        }
+    }
+
+    /// Wakes this server's consumer of the redelivery queue, so that it checks for new jobs
+    /// immediately.
+    pub(super) fn wake_redelivery(&self) {
+        self.backend()
+            .engine
+            .hints
+            .notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
+    }
+
+    /// Consumes the redelivery queue until the server drains.
+    pub(super) async fn run_redelivery(self: Arc<Self>) {
+        let Backend { engine, writer, .. } = self.backend();
+        let consumer = engine.queue(redeliveries::QUEUE).consumer();
+        loop {
+            let jobs = consumer.claim(CLAIM_LIMITS).await;
+            let leases = || jobs.iter().map(|job| job.lease).collect();
+            // Refresh the index, so that the terminated session is not chosen as an offline member.
+            if self.buffer.sync().await.is_err() {
+                let _ = consumer.nack(leases(), RETRY_DELAY).await;
+                continue;
+            }
+            if writer.hub.is_draining() {
+                let _ = consumer.nack(leases(), Duration::ZERO).await;
+                return;
+            }
+
+            let mut turn = TurnContext::new(Now::read());
+            let mut is_congested = false;
+            let mut outcomes = Vec::new();
+            for job in &jobs {
+                outcomes.push(self.redeliver_job(job, &mut turn));
+                is_congested |= turn.congested;
+                writer.yield_if_needed(&mut turn).await;
+            }
+            writer.finish_turn(turn).await;
+
+            let (mut done, mut failed, mut abandoned) = (Vec::new(), Vec::new(), 0);
+            for (job, outcome) in jobs.iter().zip(outcomes) {
+                let has_failed = match outcome {
+                    Outcome::Done => false,
+                    Outcome::Storing(failures) => failures.recv().await.is_ok(),
+                    Outcome::Unreachable => {
+                        abandoned += usize::from(job.attempts >= MAX_CLAIMS);
+                        job.attempts < MAX_CLAIMS
+                    }
+                };
+                if has_failed {
+                    failed.push(job.lease);
+                } else {
+                    done.push(job.lease);
+                }
+            }
+            self.log_dropped(abandoned, "no member is reachable");
+
+            // If these writes fail, the claims on the jobs (their leases) expire, and the jobs are
+            // claimed again.
+            let _ = engine
+                .store
+                .transact_without_fsync(move |sql| redeliveries::ack(sql, &done))
+                .await;
+            let _ = consumer.nack(failed, RETRY_DELAY).await;
+            if is_congested {
+                rt::sleep(BACKPRESSURE_DELAY).await;
+            }
+        }
+    }
+
+    fn redeliver_job(&self, job: &Job, turn: &mut TurnContext) -> Outcome {
+        let Some((entry, principal)) = record::decode_redelivery(job) else {
+            return Outcome::Done;
+        };
+        turn.consume_budget(MESSAGE_COST + entry.bytes());
+        let (Some(group), Some(content)) = (entry.group, entry.message) else {
+            return Outcome::Done;
+        };
+        let (channel, mut message) = *content;
+        let attrs = MessageAttributes::from_headers(message.headers.as_json());
+        if attrs.expires_ms <= turn.now.unix_ms {
+            return Outcome::Done;
+        }
+
+        // Count an attempt only if the message was actually sent.
+        let attempts = attrs
+            .attempts
+            .unwrap_or(0)
+            .saturating_add(u8::from(entry.delivery.packet_id != 0));
+        if attempts >= MAX_SHARED_ATTEMPTS {
+            self.log_dropped(1, "too many members failed to acknowledge it");
+            return Outcome::Done;
+        }
+        message::set_attempts(&mut message, attempts);
+
+        // Try the original group name first. If permissions have changed, the members may have
+        // moved to a group with a new name.
+        let items = [message.item()];
+        let outcome = self
+            .deliver_to_group(job, &channel, &items, &group.name, turn)
+            .or_else(|| {
+                let name = self
+                    .current_group_name(&group, principal, &channel)
+                    .filter(|name| **name != *group.name)?;
+                self.deliver_to_group(job, &channel, &items, &name, turn)
+            });
+        match outcome {
+            Some(outcome) => outcome,
+            None if self.has_shared_database
+                && self.server.cluster.may_have_unknown_interest(turn.now) =>
+            {
+                Outcome::Unreachable
+            }
+            // The group no longer exists.
+            None => Outcome::Done,
+        }
+    }
+
+    /// Returns the internal name of `group` under the current permissions of `principal`.
+    fn current_group_name(
+        &self,
+        group: &SharedGroup,
+        principal: Principal,
+        channel: &str,
+    ) -> Option<Arc<str>> {
+        let ParsedFilter {
+            group: name,
+            pattern,
+            parent,
+        } = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
+        let pattern = parent
+            .filter(|parent| parent.as_str() == channel)
+            .unwrap_or(pattern);
+        Some(self.server.queue_group_name(
+            Some(&self.server.access.login(principal)),
+            &pattern,
+            &name?,
+        ))
+    }
+
+    /// Delivers a message to a connected member, or else queues it for an offline one. Returns
+    /// `None` if the group has no members.
+    fn deliver_to_group(
+        &self,
+        job: &Job,
+        channel: &str,
+        items: &[Item<'_>; 1],
+        group: &str,
+        turn: &mut TurnContext,
+    ) -> Option<Outcome> {
+        let (hub, at) = (&self.server.hub, turn.timestamp);
+        let first_id = hub.channels.history.next_id(turn.now.unix_ms, 1);
+        let batch = MessageBatch {
+            channel,
+            origin: &hub.origin,
+            from: RELAY_SENDER,
+            at: &at,
+            // A redelivery is not part of any history, so it has no sequence number. Transient
+            // messages have none either, but lack the attempts header.
+            first_seq: 0,
+            first_id,
+            items,
+            idempotency_keys: &[],
+            previous_position: 0,
+        };
+        match hub.channels.redeliver(&batch, group, turn) {
+            Ok(true) => Some(Outcome::Done),
+            Ok(false) => {
+                let batch = AcceptedBatch {
+                    channel,
+                    // Edits and deletions find the queued copy by its original ID.
+                    first_id: record::message_id(job).unwrap_or(first_id),
+                    items,
+                    publisher: None,
+                    receipt: None,
+                };
+                self.dispatch_to_offline_member(&batch, group, turn)
+                    .map(Outcome::Storing)
+            }
+            Err(_) => Some(Outcome::Unreachable),
+        }
+    }
+}

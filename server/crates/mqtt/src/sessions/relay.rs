@@ -1,0 +1,130 @@
+//! Provides a fallback during a database outage: messages for a session that is connected to
+//! another server (a peer) are relayed to that server instead of being queued.
+//!
+//! The publisher waits for the peer's reply. The peer replies once each message has been
+//! acknowledged or stored, or has failed (see [`AckHold`]).
+
+use super::super::queue::QueueEntry;
+use super::Mqtt;
+use super::buffer::{EnqueueBatch, QueueProgress, SessionWrite};
+use super::hold::{AckHold, AckWaiter};
+use super::record::SessionKey;
+use hubbub_hub::TurnContext;
+use hubbub_runtime::rt;
+use hubbub_store::repository::mqtt::sessions::{Fence, SessionId};
+use serde::{Deserialize, Serialize};
+use std::future::Future;
+use std::sync::Arc;
+
+/// Messages for a session that is connected to the receiving server.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RelayRequest {
+    key: String,
+    session: SessionId,
+    entries: Vec<QueueEntry>,
+    /// Whether the publisher is waiting for the reply. Called `is_held` on the wire.
+    #[serde(rename = "is_held")]
+    is_publisher_waiting: bool,
+}
+
+impl Mqtt {
+    /// Relays a batch that failed to commit. If a target session is connected to a peer, the
+    /// messages are sent to that peer and the target is removed from the batch.
+    pub(super) fn relay(
+        &self,
+        EnqueueBatch {
+            channel,
+            messages,
+            targets,
+            hold,
+            ..
+        }: &mut EnqueueBatch,
+    ) {
+        targets.retain(|target| {
+            let (session, filter) = (&target.session, &target.route().filter);
+            let Some(peer) = session
+                .connected_server
+                .clone()
+                .filter(|_| self.is_connected_to_peer(session))
+            else {
+                return true;
+            };
+            let entries = messages.iter().map(|(id, attrs, message)| {
+                let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
+                QueueEntry {
+                    group: target.group.clone(),
+                    ..entry
+                }
+                .with_message(channel, &message.item())
+            });
+            let request = RelayRequest {
+                key: session.key.to_string(),
+                session: session.fence.session,
+                entries: entries.collect(),
+                is_publisher_waiting: hold.is_some(),
+            };
+            let reply = self.backend().relay_rpc.call(peer, request, self.timeout());
+            let hold = hold.as_ref().and_then(AckHold::fork);
+            rt::spawn(async move {
+                if let (Some(true), Some(hold)) = (reply.await, hold) {
+                    hold.release();
+                }
+            });
+            false
+        });
+    }
+
+    /// Delivers relayed messages. The future resolves to `false` if a message whose publisher is
+    /// waiting could be neither delivered nor stored.
+    pub(super) fn receive_relayed(
+        &self,
+        request: RelayRequest,
+        turn: &mut TurnContext,
+    ) -> impl Future<Output = bool> + use<> {
+        let RelayRequest {
+            key,
+            session: id,
+            entries,
+            is_publisher_waiting,
+        } = request;
+        let (sender, failures) = async_channel::bounded(1);
+        let now = turn.now.instant;
+        let waiter = Arc::new(AckWaiter::Task(sender));
+        let hold = || is_publisher_waiting.then(|| AckHold::new(&waiter, now + self.timeout()));
+
+        if let Some(session) =
+            SessionKey::parse(&key).and_then(|key| self.connected_session_by_id(key, id))
+        {
+            let mut state = session.state.lock();
+            for mut entry in entries {
+                entry.hold = hold();
+                if let Some((channel, message)) = entry.message.take().as_deref() {
+                    session.deliver(&mut state, entry, channel, &message.item(), turn);
+                }
+            }
+        } else if let Some(hold) = hold() {
+            // The client has disconnected. Dropping the hold fails the publish, so the publisher
+            // retransmits.
+            drop(hold);
+        } else {
+            // No publisher is waiting, so queue the messages. The fencing token 0 belongs to no
+            // connection.
+            let progress = QueueProgress {
+                add: entries,
+                ..QueueProgress::default()
+            };
+            self.buffer.push(
+                SessionWrite::Progress(
+                    Fence {
+                        session: id,
+                        token: 0,
+                    },
+                    progress,
+                ),
+                now,
+            );
+        }
+        // The channel closes without a message if no hold fails.
+        async move { failures.recv().await.is_err() }
+    }
+}

@@ -1,0 +1,219 @@
+//! Publishes wills, and runs the timers for delayed wills and session expiry.
+//!
+//! Each timer is a job in a durable queue, so any server can claim it.
+
+use super::record::{PendingWill, Will};
+use super::{Backend, Mqtt};
+use crate::codec::message::{self, MessageAttributes};
+use futures::future::join_all;
+use hubbub_core::{Caller, PublishFuture};
+use hubbub_engine::{Engine, Hint};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Now, TurnContext};
+use hubbub_runtime::rt;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::mqtt::sessions;
+use hubbub_store::repository::queue::{ClaimLimits, Lease};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The limits for claiming jobs from a durable queue.
+///
+/// A claim (a *lease*) expires if the job is not completed in time, and the job is then claimed
+/// again. A longer outage may therefore cause a will or a message to be published twice.
+pub(super) const CLAIM_LIMITS: ClaimLimits = ClaimLimits {
+    max_jobs: 128,
+    max_bytes: 1 << 20,
+    lease_duration: Duration::from_secs(30),
+};
+
+impl Mqtt {
+    pub(super) fn start_timers(self: &Arc<Self>, backend: &Backend) {
+        rt::spawn(expire_sessions(backend.engine.clone()));
+        rt::spawn(self.clone().publish_delayed_wills());
+    }
+
+    async fn publish_delayed_wills(self: Arc<Self>) {
+        let Backend { engine, writer, .. } = self.backend();
+        let consumer = engine.queue(sessions::WILLS).consumer();
+        loop {
+            let jobs = consumer.claim(CLAIM_LIMITS).await;
+            // While draining, the connections to other servers may already be closed, so let
+            // another server publish these wills.
+            if writer.hub.is_draining() {
+                let _ = consumer
+                    .nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO)
+                    .await;
+                return;
+            }
+
+            let mut turn = TurnContext::new(Now::read());
+            let mut receipts = Vec::new();
+            let mut dropped = Vec::new();
+            for job in jobs {
+                let will = serde_json::from_str(&job.metadata).ok();
+                match will.and_then(|will| self.publish_will(will, Some(job.lease), &mut turn)) {
+                    Some(receipt) => receipts.push(receipt),
+                    None => dropped.push(job.lease),
+                }
+                writer.yield_if_needed(&mut turn).await;
+            }
+            writer.finish_turn(turn).await;
+
+            // A timer whose commit fails is claimed again when its lease expires.
+            join_all(receipts).await;
+            let _ = consumer.ack(dropped).await;
+        }
+    }
+
+    /// Publishes a will. If the will was delayed, also completes its `timer`. Returns `None` if the
+    /// client is no longer allowed to publish the will.
+    pub(super) fn publish_will(
+        &self,
+        pending: PendingWill,
+        timer: Option<Lease>,
+        turn: &mut TurnContext,
+    ) -> Option<PublishFuture> {
+        let PendingWill {
+            will,
+            name,
+            principal,
+            ip,
+            owner,
+        } = pending;
+        let Will {
+            channel,
+            mut message,
+            expiry_s,
+            ..
+        } = *will;
+        let server = &self.server;
+        let now_ms = turn.now.unix_ms;
+        let owner = Tenant::parse(&owner).unwrap_or_default();
+        message::set_expiry(&mut message, expiry_s, now_ms);
+        let is_retained = MessageAttributes::from_headers(message.headers.as_json()).retain;
+
+        let publish = || -> Result<PublishFuture, ProtocolError> {
+            let login = Arc::new(server.access.login(principal));
+            server.access.validate_login(&login, ip, now_ms)?;
+            let caller =
+                Caller::deferred(ClientName::parse(&name)?, login, &server.access, now_ms)?;
+            if is_retained {
+                self.retained.check(owner, &channel, &message)?;
+            }
+            server.publish_message(&caller, &channel, &message, timer, turn)
+        };
+        let receipt = publish()
+            .inspect_err(|error| self.log_rejection(&name, error, turn))
+            .ok()?;
+        if is_retained {
+            self.retained.set(owner, &channel, message);
+        }
+        Some(receipt)
+    }
+}
+
+async fn expire_sessions(engine: Engine) {
+    let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
+    loop {
+        let jobs = consumer.claim(CLAIM_LIMITS).await;
+        let expire = engine.store.transact_without_fsync(move |sql| {
+            jobs.iter().try_for_each(|job| sessions::expire(sql, job))
+        });
+        // After a failure, the timers are claimed again when their leases expire.
+        if expire.await.is_ok() {
+            engine.hints.broadcast(Hint::Sessions);
+            // Deleting a session makes its delayed will due immediately.
+            engine
+                .hints
+                .notify_local(&Hint::NamedQueue(sessions::WILLS.to_owned()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use hubbub_engine::ClaimOutcome;
+    use hubbub_hub::Hub;
+    use hubbub_net::writer::Writer;
+    use hubbub_persistence::Store;
+    use hubbub_store::Sqlite;
+    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Change, Identity};
+
+    #[test]
+    fn clock_jump_pauses_session_expiry_but_not_wills() {
+        let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
+        let store = Arc::new(
+            Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap(),
+        );
+        rt::spawn(hubbub_engine::run_store_callbacks(
+            store.clone(),
+            Writer::start(hub.clone()),
+        ));
+        let engine = Engine {
+            store: store.clone(),
+            hints: Arc::default(),
+        };
+        let identity = Identity {
+            key: "app".into(),
+            expiry_s: 60,
+            ..Identity::default()
+        };
+        let first = AttachRequest {
+            identity,
+            expected: None,
+            is_clean: false,
+            discard_if_expired: false,
+        };
+        let resume = first.clone();
+
+        rt::run(async move {
+            let overdue = store.transact(move |sql| {
+                let fence = sessions::attach(sql, &first)?.unwrap().fence.unwrap();
+                sessions::apply(
+                    sql,
+                    fence,
+                    &[Change::Detach {
+                        expiry_s: 60,
+                        will: Some((1, "{}".into())),
+                    }],
+                )?;
+                sessions::backdate(sql, fence.session, "app", 86_400_000).map(|()| fence)
+            });
+            let resume = AttachRequest {
+                expected: Some(overdue.await.unwrap()),
+                ..resume
+            };
+            // A jump of the wall clock pauses expiry.
+            hub.may_expire(hubbub_hub::Now {
+                unix_ms: 0,
+                ..hubbub_hub::Now::read()
+            });
+
+            let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));
+            let expiries = engine.queue(sessions::EXPIRIES);
+            assert!(!is_due(
+                expiries.expiry_consumer().try_claim(CLAIM_LIMITS).await
+            ));
+            assert!(is_due(expiries.consumer().try_claim(CLAIM_LIMITS).await));
+            assert!(is_due(
+                engine
+                    .queue(sessions::WILLS)
+                    .consumer()
+                    .try_claim(CLAIM_LIMITS)
+                    .await
+            ));
+            assert!(
+                store
+                    .transact(move |sql| sessions::attach(sql, &resume))
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .is_resumed
+            );
+        });
+    }
+}

@@ -1,0 +1,861 @@
+//! The native protocol, in its text, JSON and framed encodings.
+//!
+//! A [`Session`] parses one client's commands and batches its publishes. It also handles the
+//! greeting, the idle timeout and heartbeats.
+//!
+//! A *turn* is one scheduling slice of the connection.
+
+mod idempotency;
+
+use hubbub_core::{
+    Call, Caller, CommandSlot, Messages, Outcome, PublishAck, PublishGrant, RequestContext, Server,
+    reply_done, validate_short_text,
+};
+use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::outbox::buffers::ReceiveBuffer;
+use hubbub_hub::outbox::format;
+use hubbub_hub::{Client, CloseReason, Item, Now, TurnContext, check_size};
+use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
+use hubbub_shared::encoding::{
+    Decoded, Decoder, Outgoing, ParseError, Payload, PublishPrefix, PublishedRef, Utf8Window,
+};
+use hubbub_shared::message::Headers;
+use hubbub_shared::names::{ClientName, has_prefix, strip_hash, validate_channel_name};
+use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_FAILED_LOGINS, MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_PENDING_COMMANDS,
+};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Encoding, Op};
+use idempotency::IdempotencyState;
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The protocol state of one native connection.
+pub struct Session {
+    server: Arc<Server>,
+    client: Arc<Client>,
+    caller: Caller,
+    decoder: Decoder,
+    /// The authorization to publish to the channel of the previous publish, if known.
+    last_grant: Option<PublishGrant>,
+    /// The leading bytes of the previous publish. A publish that starts with the same bytes skips
+    /// parsing.
+    prefix: PublishPrefix,
+    /// Whether the client receives its own messages.
+    echo: bool,
+    /// Whether to omit the `ok` replies to publishes. Applies only to the text encoding.
+    quiet: bool,
+    received_line: bool,
+    is_greeted: bool,
+    received_hello: bool,
+    /// Whether a complete command has arrived, which disables the idle timeout.
+    received_command: bool,
+    /// Set once the connection is to be closed.
+    close_reason: Option<Box<CloseReason>>,
+    /// Allocated on the first publish that has an idempotency key.
+    idempotency: Option<Box<IdempotencyState>>,
+    command_slot: CommandSlot,
+    /// Whether the last command was large enough to be forwarded without copying.
+    last_frame_was_large: bool,
+    /// The idle time after which the server pings the client, if requested in `hello`.
+    heartbeat: Option<Duration>,
+    missed_heartbeats: u8,
+    failed_logins: u8,
+    /// When the last data arrived, or the last ping was sent.
+    last_activity: Instant,
+}
+
+/// Consecutive publishes to one channel, which are sequenced, encoded and queued together.
+#[derive(Default)]
+struct PendingBatch<'b> {
+    grant: Option<PublishGrant>,
+    items: Vec<Item<'b>>,
+    /// The number of messages at which the batch is flushed.
+    max_len: usize,
+    /// `(message index, command ID)` for each publish that has an ID.
+    ids: Vec<(usize, &'b str)>,
+    idempotency_keys: Vec<IdempotencyKeys<'b>>,
+    receive_buffer: Option<&'b ReceiveBuffer>,
+}
+
+impl PendingBatch<'_> {
+    #[inline]
+    fn begin(&mut self, grant: PublishGrant, server: &Server) {
+        self.max_len = server.max_batch_len(&grant);
+        self.grant = Some(grant);
+    }
+}
+
+/// The effect of a command on the connection.
+enum Action {
+    Continue(Outcome),
+    /// Send the reply, then close the connection.
+    Close(Reply),
+    /// Reject the command and redirect the client to these servers.
+    Redirect(ProtocolError, Vec<String>),
+}
+
+// The positions of the arguments of `publish` in its `CommandSpec`. On the wire, the idempotency
+// key is called `once`.
+const CHANNEL: usize = 0;
+const DATA: usize = 1;
+const HEADERS: usize = 2;
+const REPLY: usize = 3;
+const IDEMPOTENCY_KEY: usize = 4;
+const RESUME: usize = 6;
+
+impl Session {
+    /// Creates the session for a newly accepted client.
+    pub fn new(server: &Arc<Server>, client: &Arc<Client>, now: Now) -> Self {
+        Session {
+            server: server.clone(),
+            client: client.clone(),
+            caller: Caller::new(client.clone()),
+            decoder: Decoder::default(),
+            last_grant: None,
+            prefix: PublishPrefix::default(),
+            echo: true,
+            quiet: false,
+            received_line: false,
+            is_greeted: false,
+            received_hello: false,
+            received_command: false,
+            close_reason: None,
+            idempotency: None,
+            command_slot: CommandSlot::default(),
+            last_frame_was_large: false,
+            heartbeat: None,
+            missed_heartbeats: 0,
+            failed_logins: 0,
+            last_activity: now.instant,
+        }
+    }
+
+    fn encoding(&self) -> Encoding {
+        self.decoder.encoding().unwrap_or(Encoding::Text)
+    }
+
+    /// Returns `true` if a text client has yet to be greeted.
+    ///
+    /// The greeting is sent after the first reply, because a script may read only one line and
+    /// expect it to be the reply.
+    fn needs_greeting(&self) -> bool {
+        self.received_line
+            && !self.is_greeted
+            && self.close_reason.is_none()
+            && self.decoder.encoding() == Some(Encoding::Text)
+            && !self.client.is_waiting()
+    }
+
+    fn greet(&mut self, server: &Server, turn: &mut TurnContext) {
+        if self.needs_greeting() {
+            self.is_greeted = true;
+            let (hub, version, name) = (
+                &server.hub.name,
+                env!("CARGO_PKG_VERSION"),
+                &self.caller.name,
+            );
+            let line = format!(
+                "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the \
+                 commands"
+            );
+            self.send_welcome(&line, server, turn);
+            let welcome = server.access.welcome();
+            self.send_welcome(&welcome, server, turn);
+        }
+    }
+
+    fn send_welcome(&self, line: &str, server: &Server, turn: &mut TurnContext) {
+        if !line.is_empty() {
+            server
+                .hub
+                .send(&self.client, &Outgoing::Notice("welcome", line), 0, turn);
+        }
+    }
+
+    /// Defers closing to the end of the turn, because removing a client with many subscriptions is
+    /// slow.
+    fn close_after_turn(&mut self, reason: CloseReason) {
+        self.close_reason.get_or_insert_with(|| Box::new(reason));
+    }
+
+    fn reject(
+        &self,
+        id: Option<&str>,
+        error: &ProtocolError,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
+        server.reject(&self.client, id, error, turn);
+    }
+
+    fn handle_command(&mut self, command: &Command<'_>, server: &Server, turn: &mut TurnContext) {
+        self.received_command = true;
+        server.hub.flush_counters(turn);
+        let action = match command.spec.op {
+            Op::Hello => self.handle_hello(command, server, turn),
+            Op::Quiet => self.set_quiet(command),
+            Op::Close => Ok(Action::Close(Reply::Done(Done::new("bye".to_owned())))),
+            _ => hubbub_core::run(Call {
+                server,
+                caller: &mut self.caller,
+                command,
+                turn,
+            })
+            .map(Action::Continue),
+        };
+
+        match action {
+            Ok(Action::Continue(outcome)) => {
+                self.command_slot
+                    .handle_outcome(&self.client, command.id, outcome, server, turn);
+                if command.spec.op == Op::Hello {
+                    let welcome = server.access.welcome();
+                    self.send_welcome(&welcome, server, turn);
+                }
+            }
+            Ok(Action::Redirect(error, targets)) => {
+                self.reject(command.id, &error, server, turn);
+                self.close_after_turn(CloseReason::Reconnect(error, 0, targets));
+            }
+            Ok(Action::Close(reply)) => {
+                server
+                    .hub
+                    .send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
+                self.close_after_turn(CloseReason::Silent(CLOSED_BY_CLIENT));
+            }
+            Err(error) => {
+                self.reject(command.id, &error, server, turn);
+                if matches!(command.spec.op, Op::Login | Op::Hello)
+                    && error.code == Code::NotAllowed
+                {
+                    self.failed_logins = self.failed_logins.saturating_add(1);
+                    if self.failed_logins >= MAX_FAILED_LOGINS {
+                        let message = "too many failed logins";
+                        self.close_after_turn(CloseReason::Error(ProtocolError::new(
+                            Code::NotAllowed,
+                            message,
+                        )));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Applies the client's name, credentials and options. All arguments are parsed before any
+    /// takes effect.
+    fn handle_hello(
+        &mut self,
+        command: &Command<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<Action, ProtocolError> {
+        let (hub, cluster) = (&server.hub, &server.cluster);
+        let name = command
+            .text("name")?
+            .map(|n| ClientName::parse(&n))
+            .transpose()?;
+        let agent = command
+            .text("client")?
+            .map(|a| validate_short_text(&a, "client"))
+            .transpose()?;
+        let echo = command.flag("echo")?;
+        let follows_redirects = command.flag("follow")?.unwrap_or(false);
+        let ids = command.flag("ids")?;
+        let direct = command.flag("direct")?;
+        let ordered = command.flag("ordered")?;
+        let heartbeat = match command.number("heartbeat")? {
+            None => self.heartbeat,
+            Some(0) => None,
+            Some(s @ 1..=MAX_HEARTBEAT_S) => Some(Duration::from_secs(s)),
+            Some(_) => {
+                let message = format!(
+                    "heartbeat must be from 1 to {MAX_HEARTBEAT_S} seconds, or 0 to disable it"
+                );
+                return Err(ProtocolError::bad_argument(message));
+            }
+        };
+
+        let is_first = !std::mem::replace(&mut self.received_hello, true);
+        if let Some(targets) = (follows_redirects && is_first && !self.client.is_proxied())
+            .then(|| cluster.redirect_targets(hub.clients.count()))
+            .flatten()
+        {
+            let (hub, alternatives) = (&hub.name, targets.join(" or "));
+            let message = format!(
+                "{hub} has more than its share of the clients; reconnect to {alternatives}"
+            );
+            return Ok(Action::Redirect(
+                ProtocolError::new(Code::TooMany, message),
+                targets,
+            ));
+        }
+
+        let secret = match (command.text("token")?, command.text("password")?, &name) {
+            (None, None, _) => None,
+            (Some(token), None, _) => Some((None, token)),
+            (None, Some(password), Some(name)) => Some((Some(name.as_str()), password)),
+            _ => {
+                return Err(ProtocolError::bad_argument(
+                    "hello accepts either a token, or a name and a password",
+                ));
+            }
+        };
+        // Set before logging in, which may deliver offline messages immediately.
+        if let Some(direct) = direct {
+            self.client.set_accepts_direct(direct);
+        }
+        let pending_login = match secret {
+            Some((name, secret)) => server.log_in(&self.client, name, &secret, turn)?,
+            None => None,
+        };
+
+        if let Some(agent) = agent {
+            self.client.set_agent(agent);
+        }
+        if let Some(ids) = ids {
+            self.client.set_wants_ids(ids);
+        }
+        if let Some(ordered) = ordered {
+            self.caller.pipeline_receipt = ordered.then(Default::default);
+        }
+        self.echo = echo.unwrap_or(self.echo);
+        self.heartbeat = heartbeat;
+
+        let client = self.client.clone();
+        let Some(mut pending_login) = pending_login else {
+            let reply = server.hello(&client, name, turn);
+            // The login has taken effect even if the name was rejected.
+            self.caller.refresh();
+            return Ok(Action::Continue(Outcome::Reply(reply?)));
+        };
+        Ok(Action::Continue(Outcome::Suspended(Box::new(
+            move |RequestContext { server, turn, .. }| {
+                let result = pending_login.poll(server, &client, turn)?;
+                // Logging in has already renamed the client to its account name.
+                let reply = result.and_then(|()| server.hello(&client, None, turn));
+                Some(reply.map(Outcome::Reply))
+            },
+        ))))
+    }
+
+    fn set_quiet(&mut self, command: &Command<'_>) -> Result<Action, ProtocolError> {
+        self.quiet = command.choice("state", &["on", "off"])? == Some("on");
+        reply_done(if self.quiet { "quiet on" } else { "quiet off" }).map(Action::Continue)
+    }
+
+    /// Adds a publish to `batch`, flushing the batch first if the channel differs.
+    ///
+    /// Returns `false` if the command must be retried once the flushed batch has been replied to.
+    fn publish<'b>(
+        &mut self,
+        command: &Command<'b>,
+        batch: &mut PendingBatch<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<bool, ProtocolError> {
+        self.received_command = true;
+        // A client that set `ordered` in `hello` has a fence: once one of its publishes fails, the
+        // later ones are rejected too. A publish with `resume` resets the fence.
+        if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
+            self.flush_batch(batch, server, turn);
+            self.caller.pipeline_receipt = Some(Default::default());
+        }
+
+        let name = match command.values[CHANNEL] {
+            Some(Value::Text(name)) => Cow::Borrowed(name),
+            _ => command.required("channel")?,
+        };
+        let payload = match command.values[DATA] {
+            Some(Value::Text(text)) => Payload::Text(text),
+            Some(Value::Json(raw)) => Payload::Json(raw),
+            None => return Err(command.missing_argument("data")),
+        };
+        let headers = match command.values[HEADERS] {
+            None | Some(Value::Json("null")) => None,
+            Some(Value::Text(raw) | Value::Json(raw)) => Headers::parse(raw).map(|_| Some(raw))?,
+        };
+        // Checked early, so that an oversized message does not fail the rest of its batch.
+        check_size(payload, headers, &server.hub.limits)?;
+        let reply = if command.values[REPLY].is_some() {
+            command.text("reply")?
+        } else {
+            None
+        };
+        if let Some(reply) = &reply {
+            validate_channel_name(reply)?;
+        }
+
+        let channel = strip_hash(&name);
+        if batch
+            .grant
+            .as_ref()
+            .is_none_or(|grant| grant.name() != channel)
+        {
+            if !self.flush_in_order(batch, server, turn) {
+                return Ok(false);
+            }
+            let grant = match self
+                .last_grant
+                .take()
+                .filter(|grant| grant.name() == channel)
+            {
+                Some(last) => last,
+                None => server.authorize_publish(&self.caller, &name, turn.now)?,
+            };
+            batch.begin(grant, server);
+        }
+
+        if command.values[IDEMPOTENCY_KEY].is_some()
+            && !self.check_idempotency_key(command, batch, server, turn)?
+        {
+            // A peer lookup has started. `on_data` detects that, and retries the command
+            // afterwards.
+            return Ok(true);
+        }
+        if let Some(id) = command.id {
+            batch.ids.push((batch.items.len(), id));
+        }
+        self.last_grant.clone_from(&batch.grant);
+        self.push_message(
+            Item {
+                payload,
+                headers,
+                reply,
+            },
+            batch,
+            server,
+            turn,
+        );
+        Ok(true)
+    }
+
+    /// Appends a message to `batch`, and flushes the batch if it is full.
+    #[inline]
+    fn push_message<'b>(
+        &mut self,
+        item: Item<'b>,
+        batch: &mut PendingBatch<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
+        batch.items.push(item);
+        if batch.items.len() >= batch.max_len {
+            self.flush_batch(batch, server, turn);
+        }
+    }
+
+    /// Handles a publish without parsing it, if it differs from the previous one only in its
+    /// payload and channel.
+    ///
+    /// Returns `false` if `raw_command` must be parsed in full.
+    #[inline]
+    fn try_fast_publish<'b>(
+        &mut self,
+        raw_command: &'b str,
+        batch: &mut PendingBatch<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> bool {
+        let encoding = self.encoding();
+        let (payload, grant) = if let Some(payload) = self.prefix.match_exact(encoding, raw_command)
+        {
+            let Some(last) = &self.last_grant else {
+                return false;
+            };
+            let is_same = batch
+                .grant
+                .as_ref()
+                .is_some_and(|grant| grant.is_same_channel(last));
+            (payload, (!is_same).then(|| last.clone()))
+        } else {
+            // `Some(None)` means that the batch already has the right grant, and `None` that the
+            // fast path does not apply.
+            let find_grant = |name: &str| match &batch.grant {
+                Some(grant) if grant.name() == name => Some(None),
+                _ if has_prefix(name, b"#") => None,
+                _ => server
+                    .authorize_publish_existing(&self.caller, name)
+                    .map(Some),
+            };
+            let Some((payload, grant)) =
+                self.prefix
+                    .match_any_name(encoding, raw_command, find_grant)
+            else {
+                return self.try_fast_publish_with_key(raw_command, batch, server, turn);
+            };
+            // Cache the channel on the second consecutive publish to it.
+            if let (None, Some(grant)) = (&grant, &batch.grant) {
+                self.prefix.set_name(grant.name());
+                self.last_grant = Some(grant.clone());
+            }
+            (payload, grant)
+        };
+
+        if check_size(payload, None, &server.hub.limits).is_err() {
+            return false;
+        }
+        if let Some(grant) = grant {
+            if !self.flush_in_order(batch, server, turn) {
+                return false;
+            }
+            batch.begin(grant, server);
+        }
+        self.push_message(Item::new(payload), batch, server, turn);
+        true
+    }
+
+    /// Flushes `batch` and returns `true` if the next command may run.
+    ///
+    /// Text replies have no IDs, so they must be sent in order. If the batch is acknowledged only
+    /// after a commit, a text client's next command must wait for that.
+    #[inline]
+    fn flush_in_order(
+        &mut self,
+        batch: &mut PendingBatch<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> bool {
+        self.flush_batch(batch, server, turn);
+        self.encoding() != Encoding::Text || !self.is_blocked()
+    }
+
+    /// Publishes `batch` and replies to the commands that expect a reply.
+    fn flush_batch(
+        &mut self,
+        batch: &mut PendingBatch<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
+        let Some(grant) = batch.grant.take() else {
+            return;
+        };
+        if batch.items.is_empty() {
+            return;
+        }
+
+        let PendingBatch {
+            items,
+            ids,
+            idempotency_keys,
+            receive_buffer,
+            ..
+        } = &*batch;
+        let ids_in = |range: &Range<usize>| {
+            let [from, to] =
+                [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
+            &ids[from..to]
+        };
+        // Text clients get a reply to every publish, with or without an ID.
+        let ack_all = self.encoding() == Encoding::Text && !self.quiet;
+        let acks = |range: &Range<usize>| -> Vec<PublishAck> {
+            if ack_all {
+                (0..range.len())
+                    .map(|n| PublishAck { index: n, id: None })
+                    .collect()
+            } else {
+                ids_in(range)
+                    .iter()
+                    .map(|(n, id)| PublishAck {
+                        index: n - range.start,
+                        id: Some((*id).into()),
+                    })
+                    .collect()
+            }
+        };
+
+        let caller = &self.caller;
+        let messages = Messages {
+            echo: self.echo,
+            receive_buffer: *receive_buffer,
+            ..Messages::new(items)
+        };
+        if idempotency_keys.is_empty() {
+            let all = 0..items.len();
+            match server.publish(caller, &grant, messages, || acks(&all), turn) {
+                Ok(Some(published)) if ack_all || !ids.is_empty() => {
+                    let receipt = PublishReceipt {
+                        origin: None,
+                        published,
+                    };
+                    self.send_receipts(&grant, all, ids, Ok(receipt), server, turn);
+                }
+                Ok(_) => {}
+                Err(error) => self.send_receipts(&grant, all, ids, Err(error), server, turn),
+            }
+        } else {
+            for (range, receipt) in
+                server.publish_idempotent(caller, &grant, messages, idempotency_keys, acks, turn)
+            {
+                if let Some(receipt) = receipt.transpose() {
+                    self.send_receipts(
+                        &grant,
+                        range.clone(),
+                        ids_in(&range),
+                        receipt,
+                        server,
+                        turn,
+                    );
+                }
+            }
+        }
+
+        batch.items.clear();
+        batch.ids.clear();
+        batch.idempotency_keys.clear();
+    }
+
+    /// Replies to the publishes whose indexes in the batch are in `range`.
+    fn send_receipts(
+        &self,
+        grant: &PublishGrant,
+        range: Range<usize>,
+        ids: &[(usize, &str)],
+        receipt: Result<PublishReceipt, ProtocolError>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
+        match receipt {
+            Ok(PublishReceipt { origin, published }) => {
+                let (encoding, origin) = (
+                    self.encoding(),
+                    origin.as_deref().unwrap_or(&server.hub.origin),
+                );
+                let reply = |id, n: usize, out: &mut Vec<u8>| {
+                    let published = PublishedRef {
+                        origin,
+                        seq: published.first_seq + (n - range.start) as u64,
+                        id: published.first_id.offset_by(n - range.start),
+                        subscribers: published.receivers,
+                    };
+                    (self.client.format().encode_output)(
+                        &Outgoing::Published(id, grant.name(), published),
+                        out,
+                    );
+                };
+                if encoding == Encoding::Text && !self.quiet {
+                    turn.write(&self.client, 0, |out| {
+                        range.clone().for_each(|n| reply(None, n, out))
+                    });
+                } else if !ids.is_empty() {
+                    turn.write(&self.client, 0, |out| {
+                        for (n, id) in ids {
+                            reply(Some(*id), *n, out);
+                        }
+                    });
+                }
+            }
+            Err(error) => {
+                let mut ids = ids.iter().peekable();
+                for n in range {
+                    let id = ids.next_if(|(at, _)| *at == n).map(|(_, id)| *id);
+                    self.reject(id, &error, server, turn);
+                }
+            }
+        }
+    }
+
+    /// Handles one complete line or frame. Returns `false` if it must be retried after the pending
+    /// replies are sent.
+    fn handle_raw_command<'b>(
+        &mut self,
+        raw_command: &'b [u8],
+        batch: &mut PendingBatch<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> bool {
+        match self.encoding().parse(raw_command) {
+            None => {}
+            Some(Ok(command)) if command.spec.op == Op::Publish => {
+                match self.publish(&command, batch, server, turn) {
+                    Ok(false) => return false,
+                    Ok(true) => {
+                        self.prefix.update(raw_command, &command);
+                        if let Some(idempotency) = &mut self.idempotency {
+                            idempotency.prefix.update_with_key(raw_command, &command);
+                        }
+                    }
+                    Err(error) => {
+                        self.prefix.clear();
+                        if let Some(idempotency) = &mut self.idempotency {
+                            idempotency.prefix.clear();
+                        }
+                        if !self.flush_in_order(batch, server, turn) {
+                            return false;
+                        }
+                        self.reject(command.id, &error, server, turn);
+                    }
+                }
+            }
+            Some(_) if !self.flush_in_order(batch, server, turn) => return false,
+            Some(Ok(command)) => self.handle_command(&command, server, turn),
+            Some(Err(ParseError { error, id })) => self.reject(id, &error, server, turn),
+        }
+        turn.record_command();
+        true
+    }
+
+    fn idle_timeout(&self) -> Duration {
+        Duration::from_secs(self.server.hub.limits.idle_timeout_s)
+    }
+}
+
+impl Protocol for Session {
+    /// Stops early if the turn's budget is exhausted or the client is not reading its replies.
+    fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
+        let (unread, server) = (input.unread(), self.server.clone());
+        if self.received_command {
+            self.last_activity = turn.now.instant;
+        }
+        self.caller.refresh();
+        self.missed_heartbeats = 0;
+        let was_encoding_unknown = self.decoder.encoding().is_none();
+        self.command_slot.resume(&mut self.caller, &server, turn);
+
+        let mut consumed = 0;
+        let mut batch = PendingBatch {
+            receive_buffer: input.receive_buffer(),
+            ..PendingBatch::default()
+        };
+        let (mut limits, mut utf8) = (server.limits_for(&self.caller), Utf8Window::new(unread));
+        while self.close_reason.is_none()
+            && !turn.should_yield()
+            && !self.is_blocked()
+            && self.command_slot.is_empty()
+        {
+            let decoded = self.decoder.decode(&unread[consumed..], limits);
+            if let Some(encoding) = self.decoder.encoding().filter(|_| was_encoding_unknown) {
+                self.client.set_format(format::for_encoding(encoding));
+                let is_authenticated = self
+                    .caller
+                    .login
+                    .as_ref()
+                    .is_some_and(|login| login.is_authenticated());
+                if !is_authenticated && server.log_in_with_certificate(&self.client, turn) {
+                    self.caller.refresh();
+                }
+            }
+            match decoded {
+                Decoded::Incomplete => break,
+                Decoded::Complete(raw_command, length) => {
+                    consumed += length;
+                    self.last_frame_was_large = length >= LARGE_FRAME_THRESHOLD;
+                    if utf8.text(raw_command).is_some_and(|raw_command| {
+                        self.try_fast_publish(raw_command, &mut batch, &server, turn)
+                    }) {
+                        continue;
+                    }
+                    // The outbox closes if the client does not read its replies.
+                    if !self.client.outbox.is_open() {
+                        break;
+                    }
+                    self.clear_awaiting_peers();
+                    let is_handled =
+                        self.handle_raw_command(raw_command, &mut batch, &server, turn);
+                    limits = server.limits_for(&self.caller);
+                    if !is_handled || self.is_awaiting_peers() {
+                        consumed -= length;
+                    }
+                }
+                Decoded::Fatal(error) => {
+                    self.flush_batch(&mut batch, &server, turn);
+                    self.reject(None, &error, &server, turn);
+                    self.close_after_turn(CloseReason::Error(error));
+                }
+            }
+        }
+
+        self.flush_batch(&mut batch, &server, turn);
+        self.received_line |= consumed > 0;
+        self.greet(&server, turn);
+        consumed
+    }
+
+    fn has_work(&self) -> bool {
+        self.needs_greeting() || !self.command_slot.is_empty()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.close_reason.is_some()
+    }
+
+    fn on_disconnect(&mut self, _: &'static str, turn: &mut TurnContext) {
+        if let Some(reason) = self.close_reason.take() {
+            self.server.hub.close(&self.client, *reason, turn);
+        }
+    }
+
+    /// A text client blocks on any pending reply, because its replies have no IDs and must be sent
+    /// in order. Other clients may have up to `MAX_PENDING_COMMANDS` in flight.
+    fn is_blocked(&self) -> bool {
+        if !self.command_slot.is_empty() {
+            return self.command_slot.is_blocked(&self.client);
+        }
+        let pending = self.client.pending_commands();
+        pending > 0
+            && (self.encoding() == Encoding::Text
+                || pending >= MAX_PENDING_COMMANDS
+                || self.is_awaiting_peers())
+    }
+
+    fn last_frame_was_large(&self) -> bool {
+        self.last_frame_was_large
+    }
+
+    fn send_keepalive(&mut self, turn: &mut TurnContext) {
+        let message = "still waiting for the reply to your command";
+        self.server
+            .hub
+            .send(&self.client, &Outgoing::Notice("waiting", message), 0, turn);
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        if self.received_command {
+            self.heartbeat.map(|interval| self.last_activity + interval)
+        } else {
+            Some(self.last_activity + self.idle_timeout())
+        }
+    }
+
+    fn on_deadline(&mut self, turn: &mut TurnContext) {
+        let message = if !self.received_command {
+            format!(
+                "no command received within {} s",
+                self.idle_timeout().as_secs()
+            )
+        } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
+            format!("no response to {MAX_MISSED_HEARTBEATS} heartbeats")
+        } else {
+            // Restart the interval now, so that the client has a full interval to respond even if
+            // the server process was suspended.
+            self.missed_heartbeats += 1;
+            self.last_activity = turn.now.instant;
+            self.server.hub.send(&self.client, &Outgoing::Ping, 0, turn);
+            return;
+        };
+        self.close_after_turn(CloseReason::Error(ProtocolError::new(
+            Code::Timeout,
+            message,
+        )));
+    }
+
+    /// Rejects an incomplete last line or frame, since the missing bytes could change its meaning.
+    fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
+        if !unread.trim_ascii().is_empty() {
+            let message = "the last line has no line feed, so it was not executed";
+            self.reject(
+                None,
+                &ProtocolError::new(Code::BadCommand, message),
+                &self.server,
+                turn,
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

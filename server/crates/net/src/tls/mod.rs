@@ -1,0 +1,441 @@
+//! Server-side TLS for client connections.
+//!
+//! Plaintext and TLS clients share a port and are distinguished by their first byte. If TLS is not
+//! configured, the listener uses [`Tcp`] directly.
+
+pub mod certificates;
+
+use super::request_line::{FirstLine, classify_first_line, rejection_response};
+use super::tcp::Tcp;
+use crate::tls::certificates::{FileVersions, LoadedTls, TlsFiles};
+use futures::future::BoxFuture;
+use hubbub_hub::Stream;
+use hubbub_hub::outbox::format;
+use hubbub_runtime::rt;
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::fingerprint::Fingerprint;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use rustls::{ServerConfig, ServerConnection};
+use smallvec::SmallVec;
+use std::cell::RefCell;
+use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// The content type of a handshake record (RFC 8446 §5.1), which is the first byte of every TLS
+/// connection. No plaintext protocol on the client port starts with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+/// The number of bytes that are read from a rejected plaintext client to recognize its protocol.
+const MAX_REJECTED_BYTES: usize = 8 << 10;
+/// Bytes per read, the same as for plaintext connections.
+const READ_SIZE: usize = 64 << 10;
+/// Maximum ciphertext buffered per connection, in bytes. It does not count toward the limit of the
+/// client's output queue.
+const SEND_BUFFER_LIMIT: usize = 64 << 10;
+/// Interval between checks of the certificate files for changes.
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The TLS configuration of a listener, with a reloadable certificate.
+pub struct TlsAcceptor {
+    files: TlsFiles,
+    /// Whether non-loopback clients must use TLS.
+    pub is_required: bool,
+    /// Whether the NATS port sends `INFO` only after the handshake.
+    pub nats_handshake_first: bool,
+    /// The configuration for new connections, and its certificate's fingerprint. Existing
+    /// connections are unaffected by a reload.
+    current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
+    initial_version: FileVersions,
+}
+
+impl TlsAcceptor {
+    /// Loads the certificate and key from `files`.
+    pub fn open(
+        files: TlsFiles,
+        is_required: bool,
+        nats_handshake_first: bool,
+    ) -> anyhow::Result<TlsAcceptor> {
+        let version = files.version();
+        let LoadedTls {
+            config,
+            fingerprint,
+            warning,
+        } = files.load()?;
+        if let Some(warning) = warning {
+            log::warn!("{warning}");
+        }
+        let current = Mutex::new((Arc::new(config), fingerprint));
+        Ok(TlsAcceptor {
+            files,
+            is_required,
+            nats_handshake_first,
+            current,
+            initial_version: version,
+        })
+    }
+
+    /// Returns the fingerprint of the current certificate.
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.current.lock().1
+    }
+
+    /// Reloads the certificate whenever its files change. Keeps the previous certificate if the new
+    /// files are invalid. Never returns.
+    pub async fn reload_on_change(self: Arc<Self>) {
+        let (mut loaded, mut last_seen) =
+            (self.initial_version.clone(), self.initial_version.clone());
+        loop {
+            rt::sleep(RELOAD_POLL_INTERVAL).await;
+            let files = self.files.clone();
+            let version = rt::unblock(move || files.version()).await;
+            // The certificate and key are replaced in two steps, so wait until both have stopped
+            // changing.
+            let is_stable = std::mem::replace(&mut last_seen, version.clone()) == version;
+            if !is_stable || version == loaded {
+                continue;
+            }
+
+            loaded = version;
+            let files = self.files.clone();
+            match rt::unblock(move || files.load()).await {
+                Ok(LoadedTls {
+                    config,
+                    fingerprint,
+                    warning,
+                }) => {
+                    *self.current.lock() = (Arc::new(config), fingerprint);
+                    log::info!(fingerprint:% = fingerprint; "reloaded the TLS certificate");
+                    if let Some(warning) = warning {
+                        log::warn!("{warning}");
+                    }
+                }
+                Err(error) => log::error!(
+                    "cannot reload the TLS certificate; keeping the previous one: {error:#}"
+                ),
+            }
+        }
+    }
+
+    /// Wraps a new connection in a stream that detects TLS from the first byte.
+    pub(super) fn accept(self: &Arc<Self>, tcp: Tcp, addr: SocketAddr) -> Box<dyn Stream> {
+        Box::new(MaybeTlsStream {
+            tcp,
+            addr,
+            tls: self.clone(),
+            session: OnceLock::new(),
+        })
+    }
+}
+
+/// A stream that is either plaintext or TLS, depending on its first byte.
+struct MaybeTlsStream {
+    tcp: Tcp,
+    addr: SocketAddr,
+    tls: Arc<TlsAcceptor>,
+    /// Initialized when the first byte arrives. Contains `None` for a plaintext connection.
+    session: OnceLock<Option<Box<Mutex<Session>>>>,
+}
+
+impl MaybeTlsStream {
+    /// Returns the TLS session, if the connection uses TLS.
+    fn session(&self) -> Option<&Mutex<Session>> {
+        self.session.get()?.as_deref()
+    }
+
+    /// Peeks at the first byte and starts a TLS session if it begins a handshake. Rejects plaintext
+    /// where TLS is required.
+    fn detect(&self) -> io::Result<()> {
+        let first = self.tcp.peek()?;
+        if first == Some(HANDSHAKE_RECORD) {
+            let config = self.tls.current.lock().0.clone();
+            let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
+            tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
+            let session = Session {
+                tls,
+                time_slice_wait: None,
+                read_closed: None,
+                bytes_sent: 0,
+            };
+            let _ = self.session.set(Some(Box::new(Mutex::new(session))));
+            // Defer the handshake to the next read, so that it is throttled by `poll_readable`.
+            return Err(ErrorKind::WouldBlock.into());
+        }
+
+        let _ = self.session.set(None);
+        if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
+            self.reject_plaintext();
+            // `classify_read_error` reports this error kind as "not encrypted".
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        Ok(())
+    }
+
+    /// Sends a plaintext client an error that explains how to connect with TLS. An HTTP client
+    /// receives an HTTP response, and any other client a line of the text protocol.
+    fn reject_plaintext(&self) {
+        let mut request = Vec::with_capacity(MAX_REJECTED_BYTES);
+        let _ = self.tcp.try_read(&mut request);
+
+        let explanation = "this server requires TLS for remote clients";
+        let mut response = Vec::new();
+        if classify_first_line(&request) == FirstLine::Http {
+            let error = format!("{explanation}; use https:// instead of http://");
+            let body = serde_json::json!({"code": 40000, "http": 400, "error": error});
+            response =
+                rejection_response(&request, "application/json", &format!("{body}\n")).into();
+        } else {
+            let local_addr = match self.tcp.local_addr() {
+                Ok(addr) if !self.is_proxied() => addr.to_string(),
+                _ => "HOST:PORT".to_owned(),
+            };
+            let message = format!("{explanation}; connect with hubbub --server tls://{local_addr}");
+            (format::BEFORE_HANDSHAKE.encode_output)(
+                &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
+                &mut response,
+            );
+        }
+        let _ = self.tcp.try_write(&[IoSlice::new(&response)]);
+    }
+}
+
+impl Stream for MaybeTlsStream {
+    fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        if self.session.get().is_none() {
+            self.detect()?;
+        }
+        match self.session() {
+            None => self.tcp.try_read(buffer),
+            Some(session) => session.lock().read(&self.tcp, buffer),
+        }
+    }
+
+    fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self.session() {
+            None => self.tcp.try_write(slices),
+            Some(session) => session.lock().write(&self.tcp, slices),
+        }
+    }
+
+    fn try_flush(&self) -> io::Result<()> {
+        self.session()
+            .map_or(Ok(()), |session| session.lock().flush(&self.tcp))
+    }
+
+    fn bytes_sent(&self) -> u64 {
+        self.session()
+            .map_or(0, |session| session.lock().bytes_sent)
+    }
+
+    fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
+        match self.session() {
+            None => self.tcp.poll_readable(context),
+            Some(session) => session.lock().poll_readable(&self.tcp, context),
+        }
+    }
+
+    fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.tcp.poll_writable(context)
+    }
+
+    fn shutdown(&self, how: Shutdown) {
+        if let Some(session) = self.session().filter(|_| how != Shutdown::Read) {
+            let mut session = session.lock();
+            session.tls.send_close_notify();
+            // Best effort: the TCP shutdown signals the close even if `close_notify` cannot be
+            // sent.
+            let _ = session.flush(&self.tcp);
+        }
+        self.tcp.shutdown(how);
+    }
+
+    fn quick_ack(&self) {
+        self.tcp.quick_ack();
+    }
+
+    fn is_reset(&self) -> bool {
+        self.tcp.is_reset()
+    }
+
+    fn is_proxied(&self) -> bool {
+        self.tcp.is_proxied()
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.session()
+            .is_some_and(|session| !session.lock().tls.is_handshaking())
+    }
+
+    fn peer_identity(&self) -> Option<(String, u64)> {
+        let session = self.session()?.lock();
+        let certificate = session.tls.peer_certificates()?.first()?;
+        certificates::subject_name(certificate).zip(certificates::not_before(certificate))
+    }
+}
+
+/// One client's TLS session.
+struct Session {
+    tls: ServerConnection,
+    /// The pending call to [`rt::acquire_time_slice`]. Each handshake step waits there, because a
+    /// handshake costs up to a millisecond and thousands may start simultaneously.
+    time_slice_wait: Option<BoxFuture<'static, ()>>,
+    /// Set when the input ends: `Ok` after `close_notify`, otherwise the error.
+    read_closed: Option<Result<(), ErrorKind>>,
+    /// Total ciphertext bytes sent.
+    bytes_sent: u64,
+}
+
+thread_local! {
+    /// The ciphertext buffer shared by this thread's connections.
+    static CIPHERTEXT_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+impl Session {
+    /// Reads from the socket once and appends the plaintext to `buffer`. The session buffers at
+    /// most one partial record.
+    fn read(&mut self, tcp: &Tcp, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        let was_handshaking = self.tls.is_handshaking();
+        if was_handshaking {
+            // Send any handshake data that was blocked earlier.
+            self.flush(tcp)?;
+        }
+
+        let initial_len = buffer.len();
+        if self.read_closed.is_none() {
+            let mut ciphertext = CIPHERTEXT_BUFFER.take();
+            ciphertext.clear();
+            ciphertext.reserve(READ_SIZE);
+            let read_result = tcp.try_read(&mut ciphertext);
+            let decrypted = match read_result {
+                // EOF without `close_notify` could be a truncation attack.
+                Ok(0) => Err(ErrorKind::UnexpectedEof),
+                Ok(_) => self.decrypt(&ciphertext, buffer),
+                Err(_) => Ok(()),
+            };
+            CIPHERTEXT_BUFFER.set(ciphertext);
+            read_result?;
+            if let Err(kind) = decrypted {
+                self.read_closed = Some(Err(kind));
+            }
+            // Send handshake messages and alerts. Whatever would block is sent with the next write.
+            let _ = self.flush(tcp);
+            if was_handshaking && buffer.len() == initial_len {
+                // Acknowledge the client's last handshake message now. Many clients send their
+                // first command only after that ACK, which the kernel would delay by 40 ms.
+                tcp.quick_ack();
+            }
+        }
+
+        match (buffer.len() - initial_len, self.read_closed) {
+            (0, None) => Err(ErrorKind::WouldBlock.into()),
+            (0, Some(result)) => result.map(|()| 0).map_err(Into::into),
+            // EOF or an error is reported by the next read.
+            (length, _) => Ok(length),
+        }
+    }
+
+    fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut Vec<u8>) -> Result<(), ErrorKind> {
+        while !ciphertext.is_empty() && self.read_closed.is_none() {
+            self.tls
+                .read_tls(&mut ciphertext)
+                .map_err(|error| error.kind())?;
+            let state = self.tls.process_new_packets().map_err(|error| {
+                log::debug!("TLS connection failed: {error}");
+                match error {
+                    // `classify_read_error` reports this error kind as a rejected client
+                    // certificate.
+                    rustls::Error::InvalidCertificate(_) => ErrorKind::ConnectionRefused,
+                    _ => ErrorKind::InvalidData,
+                }
+            })?;
+            let mut reader = self.tls.reader();
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                buffer.extend_from_slice(chunk);
+                let length = chunk.len();
+                reader.consume(length);
+            }
+            if state.peer_has_closed() {
+                self.read_closed = Some(Ok(()));
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, tcp: &Tcp, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        if self.tls.is_handshaking() {
+            // The only output this early is the reason for closing the connection, and the client
+            // could not decrypt it.
+            return Err(ErrorKind::BrokenPipe.into());
+        }
+
+        self.flush(tcp)?;
+        let mut remaining: SmallVec<[IoSlice<'_>; 4]> = slices.iter().copied().collect();
+        let (mut remaining, mut accepted) = (&mut remaining[..], 0);
+        while !remaining.is_empty() {
+            match self.tls.writer().write_vectored(remaining)? {
+                // The buffer is full.
+                0 => match self.flush(tcp) {
+                    Ok(()) => {}
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    Err(error) => return Err(error),
+                },
+                length => {
+                    accepted += length;
+                    IoSlice::advance_slices(&mut remaining, length);
+                }
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// Writes buffered ciphertext to the socket.
+    fn flush(&mut self, tcp: &Tcp) -> io::Result<()> {
+        while self.tls.wants_write() {
+            self.bytes_sent += self.tls.write_tls(&mut TcpWriter(tcp))? as u64;
+        }
+        Ok(())
+    }
+
+    fn poll_readable(&mut self, tcp: &Tcp, context: &mut Context<'_>) -> Poll<()> {
+        if self.read_closed.is_some() {
+            return Poll::Ready(());
+        }
+        if !self.tls.is_handshaking() {
+            return tcp.poll_readable(context);
+        }
+
+        if self.time_slice_wait.is_none() {
+            if self.tls.wants_write() {
+                ready!(tcp.poll_writable(context));
+            } else {
+                ready!(tcp.poll_readable(context));
+            }
+        }
+
+        let wait = self
+            .time_slice_wait
+            .get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));
+        ready!(wait.as_mut().poll(context));
+        self.time_slice_wait = None;
+        Poll::Ready(())
+    }
+}
+
+/// Adapts [`Tcp`] to [`Write`] for rustls.
+struct TcpWriter<'a>(&'a Tcp);
+
+impl Write for TcpWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write(slices)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

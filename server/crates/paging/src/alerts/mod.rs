@@ -1,0 +1,73 @@
+//! Alerts and heartbeat monitors.
+//!
+//! An alert changes state only through a message with the `alert` header, in the transaction that
+//! stores that message ([`transition`]). The same transaction creates the notifications that are
+//! due and sets a timer for the next ones ([`escalation`]). A heartbeat [`monitor`] opens and
+//! resolves an alert in the same way.
+//!
+//! The timers are handled in `hubbub_core::paging::timers`.
+
+pub mod escalation;
+pub mod monitor;
+pub mod schedule;
+pub mod transition;
+
+use hubbub_hub::quota::{Tenant, exceeded};
+use hubbub_hub::{Hub, Retention};
+use hubbub_persistence::to_stored_retention;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::{Limits, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS};
+use hubbub_store::repository::channels::{self, StoredChannel};
+use hubbub_store::repository::usage::{self, Resource};
+use hubbub_store::{Error, Transaction};
+
+/// Makes a channel durable, as alerts and monitors require. It retains at least as much history as
+/// before. Returns the channel's new settings, or `None` if it was durable already.
+///
+/// The transaction must have locked the channel.
+///
+/// # Errors
+/// `too-many`, without a write, if another permanent channel would exceed the quota of `tenant`.
+pub fn make_durable(
+    sql: &mut dyn Transaction,
+    hub: &Hub,
+    channel: &str,
+    tenant: Tenant,
+) -> Result<Result<Option<StoredChannel>, ProtocolError>, Error> {
+    if sql.channel_state(channel)?.is_durable {
+        return Ok(Ok(None));
+    }
+    sql.flush_channel(channel)?;
+    let mut metadata = channels::get(sql, channel)?.metadata;
+
+    let rule = hub.channels.rule_retention(channel);
+    if rule.is_none() && !metadata.is_permanent {
+        let total = hub.channels.metadata.permanent_count();
+        let charged = tenant.is_limited().then(|| tenant.to_string());
+        let own = match &charged {
+            Some(tenant) => usage::get(sql, Resource::Channels, tenant)?.own,
+            None => 0,
+        };
+        if total >= MAX_PERMANENT_CHANNELS
+            || own >= MAX_CHANNELS_PER_TENANT
+            || !tenant.may_hold(own + 1, total, MAX_PERMANENT_CHANNELS)
+        {
+            return Ok(Err(exceeded("channels with alerts or monitors")));
+        }
+        (metadata.is_permanent, metadata.tenant) = (true, charged);
+    }
+
+    let defaults = Limits::default();
+    let retention = rule.unwrap_or(Retention {
+        seconds: Some(hub.limits.history_age_s.max(defaults.history_age_s) as u64),
+        bytes: Some(hub.limits.history_bytes.max(defaults.history_bytes) as u64),
+    });
+    metadata.retention = Some(to_stored_retention(retention));
+    if rule.is_none() {
+        // The channel counts toward the share of its creator, whoever opens the first alert.
+        let creator = metadata.tenant.as_deref().and_then(Tenant::parse);
+        metadata.disk_share = creator.and_then(Tenant::disk_share);
+    }
+    channels::put(sql, channel, &metadata)?;
+    channels::get(sql, channel).map(|stored| Ok(Some(stored)))
+}

@@ -1,0 +1,109 @@
+//! Cron expressions, as Vixie cron interprets them.
+
+use crate::delivery::hours::local_time;
+use croner::Cron;
+use croner::parser::{CronParser, Seconds, Year};
+use hubbub_shared::names::quote;
+use hubbub_shared::protocol::error::ProtocolError;
+use jiff::tz::TimeZone;
+
+/// The maximum length of an expression, in bytes. Listing every minute takes 169.
+const MAX_EXPRESSION_BYTES: usize = 256;
+
+/// A cron expression in a time zone.
+pub struct CronSchedule {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+impl CronSchedule {
+    /// Parses five fields, or a nickname such as `@daily`. Fails with `bad-argument`.
+    pub(crate) fn parse(expression: &str, zone: TimeZone) -> Result<CronSchedule, ProtocolError> {
+        if expression.len() > MAX_EXPRESSION_BYTES {
+            return Err(invalid(expression, "it is too long"));
+        }
+
+        // A day must match both day fields if either starts with `*`, and otherwise only one.
+        let mut day_fields = expression.split_whitespace().skip(2).step_by(2);
+        let parser = CronParser::builder()
+            .seconds(Seconds::Disallowed)
+            .year(Year::Disallowed)
+            .dom_and_dow(day_fields.any(|field| field.starts_with('*')))
+            .sloppy_ranges(true)
+            .build();
+        match parser.parse(expression) {
+            Ok(cron) => Ok(CronSchedule { cron, zone }),
+            Err(error) => Err(invalid(expression, &error.to_string())),
+        }
+    }
+
+    /// Like [`CronSchedule::parse`], but also rejects an expression that never matches, such as the
+    /// 31st of February. That can take a large fraction of a second.
+    pub fn validate(expression: &str, zone: TimeZone, now_ms: i64) -> Result<(), ProtocolError> {
+        match CronSchedule::parse(expression, zone)?.next_after(now_ms) {
+            Some(_) => Ok(()),
+            None => Err(invalid(expression, "no date matches it")),
+        }
+    }
+
+    /// Returns the first matching time after `unix_ms`, in milliseconds since the Unix epoch.
+    pub(crate) fn next_after(&self, unix_ms: i64) -> Option<i64> {
+        let start = local_time(unix_ms - unix_ms.rem_euclid(1000), &self.zone)?;
+        let next = self.cron.find_next_occurrence(&start, false).ok()?;
+        Some(next.timestamp().as_millisecond())
+    }
+}
+
+fn invalid(expression: &str, reason: &str) -> ProtocolError {
+    ProtocolError::bad_argument(format!(
+        "invalid cron expression {}: {}; expected minute, hour, day, month and weekday, such as \
+         \"30 2 * * *\"",
+        quote(expression),
+        reason.trim_end_matches('.').escape_debug()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::Timestamp;
+
+    #[test]
+    fn next_time_agrees_with_vixie_cron() {
+        let zone = TimeZone::get("Europe/Berlin").expect("a known zone");
+        for (expression, after, expected) in [
+            (
+                "30 2 * * *",
+                "2027-01-10T01:30:00.4Z",
+                "2027-01-11T01:30:00Z",
+            ),
+            ("@hourly", "2027-01-10T01:30:00Z", "2027-01-10T02:00:00Z"),
+            // 02:30 does not exist on this day, so the job runs when the clocks change.
+            ("30 2 * * *", "2027-03-27T12:00:00Z", "2027-03-28T01:00:00Z"),
+            // 02:30 occurs twice on this day, but the job runs once.
+            ("30 2 * * *", "2027-10-31T00:31:00Z", "2027-11-01T01:30:00Z"),
+            // An odd day that is also a Monday.
+            (
+                "0 0 */2 * 1",
+                "2027-01-01T12:00:00Z",
+                "2027-01-10T23:00:00Z",
+            ),
+            // The 20th or a Monday.
+            ("0 0 20 * 1", "2027-01-01T12:00:00Z", "2027-01-03T23:00:00Z"),
+        ] {
+            let schedule = CronSchedule::parse(expression, zone.clone()).expect(expression);
+            let [after, expected] = [after, expected]
+                .map(|time| time.parse::<Timestamp>().expect(time).as_millisecond());
+            assert_eq!(schedule.next_after(after), Some(expected), "{expression}");
+        }
+    }
+
+    #[test]
+    fn invalid_expressions_are_rejected_with_an_example() {
+        for expression in ["", "daily", "61 * * * *", "* * * * * *", "0 0 31 2 *"] {
+            let error =
+                CronSchedule::validate(expression, TimeZone::UTC, 1 << 40).expect_err(expression);
+            assert!(error.message.contains("30 2 * * *"), "{expression}");
+        }
+    }
+}

@@ -1,0 +1,479 @@
+//! The task that sends the jobs of all routes. Every server runs one.
+//!
+//! It has at most one transaction in progress, which records the results of finished sends, renews
+//! the leases of the others and claims new jobs. Sends run on blocking threads in the meantime.
+
+mod claim;
+mod collapse;
+mod recorder;
+mod scheduler;
+
+use self::claim::{Claim, Claimed, LEASE_DURATION};
+use self::collapse::Buckets;
+use self::recorder::{Attempt, Recorder};
+use self::scheduler::{PARALLEL_AFTER, Pool, Profile, Scheduler, Start};
+use super::{Route, Routes, Wakeups, send};
+use futures::future::{BoxFuture, try_join_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use hubbub_engine::{Engine, POLL_INTERVAL};
+use hubbub_hub::Now;
+use hubbub_hub::quota::Tenant;
+use hubbub_notify::{Outcome, Verdict};
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
+use hubbub_store::repository::lock_hub;
+use hubbub_store::repository::queue::{self, ClaimLimits, Lease};
+use hubbub_store::repository::routes::{self, PURGE_QUEUE, RouteId};
+use hubbub_store::{Error, Transaction};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The interval at which the leases of unfinished sends are renewed.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a stopping server waits for sends in progress, before it returns their jobs.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+/// The number of jobs that one operation deletes or dead-letters.
+const CLEANUP_BATCH: usize = 1_000;
+/// The number of such operations that are queued at once, so that they keep up with a flood.
+const CLEANUP_CONCURRENCY: usize = 4;
+/// A route's backlog is measured whenever it may have grown by its limit divided by this value.
+const BACKLOG_CHECK_DIVISOR: usize = 16;
+
+enum Event {
+    /// A transaction on this server has created jobs.
+    Woken(Wakeups),
+    /// The routes that have due jobs, each with whether the first is urgent.
+    Polled(Vec<(RouteId, bool)>),
+    Sent(Attempt, Pool, Outcome, Duration),
+    Committed(Arc<Batch>, Result<BatchOutput, ProtocolError>),
+    /// The backlog of a route is within its limit again.
+    Trimmed(RouteId),
+    Stop,
+    /// The sends in progress did not finish within [`STOP_GRACE`].
+    Abort,
+}
+
+/// The input of one transaction.
+#[derive(Default)]
+struct Batch {
+    attempts: Vec<(Attempt, Outcome)>,
+    /// The jobs to return to their queues unsent.
+    released: Vec<Lease>,
+    /// The routes whose released or retried jobs about alerts must return to the front.
+    prioritized: BTreeSet<RouteId>,
+    renewed: Vec<Lease>,
+    /// The routes to claim jobs for, each with the number of jobs.
+    claims: Vec<(RouteId, usize, Buckets)>,
+}
+
+struct BatchOutput {
+    claims: Vec<(RouteId, Claim, Buckets)>,
+    wakeups: Wakeups,
+}
+
+impl Batch {
+    fn is_empty(&self) -> bool {
+        self.attempts.is_empty()
+            && self.prioritized.is_empty()
+            && self.released.is_empty()
+            && self.renewed.is_empty()
+            && self.claims.is_empty()
+    }
+
+    fn write(&self, sql: &mut dyn Transaction, cache: &Routes) -> Result<BatchOutput, Error> {
+        lock_hub(sql)?;
+        queue::release(sql, &self.released)?;
+        for route in &self.prioritized {
+            routes::prioritize_alerts(sql, *route)?;
+        }
+        queue::extend(sql, &self.renewed, LEASE_DURATION)?;
+
+        let table = cache.current_table(sql)?;
+        let mut recorder = Recorder::new(sql, &table, &cache.access)?;
+        recorder.record(&self.attempts)?;
+
+        let claims = claim::claim(&mut recorder, cache, &self.claims)?;
+        Ok(BatchOutput {
+            claims,
+            wakeups: recorder.wakeups,
+        })
+    }
+}
+
+struct Dispatcher {
+    routes: Arc<Routes>,
+    engine: Engine,
+    max_backlog_bytes: usize,
+    events: FuturesUnordered<BoxFuture<'static, Event>>,
+    scheduler: Scheduler<Claimed>,
+    /// The results that the next transaction records.
+    pending: Batch,
+    /// The leases of the sends in progress.
+    leases: BTreeSet<Lease>,
+    is_committing: bool,
+    /// The earliest time for the next transaction. It is in the future after a failure.
+    commit_at: Instant,
+    renew_at: Instant,
+    buckets: HashMap<RouteId, Buckets>,
+    /// The bytes that this server has added to each route since it last measured the backlog.
+    unmeasured: HashMap<RouteId, usize>,
+    trimming: HashSet<RouteId>,
+    claimed_since_poll: HashSet<RouteId>,
+    /// The routes whose latest attempt on this server failed.
+    failing: HashSet<RouteId>,
+    is_stopping: bool,
+}
+
+/// Sends deliveries until `stop` completes, and then returns the unsent jobs to their queues.
+///
+/// If the jobs of a route exceed `max_backlog_bytes`, the oldest are dead-lettered.
+pub async fn run(
+    routes: Arc<Routes>,
+    engine: Engine,
+    max_backlog_bytes: usize,
+    stop: impl Future + Send + 'static,
+) {
+    rt::spawn(purge_deleted_routes(engine.clone()));
+    let mut dispatcher = Dispatcher {
+        routes,
+        engine,
+        max_backlog_bytes,
+        events: FuturesUnordered::new(),
+        scheduler: Scheduler::default(),
+        pending: Batch::default(),
+        leases: BTreeSet::new(),
+        is_committing: false,
+        commit_at: Instant::now(),
+        renew_at: Instant::now(),
+        buckets: HashMap::new(),
+        unmeasured: HashMap::new(),
+        trimming: HashSet::new(),
+        claimed_since_poll: HashSet::new(),
+        failing: HashSet::new(),
+        is_stopping: false,
+    };
+    dispatcher.add_event(stop.map(|_| Event::Stop));
+    dispatcher.await_wakeup();
+    dispatcher.poll_after(Duration::ZERO);
+    dispatcher.run().await;
+}
+
+impl Dispatcher {
+    async fn run(mut self) {
+        loop {
+            let now = Instant::now();
+            for Claimed { attempt, .. } in self.scheduler.take_stale(self.is_stopping, now) {
+                self.pending.released.push(attempt.lease);
+                if attempt.alert.is_some() {
+                    self.pending.prioritized.insert(attempt.route.id);
+                }
+            }
+            for start in self.scheduler.take_starts(now) {
+                self.start_send(start);
+            }
+            self.start_commit(now);
+            if self.is_stopping && !self.is_committing && self.leases.is_empty() {
+                return;
+            }
+
+            // The poll is a periodic event. Only waiting jobs need an earlier look.
+            let mut event = if self.scheduler.has_waiting() {
+                rt::timeout_at(now + PARALLEL_AFTER / 2, self.events.next())
+                    .await
+                    .flatten()
+            } else {
+                self.events.next().await
+            };
+            while let Some(next) = event {
+                self.handle(next);
+                event = self.events.next().now_or_never().flatten();
+            }
+        }
+    }
+
+    fn add_event(&mut self, event: impl Future<Output = Event> + Send + 'static) {
+        self.events.push(event.boxed());
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Woken(wakeups) => {
+                self.await_wakeup();
+                for (route, jobs) in wakeups.routes {
+                    self.mark_due(route, jobs.is_urgent);
+                    *self.unmeasured.entry(route).or_default() += jobs.bytes;
+                    self.trim_if_needed(route);
+                }
+            }
+            Event::Polled(due) => {
+                self.poll_after(POLL_INTERVAL);
+                self.claimed_since_poll.clear();
+                for (route, is_urgent) in due {
+                    self.mark_due(route, is_urgent);
+                }
+                self.prune();
+            }
+            Event::Sent(attempt, pool, outcome, latency) => {
+                self.finish_send(attempt, pool, outcome, latency);
+            }
+            Event::Committed(batch, result) => self.finish_commit(&batch, result),
+            Event::Trimmed(route) => {
+                self.trimming.remove(&route);
+                self.trim_if_needed(route);
+            }
+            Event::Stop => {
+                self.is_stopping = true;
+                self.add_event(rt::sleep(STOP_GRACE).map(|()| Event::Abort));
+            }
+            Event::Abort => self
+                .pending
+                .released
+                .extend(std::mem::take(&mut self.leases)),
+        }
+    }
+
+    fn await_wakeup(&mut self) {
+        let wakeups = self.routes.wakeups.1.clone();
+        self.add_event(async move { Event::Woken(wakeups.recv().await.unwrap_or_default()) });
+    }
+
+    /// Looks for retries that have become due, and for the jobs of other servers.
+    fn poll_after(&mut self, delay: Duration) {
+        let (cache, store) = (self.routes.clone(), self.engine.store.clone());
+        self.add_event(async move {
+            rt::sleep(delay).await;
+            if cache.table().is_empty() {
+                return Event::Polled(Vec::new());
+            }
+            let due = store.query(Tenant::default().id, |sql| routes::with_due_jobs(sql));
+            Event::Polled(due.await.unwrap_or_default())
+        });
+    }
+
+    fn mark_due(&mut self, id: RouteId, is_urgent: bool) {
+        // A route that is not cached yet is found by a later poll.
+        let table = self.routes.table();
+        if let Some(route) = table.get(id)
+            && let Some(target) = route.endpoint.target()
+        {
+            let owner = route.owner.principal.account();
+            let is_admin = self.routes.access.is_admin(Some(&route.owner));
+            let profile = Profile {
+                max_concurrency: target.max_concurrency(),
+                was_working: route.was_working,
+                limited_owner: owner.filter(|_| !is_admin).map(|account| account.serial),
+            };
+            self.scheduler
+                .mark_due(id, profile, is_urgent, Instant::now());
+        }
+    }
+
+    /// Drops the state of idle and deleted routes.
+    fn prune(&mut self) {
+        let (table, now) = (self.routes.table(), Now::read());
+        self.scheduler.prune(now.instant);
+        self.buckets
+            .retain(|_, buckets| !buckets.are_full(now.unix_ms));
+        self.unmeasured
+            .retain(|route, _| table.get(*route).is_some());
+        self.failing.retain(|route| table.get(*route).is_some());
+    }
+
+    fn start_send(&mut self, Start { pool, job }: Start<Claimed>) {
+        if self.leases.is_empty() {
+            self.renew_at = Instant::now() + RENEWAL_INTERVAL;
+        }
+        self.leases.insert(job.attempt.lease);
+
+        let cache = self.routes.clone();
+        self.add_event(rt::unblock(move || {
+            let (table, started) = (cache.table(), Instant::now());
+            let Claimed {
+                attempt,
+                notification,
+            } = job;
+            let outcome = send(
+                cache.sender(),
+                &table,
+                &cache.access,
+                &attempt.route,
+                &notification,
+            );
+            Event::Sent(attempt, pool, outcome, started.elapsed())
+        }));
+    }
+
+    fn finish_send(&mut self, attempt: Attempt, pool: Pool, outcome: Outcome, latency: Duration) {
+        let route = &attempt.route;
+        let should_pause = matches!(outcome.verdict, Verdict::Retry(Some(_)) | Verdict::Gone);
+        self.scheduler
+            .finish(route.id, pool, latency, should_pause, Instant::now());
+        self.leases.remove(&attempt.lease);
+
+        if outcome.verdict == Verdict::Accepted {
+            if self.failing.remove(&route.id) {
+                log::info!(route = route.id; "a route works again");
+            }
+        } else if self.failing.insert(route.id) {
+            let destination = route.endpoint.masked();
+            log::warn!(
+                route = route.id, to = destination.as_str();
+                "a route is failing: {}", outcome.response
+            );
+        }
+        self.pending.attempts.push((attempt, outcome));
+    }
+
+    fn start_commit(&mut self, now: Instant) {
+        if self.is_committing || now < self.commit_at {
+            return;
+        }
+
+        let mut batch = std::mem::take(&mut self.pending);
+        if self.renew_at <= now {
+            self.renew_at = now + RENEWAL_INTERVAL;
+            batch.renewed.extend(&self.leases);
+        }
+        if !self.is_stopping {
+            for (route, max_jobs) in self.scheduler.take_claims(now) {
+                let buckets = self.buckets.get(&route).copied().unwrap_or_default();
+                batch.claims.push((route, max_jobs, buckets));
+                if self.claimed_since_poll.insert(route) {
+                    batch.prioritized.insert(route);
+                }
+            }
+        }
+        if batch.is_empty() {
+            return;
+        }
+
+        self.is_committing = true;
+        let batch = Arc::new(batch);
+        let (input, cache) = (batch.clone(), self.routes.clone());
+        let commit = self
+            .engine
+            .store
+            .transact_without_fsync(move |sql| input.write(sql, &cache));
+        self.add_event(commit.map(|result| Event::Committed(batch, result)));
+    }
+
+    fn finish_commit(&mut self, batch: &Batch, result: Result<BatchOutput, ProtocolError>) {
+        self.is_committing = false;
+        let now = Instant::now();
+        let Ok(output) = result else {
+            // Keep the results, so that accepted jobs are not sent again. The poll finds the routes
+            // that were to be claimed.
+            self.pending
+                .attempts
+                .splice(..0, batch.attempts.iter().cloned());
+            self.pending.released.extend(&batch.released);
+            self.pending.prioritized.extend(&batch.prioritized);
+            self.commit_at = now + POLL_INTERVAL / 2;
+            return;
+        };
+
+        self.routes.wake(output.wakeups);
+        for (route, claim, buckets) in output.claims {
+            self.buckets.insert(route, buckets);
+            if claim.has_more {
+                let is_urgent = claim
+                    .jobs
+                    .last()
+                    .is_some_and(|job| job.attempt.alert.is_some());
+                self.mark_due(route, is_urgent);
+            }
+            for job in claim.jobs {
+                let is_urgent = job.attempt.alert.is_some();
+                self.scheduler.push(route, job, is_urgent, now);
+            }
+        }
+    }
+
+    fn trim_if_needed(&mut self, id: RouteId) {
+        let Some(route) = self.routes.table().get(id).cloned() else {
+            return;
+        };
+        let max_bytes = match route.person() {
+            Some(_) => self.max_backlog_bytes.min(MAX_PERSON_BACKLOG_BYTES),
+            None => self.max_backlog_bytes,
+        };
+        let threshold = max_bytes / BACKLOG_CHECK_DIVISOR;
+        if self
+            .unmeasured
+            .get(&id)
+            .is_none_or(|bytes| *bytes <= threshold)
+        {
+            return;
+        }
+
+        if self.trimming.insert(id) {
+            self.unmeasured.remove(&id);
+            let (cache, engine) = (self.routes.clone(), self.engine.clone());
+            let trimmed = trim_backlog(cache, engine, route, max_bytes);
+            // After an error, the next new jobs trigger another attempt.
+            self.add_event(trimmed.map(move |_| Event::Trimmed(id)));
+        }
+    }
+}
+
+/// Fails a route's oldest jobs until the rest fit into `max_bytes`.
+async fn trim_backlog(
+    cache: Arc<Routes>,
+    engine: Engine,
+    route: Arc<Route>,
+    max_bytes: usize,
+) -> Result<(), ProtocolError> {
+    let (store, id) = (&engine.store, route.id);
+    let excess = store
+        .query(Tenant::default().id, move |sql| {
+            routes::excess_jobs(sql, id, max_bytes)
+        })
+        .await?;
+
+    let evict = |jobs: &[i64]| {
+        let (cache, route, jobs) = (cache.clone(), route.clone(), jobs.to_vec());
+        store.transact_without_fsync(move |sql| {
+            lock_hub(sql)?;
+            let table = cache.table();
+            let mut recorder = Recorder::new(sql, &table, &cache.access)?;
+            recorder.evict(&route, &jobs)?;
+            Ok(recorder.wakeups)
+        })
+    };
+    for jobs in excess.chunks(CLEANUP_BATCH * CLEANUP_CONCURRENCY) {
+        let evictions: Vec<_> = jobs.chunks(CLEANUP_BATCH).map(&evict).collect();
+        for wakeups in try_join_all(evictions).await? {
+            cache.wake(wakeups);
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the queues of deleted routes, a batch of jobs at a time. Never returns.
+async fn purge_deleted_routes(engine: Engine) {
+    let consumer = engine.queue(PURGE_QUEUE).consumer().with_hub_lock();
+    let limits = ClaimLimits {
+        max_jobs: 1,
+        max_bytes: 0,
+        lease_duration: LEASE_DURATION,
+    };
+    loop {
+        for timer in consumer.claim(limits).await {
+            let route = timer.key.and_then(|key| key.parse().ok()).unwrap_or(0);
+            let purge = engine.store.transact_without_fsync(move |sql| {
+                lock_hub(sql)?;
+                if queue::purge(sql, route, CLEANUP_BATCH)? {
+                    queue::ack(sql, &[timer.lease])
+                } else {
+                    queue::release(sql, &[timer.lease])
+                }
+            });
+            // After an error, the timer fires again when its lease expires.
+            let _ = purge.await;
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! Creates the deliveries of ordinary messages, mentions and direct messages, in the transaction
+//! that accepts them. [`crate::alerts`] creates those of alerts.
+
+use super::Routes;
+use super::job::{self, Delivery, EncodedJob, Subject};
+use super::route::{Path, Route};
+use super::table::RouteTable;
+use super::wakeups::Wakeups;
+use hubbub_auth::{AccessControl, digest};
+use hubbub_engine::{Envelope, Hint};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{AccountId, Item};
+use hubbub_shared::encoding::{Payload, PayloadBuf};
+use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::message::{Headers, alert, mentions};
+use hubbub_shared::names::direct::other_participant;
+use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
+use hubbub_shared::protocol::event::StoredDirect;
+use hubbub_shared::protocol::limits::MAX_HOPS;
+use hubbub_store::repository::routes::RouteId;
+use hubbub_store::repository::{self, inbox};
+use hubbub_store::{Error, Transaction};
+use std::collections::{BTreeMap, HashSet};
+
+/// The longest payload that is queued for a target that people read. No such service displays more.
+const MAX_DISPLAYED_BYTES: usize = 16 << 10;
+
+/// The number of jobs into which one batch of messages to a person is collapsed. The dispatcher
+/// would collapse any further ones anyway.
+const MAX_PERSONAL_BATCH: usize = 16;
+
+/// Replaces a direct message between accounts on a route that its recipient does not own.
+const WITHHELD_TEXT: &str = "You have a new direct message.";
+
+/// A delivery that has not been encoded yet.
+struct Pending<'a> {
+    delivery: Delivery,
+    item: Item<'a>,
+    priority: u8,
+}
+
+impl Pending<'_> {
+    /// Collapses a newer delivery and this one into whichever has the higher priority.
+    fn absorb(&mut self, newer: Self) {
+        let more = self.delivery.more + 1;
+        if newer.priority >= self.priority {
+            *self = newer;
+        }
+        self.delivery.more = more;
+    }
+}
+
+/// A direct message to an account.
+#[derive(Clone)]
+pub struct DirectMessage {
+    /// The case-folded name of the recipient.
+    pub to: Box<str>,
+    pub from: String,
+    /// The id by which receivers recognize duplicates.
+    pub notification_id: String,
+    /// The send time, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    pub payload: PayloadBuf<'static>,
+    /// Whether the message is between two accounts, so that nobody else may read it.
+    pub is_confidential: bool,
+    /// Where the message is stored, if it is.
+    pub stored: Option<StoredDirect>,
+}
+
+/// Returns the priority of a message, or `None` if routes ignore it: it is a heartbeat ping, or it
+/// is caught in a routing loop.
+#[inline]
+pub(super) fn routed_priority(item: &Item<'_>) -> Option<u8> {
+    let headers = Headers::trusted(item.headers);
+    let is_routed = headers.get(alert::HEARTBEAT).is_none() && job::hops(&headers) < MAX_HOPS;
+    is_routed.then(|| job::priority(&headers))
+}
+
+/// Enqueues the deliveries of a channel's ordinary messages, once per destination.
+pub fn enqueue_messages(
+    transaction: &mut dyn Transaction,
+    routes: &Routes,
+    channel: &str,
+    messages: &[(Envelope, Item<'_>)],
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let Some(now_ms) = messages.first().map(|(envelope, _)| envelope.at_ms) else {
+        return Ok(());
+    };
+    let (mut table, access) = (routes.table(), &*routes.access);
+    if table
+        .paths(channel)
+        .iter()
+        .any(|path| path.has_deleted_owner(access))
+    {
+        table = routes.current_table(transaction)?;
+    }
+    if table.silenced_until(channel, now_ms).is_some() {
+        return Ok(());
+    }
+
+    let mut subscribed = table.authorized_paths(channel, access, now_ms);
+    subscribed.retain(Path::takes_ordinary_messages);
+    // Mentions are collapsed separately from the other messages.
+    let mut batches = BTreeMap::<(RouteId, bool), Vec<Pending<'_>>>::new();
+    for (envelope, item) in messages {
+        let Some(priority) = routed_priority(item) else {
+            continue;
+        };
+        let names = mentions::candidates(item.payload);
+        let mentioned = mentioned_paths(&table, access, channel, &names, now_ms);
+        let paths = (mentioned.iter().map(|path| (path, Subject::Mention)))
+            .chain(subscribed.iter().map(|path| (path, Subject::Message)));
+
+        let mut destinations = HashSet::new();
+        for (path, subject) in paths {
+            if !accepts(path, priority, now_ms)
+                || !can_carry(path.last, item)
+                || !destinations.insert(&path.last.definition.fingerprint)
+            {
+                continue;
+            }
+            let key = (path.last.id, matches!(subject, Subject::Mention));
+            let delivery = Delivery {
+                message: envelope.clone(),
+                notification_id: job::message_job_key(envelope.id),
+                subject,
+                via: path.first.id,
+                more: 0,
+            };
+            let pending = Pending {
+                delivery,
+                item: fit(item, path.last),
+                priority,
+            };
+            let batch = batches.entry(key).or_default();
+            let is_full = path.last.person().is_some() && batch.len() >= MAX_PERSONAL_BATCH;
+            match batch.last_mut().filter(|_| is_full) {
+                Some(last) => last.absorb(pending),
+                None => batch.push(pending),
+            }
+        }
+    }
+
+    for ((route, _), batch) in batches {
+        let jobs: Vec<_> = batch
+            .into_iter()
+            .map(|pending| pending.delivery.encode(Some(channel), pending.item))
+            .collect();
+        write(transaction, route, &jobs, wakeups)?;
+    }
+    Ok(())
+}
+
+/// Enqueues the deliveries of a direct message, on all of the recipient's routes but `except`.
+pub fn enqueue_direct(
+    transaction: &mut dyn Transaction,
+    table: &RouteTable,
+    message: &DirectMessage,
+    except: Option<RouteId>,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let (stored, mut destinations) = (message.stored.as_ref(), HashSet::new());
+    for route in table.routes_of(&message.to) {
+        let path = Path::direct(route);
+        if Some(route.id) == except
+            || needs_channel(route)
+            || !path.takes_ordinary_messages()
+            || !accepts(&path, DEFAULT_PRIORITY, message.at_ms)
+            || !destinations.insert(&route.definition.fingerprint)
+        {
+            continue;
+        }
+
+        let delivery = Delivery {
+            message: Envelope {
+                id: stored.map(|stored| stored.id).unwrap_or_default(),
+                origin: String::new(),
+                seq: 0,
+                at_ms: message.at_ms,
+                from: message.from.clone(),
+                failure: None,
+            },
+            notification_id: message.notification_id.clone(),
+            subject: Subject::Direct,
+            via: route.id,
+            more: 0,
+        };
+        // Whoever adds a route chooses its target, and must not learn what two others write.
+        let payload = if !message.is_confidential || route.is_for(&route.owner.principal) {
+            message.payload.get()
+        } else {
+            Payload::Text(WITHHELD_TEXT)
+        };
+        let channel = stored.map(|stored| &*stored.channel);
+        let job = delivery.encode(channel, fit(&Item::new(payload), route));
+        write(transaction, route.id, &[job], wakeups)?;
+    }
+    Ok(())
+}
+
+/// Sends a direct message from the hub to the inboxes and devices of `recipients`, except through
+/// the route `failing`. It replaces an unread report about that route, or with the same text.
+pub fn enqueue_report(
+    sql: &mut dyn Transaction,
+    table: &RouteTable,
+    recipients: &[AccountId],
+    text: &str,
+    failing: Option<RouteId>,
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let at_ms = repository::now_ms(sql)?;
+    let key = failing.map_or_else(|| digest(&[text]), |id| format!("route-{id}"));
+    let envelope = inbox::Envelope {
+        from: HUB_SENDER.to_owned(),
+        at_ms,
+        stored: None,
+    };
+    let stored = (envelope, Item::new(Payload::Text(text)).to_message());
+    for account in recipients {
+        let name = fold_case(&account.name);
+        let Some(queue) = inbox::open(sql, &name, account.serial)? else {
+            continue;
+        };
+        inbox::push(sql, queue, Tenant::default().id, Some(&key), &stored)?;
+        wakeups.hints.insert(Hint::Inbox(name.to_string()));
+
+        let message = DirectMessage {
+            to: name,
+            from: HUB_SENDER.to_owned(),
+            notification_id: format!("msg_{}", digest(&[&key, &at_ms.to_string()])),
+            at_ms,
+            payload: Payload::Text(text).to_buf(),
+            is_confidential: false,
+            stored: None,
+        };
+        enqueue_direct(sql, table, &message, failing, wakeups)?;
+    }
+    Ok(())
+}
+
+/// Enqueues the deliveries of new messages in the direct conversation `channel`.
+pub fn enqueue_stored_direct(
+    transaction: &mut dyn Transaction,
+    table: &RouteTable,
+    channel: &str,
+    messages: &[(Envelope, Item<'_>)],
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    for (envelope, item) in messages {
+        let Some(recipient) = other_participant(channel, &envelope.from) else {
+            continue;
+        };
+        let message = DirectMessage {
+            to: recipient.into(),
+            from: envelope.from.clone(),
+            notification_id: job::message_job_key(envelope.id),
+            at_ms: envelope.at_ms,
+            payload: item.payload.to_buf(),
+            is_confidential: true,
+            stored: Some(StoredDirect {
+                channel: channel.to_owned(),
+                id: envelope.id,
+            }),
+        };
+        enqueue_direct(transaction, table, &message, None, wakeups)?;
+    }
+    Ok(())
+}
+
+/// Returns the routes of the people with these case-folded names, if they may read `channel`.
+pub(super) fn mentioned_paths<'a>(
+    table: &'a RouteTable,
+    access: &AccessControl,
+    channel: &str,
+    names: &[Box<str>],
+    now_ms: i64,
+) -> Vec<Path<'a>> {
+    if is_system_channel(channel) {
+        return Vec::new();
+    }
+    names
+        .iter()
+        .flat_map(|name| table.routes_of(name))
+        .map(|route| Path::direct(route))
+        .filter(Path::takes_ordinary_messages)
+        .filter(|path| path.authorize(Some(channel), access, now_ms).is_ok())
+        .collect()
+}
+
+/// Returns `true` if a message passes a path's priority filter and is outside its quiet hours.
+fn accepts(path: &Path<'_>, priority: u8, now_ms: i64) -> bool {
+    priority >= path.min_priority() && path.quiet_until(priority, now_ms).is_none()
+}
+
+/// Returns `false` if a route's target has no use for a message: an event that removes an earlier
+/// notification from ntfy's apps, or a binary UnifiedPush message that would wake the iOS app.
+fn can_carry(route: &Route, item: &Item<'_>) -> bool {
+    let headers = Headers::trusted(item.headers);
+    let is_removal = matches!(
+        headers.get("event").as_deref(),
+        Some("message_delete" | "message_clear")
+    );
+    is_for_program(route) || !(is_removal || needs_channel(route) && headers.is_base64())
+}
+
+/// Returns `true` if a route is a channel's webhook, which receives every message in full.
+fn is_for_program(route: &Route) -> bool {
+    route.definition.secret.is_some() && route.person().is_none()
+}
+
+fn needs_channel(route: &Route) -> bool {
+    let target = route.endpoint.target();
+    target.is_some_and(|target| target.needs_channel())
+}
+
+/// Shortens a message for a target that people read.
+fn fit<'a>(item: &Item<'a>, route: &Route) -> Item<'a> {
+    if is_for_program(route) {
+        return item.clone();
+    }
+    Item {
+        payload: job::truncate(item.payload, MAX_DISPLAYED_BYTES),
+        headers: item
+            .headers
+            .filter(|json| json.len() <= MAX_DISPLAYED_BYTES),
+        reply: None,
+    }
+}
+
+fn write(
+    transaction: &mut dyn Transaction,
+    route: RouteId,
+    jobs: &[EncodedJob<'_>],
+    wakeups: &mut Wakeups,
+) -> Result<(), Error> {
+    let rows: Vec<_> = jobs.iter().map(EncodedJob::to_row).collect();
+    wakeups.add_route(route, rows.iter().map(|row| row.bytes()).sum(), false);
+    transaction.enqueue_for_groups(&[route], &rows)
+}

@@ -1,0 +1,154 @@
+//! The format of the jobs in a route's queue.
+
+use hubbub_engine::Envelope;
+use hubbub_hub::Item;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
+use hubbub_shared::message::{Headers, alert};
+use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_store::repository::alerts::AlertId;
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::queue::{Job, NewJob};
+use hubbub_store::repository::routes::RouteId;
+use serde::{Deserialize, Serialize};
+
+/// The [`envelope`] of a delivery.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The message's identity. It has the format of a consumer group's job, so that a failed
+    /// delivery can be dead-lettered in the same way.
+    #[serde(flatten)]
+    pub message: Envelope,
+    /// The id by which receivers recognize duplicates.
+    pub notification_id: String,
+    pub subject: Subject,
+    /// The first route of the job's path.
+    pub via: RouteId,
+    /// The number of other messages that were collapsed into this one.
+    #[serde(default)]
+    pub more: u64,
+}
+
+/// What a delivery is about.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Subject {
+    Message,
+    Mention,
+    Direct,
+    Alert(AlertNotice),
+}
+
+/// The alert that a delivery is about.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AlertNotice {
+    pub alert: AlertId,
+    /// The id of the row that records the delivery's progress.
+    pub record: i64,
+    pub key: String,
+    pub reason: DeliveryReason,
+    pub count: u64,
+    /// Who acknowledged or resolved the alert.
+    pub by: Option<String>,
+}
+
+impl Delivery {
+    /// Decodes the envelope of a job. Returns `None` if it is corrupt.
+    pub fn of(job: &Job) -> Option<Delivery> {
+        envelope::decode(job).ok().map(|(delivery, _)| delivery)
+    }
+
+    /// Returns the alert that the delivery is about, if any.
+    pub(crate) fn alert(&self) -> Option<&AlertNotice> {
+        match &self.subject {
+            Subject::Alert(notice) => Some(notice),
+            _ => None,
+        }
+    }
+
+    /// Returns the channel that the notification is from. A direct message has none, although its
+    /// job may name the channel in which it is stored.
+    pub(crate) fn source<'a>(&self, job: &'a Job) -> Option<&'a str> {
+        let channel = job.channel.as_deref();
+        channel.filter(|_| !matches!(self.subject, Subject::Direct))
+    }
+
+    /// Encodes the delivery of `item`. A delivery about an alert sorts before all others.
+    pub(crate) fn encode<'a>(&self, channel: Option<&'a str>, item: Item<'a>) -> EncodedJob<'a> {
+        EncodedJob {
+            key: match self.alert() {
+                Some(notice) => alert_job_key(notice.alert, notice.reason),
+                None => self.notification_id.clone(),
+            },
+            channel,
+            due_ms: self.alert().map(|_| 0),
+            payload: item.payload.as_bytes(),
+            metadata: envelope::encode(self, item),
+        }
+    }
+}
+
+/// A delivery that is ready to be enqueued.
+pub(crate) struct EncodedJob<'a> {
+    key: String,
+    channel: Option<&'a str>,
+    /// See [`NewJob::due_ms`].
+    pub due_ms: Option<i64>,
+    metadata: String,
+    payload: &'a [u8],
+}
+
+impl EncodedJob<'_> {
+    pub(crate) fn to_row(&self) -> NewJob<'_> {
+        NewJob {
+            key: Some(&self.key),
+            channel: self.channel,
+            due_ms: self.due_ms,
+            metadata: &self.metadata,
+            payload: self.payload,
+            ..NewJob::default()
+        }
+    }
+}
+
+/// Returns the key of a job about an alert. All pages of an alert share one key, so that a repeat
+/// replaces an earlier page that is still being retried.
+pub fn alert_job_key(alert: AlertId, reason: DeliveryReason) -> String {
+    if reason.is_page() {
+        format!("alert-{alert}")
+    } else {
+        format!("alert-{alert}-{reason}")
+    }
+}
+
+/// Returns the priority in a message's headers, or the default priority.
+pub(crate) fn priority(headers: &Headers<'_>) -> u8 {
+    headers
+        .get("priority")
+        .and_then(|text| parse_priority(&text))
+        .unwrap_or(DEFAULT_PRIORITY)
+}
+
+/// Returns the number of routes that a message has passed through.
+pub(crate) fn hops(headers: &Headers<'_>) -> u8 {
+    headers
+        .get(alert::HOPS)
+        .map_or(0, |text| text.parse().unwrap_or(u8::MAX))
+}
+
+/// Shortens a payload to at most `max_bytes`. Shortened JSON becomes text.
+pub fn truncate(payload: Payload<'_>, max_bytes: usize) -> Payload<'_> {
+    match payload {
+        _ if payload.len() <= max_bytes => payload,
+        Payload::Bytes(bytes) => Payload::Bytes(&bytes[..max_bytes]),
+        Payload::Text(text) | Payload::Json(text) => {
+            Payload::Text(&text[..text.floor_char_boundary(max_bytes)])
+        }
+    }
+}
+
+/// Returns the key of the jobs that notify of a message. It is also the id of the notification.
+pub fn message_job_key(id: MessageId) -> String {
+    format!("msg_{id}")
+}

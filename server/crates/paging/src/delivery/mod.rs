@@ -1,0 +1,272 @@
+//! Routes: subscriptions that the hub serves by sending each message to a target.
+//!
+//! Every server caches the routes in a [`RouteTable`]. The transaction that accepts a message also
+//! adds a job to the queue of each route that leads out of the hub. The [`dispatcher`] of any
+//! server then claims the job and sends it.
+//!
+//! A message takes at most two hops: from a channel to a person, and from the person to a target
+//! such as a device. Both hops are resolved when the job is created.
+
+pub mod dispatcher;
+mod enqueue;
+pub mod hours;
+pub mod job;
+pub mod metrics;
+mod route;
+mod sending;
+mod table;
+mod wakeups;
+
+pub use enqueue::{
+    DirectMessage, enqueue_direct, enqueue_messages, enqueue_report, enqueue_stored_direct,
+};
+pub use route::{Endpoint, Path, Route, Source, authorize_ack};
+pub use sending::send;
+pub use table::{RouteTable, SigningKeys};
+pub use wakeups::Wakeups;
+
+use hubbub_auth::records::Account;
+use hubbub_auth::{AccessControl, changes_channel};
+use hubbub_cluster::ClusterView;
+use hubbub_engine::{Barrier, Engine};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Channel, Hub, Item, Now};
+use hubbub_net::writer::Writer;
+use hubbub_notify::{Sender, Settings};
+use hubbub_shared::message::mentions;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::routes;
+use hubbub_store::{Error, Sql};
+use parking_lot::RwLock;
+use std::future::Future;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// A server's cache of the routes, and its means of sending.
+pub struct Routes {
+    pub access: Arc<AccessControl>,
+    hub: Arc<Hub>,
+    cluster: Arc<ClusterView>,
+    table: RwLock<Arc<RouteTable>>,
+    /// Changes whenever `table` is replaced. It is 0 until the hub has had a route.
+    generation: AtomicU32,
+    /// Whether any person has a route, so that mentions must be looked for.
+    has_people: AtomicBool,
+    sender: OnceLock<Sender>,
+    /// Makes peers refresh their caches.
+    barrier: OnceLock<Arc<Barrier>>,
+    /// Carries the routes that have new jobs to the dispatcher.
+    wakeups: (
+        async_channel::Sender<Wakeups>,
+        async_channel::Receiver<Wakeups>,
+    ),
+}
+
+/// A summary of the routes from a channel. Each channel caches it in
+/// [`Channel::route_summary`], so that a publish needs no lookup.
+#[derive(Clone, Copy)]
+struct Summary {
+    /// The sum of [`Routes::generation`] and the version of the ACLs for which the summary is valid.
+    version: u32,
+    /// The number of targets.
+    targets: u16,
+    /// The lowest priority at which any of the targets receives an ordinary message.
+    min_priority: u8,
+}
+
+impl Summary {
+    fn pack(self) -> u64 {
+        u64::from(self.version) << 32 | u64::from(self.targets) << 16 | u64::from(self.min_priority)
+    }
+
+    fn unpack(bits: u64) -> Summary {
+        Summary {
+            version: (bits >> 32) as u32,
+            targets: (bits >> 16) as u16,
+            min_priority: bits as u8,
+        }
+    }
+}
+
+impl Routes {
+    /// Creates an empty cache. [`Routes::start`] fills it.
+    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>) -> Routes {
+        Routes {
+            hub,
+            access: cluster.access.clone(),
+            table: RwLock::new(RouteTable::empty(cluster.access.private.clone()).into()),
+            cluster,
+            generation: AtomicU32::new(0),
+            has_people: AtomicBool::new(false),
+            sender: OnceLock::new(),
+            barrier: OnceLock::new(),
+            wakeups: async_channel::unbounded(),
+        }
+    }
+
+    /// Loads the routes, and starts applying the changes that other servers make. Must be called
+    /// before the first peer connects and before anything is published.
+    ///
+    /// # Errors
+    /// `storage` if the routes cannot be read.
+    pub async fn start(
+        self: &Arc<Self>,
+        settings: Settings,
+        engine: &Engine,
+        writer: &Arc<Writer>,
+    ) -> Result<(), ProtocolError> {
+        self.sender.get_or_init(|| Sender::new(settings));
+        let (this, refreshing) = (self.clone(), engine.clone());
+        self.barrier.get_or_init(|| {
+            Barrier::start_for_cache("routes", &self.cluster, writer, move |_| {
+                this.refresh(&refreshing)
+            })
+        });
+        self.refresh(engine).await
+    }
+
+    /// Returns the cached routes and silences.
+    pub fn table(&self) -> Arc<RouteTable> {
+        self.table.read().clone()
+    }
+
+    /// Returns the routes and silences as `sql` sees them, which is the cached table unless that is
+    /// out of date.
+    pub fn current_table(&self, sql: &mut dyn Sql) -> Result<Arc<RouteTable>, Error> {
+        let cached = self.table();
+        if Some(routes::version(sql)?) == cached.version {
+            return Ok(cached);
+        }
+        RouteTable::load(sql, &cached).map(Arc::new)
+    }
+
+    pub fn sender(&self) -> &Sender {
+        self.sender.get_or_init(|| Sender::new(Settings::default()))
+    }
+
+    /// Updates the cache from the database. Fails with `storage` if it cannot be read.
+    pub fn refresh(
+        self: &Arc<Self>,
+        engine: &Engine,
+    ) -> impl Future<Output = Result<(), ProtocolError>> + Send + use<> {
+        let this = self.clone();
+        // The reader thread runs one query at a time, so an older table never replaces a newer one.
+        engine.store.query(Tenant::default().id, move |sql| {
+            let table = this.current_table(sql)?;
+            let previous = std::mem::replace(&mut *this.table.write(), table.clone());
+            let has_routes = !previous.is_empty() || !table.is_empty();
+            if has_routes && !Arc::ptr_eq(&previous, &table) {
+                this.has_people.store(table.has_people(), Ordering::Relaxed);
+                this.generation.fetch_add(1, Ordering::Release);
+            }
+            Ok(())
+        })
+    }
+
+    /// Waits until all servers have applied a committed change to the routes or silences.
+    pub async fn propagate(self: &Arc<Self>, engine: &Engine) {
+        // If this server cannot read the change now, its next poll applies it.
+        let _ = match self.barrier.get() {
+            Some(barrier) => barrier.propagate(self.refresh(engine)).await,
+            None => self.refresh(engine).await,
+        };
+    }
+
+    /// Returns the number of targets that may receive a channel's messages or alerts.
+    #[inline]
+    pub fn target_count(&self, channel: &Channel) -> usize {
+        self.summary(channel)
+            .map_or(0, |summary| summary.targets.into())
+    }
+
+    /// Returns an upper estimate of the number of jobs that each of `items` causes. If it is 0,
+    /// publishing them needs no transaction.
+    #[inline]
+    pub fn jobs_per_message(&self, channel: &Channel, items: &[Item<'_>]) -> usize {
+        let Some(summary) = self.summary(channel) else {
+            return 0;
+        };
+
+        let is_sent = |item| {
+            enqueue::routed_priority(item).is_some_and(|priority| priority >= summary.min_priority)
+        };
+        if summary.targets > 0 && items.iter().any(is_sent) {
+            return summary.targets.into();
+        }
+        usize::from(
+            self.has_people.load(Ordering::Relaxed) && self.mentions_anyone(&channel.name, items),
+        )
+    }
+
+    /// Wakes the tasks for which a transaction has created work. Call it after the commit.
+    pub fn wake(&self, mut wakeups: Wakeups) {
+        for hint in std::mem::take(&mut wakeups.hints) {
+            self.cluster.peers.hints.broadcast(hint);
+        }
+        if !wakeups.routes.is_empty() {
+            let _ = self.wakeups.0.try_send(wakeups);
+        }
+    }
+
+    /// Returns `true` if the person with this name has a client open, on any server, that keeps
+    /// their read markers up to date.
+    fn is_present(&self, person: &str) -> bool {
+        let account = self.access.cache().account(person).map(Account::id);
+        account.is_some_and(|id| self.hub.channels.is_subscribed(&changes_channel(&id)))
+    }
+
+    fn mentions_anyone(&self, channel: &str, items: &[Item<'_>]) -> bool {
+        items.iter().any(|item| {
+            let names = mentions::candidates(item.payload);
+            if names.is_empty() {
+                return false;
+            }
+            let (table, now_ms) = (self.table(), Now::read().unix_ms);
+            table.silenced_until(channel, now_ms).is_none()
+                && !enqueue::mentioned_paths(&table, &self.access, channel, &names, now_ms)
+                    .is_empty()
+        })
+    }
+
+    /// Returns `None` if the hub has never had a route.
+    #[inline]
+    fn summary(&self, channel: &Channel) -> Option<Summary> {
+        let generation = self.generation.load(Ordering::Acquire);
+        if generation == 0 {
+            return None;
+        }
+
+        let version = generation.wrapping_add(self.access.rules_version());
+        let cached = Summary::unpack(channel.route_summary.load(Ordering::Relaxed));
+        Some(if cached.version == version {
+            cached
+        } else {
+            self.summarize(channel, version)
+        })
+    }
+
+    #[cold]
+    fn summarize(&self, channel: &Channel, version: u32) -> Summary {
+        // A route that may not read the channel must not slow down its publishers. A ban can expire
+        // without a new version, so only permanent ones count here.
+        let table = self.table();
+        let mut paths = table.paths(&channel.name);
+        paths.retain(|path| {
+            path.has_deleted_owner(&self.access)
+                || path
+                    .authorize(Some(&channel.name), &self.access, i64::MAX)
+                    .is_ok()
+        });
+        let ordinary = paths.iter().filter(|path| path.takes_ordinary_messages());
+
+        let summary = Summary {
+            version,
+            targets: paths.len().try_into().unwrap_or(u16::MAX),
+            min_priority: ordinary.map(Path::min_priority).min().unwrap_or(u8::MAX),
+        };
+        channel
+            .route_summary
+            .store(summary.pack(), Ordering::Relaxed);
+        summary
+    }
+}

@@ -1,0 +1,424 @@
+//! A parsed route, and the rules for what it may send.
+
+use super::hours::{Hours, time_zone};
+use hubbub_auth::AccessControl;
+use hubbub_hub::{Login, Principal};
+use hubbub_notify::{Network, Target};
+use hubbub_shared::names::{Pattern, fold_case, validate_client_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::delivery::RouteConditions;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::alerts::{self, AlertId};
+use hubbub_store::repository::routes::{Definition, RouteId, StoredRoute};
+use hubbub_store::{Error, Sql, repository};
+use std::fmt;
+
+/// The priority that ignores quiet hours.
+const URGENT_PRIORITY: u8 = 5;
+
+/// Where a route's messages come from.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Source {
+    /// The channels that match a pattern.
+    Channels(Pattern),
+    /// Everything that is addressed to the account with this case-folded name.
+    Person(Box<str>),
+}
+
+/// Where a route leads.
+#[derive(Clone)]
+pub enum Endpoint {
+    /// The routes from the account with this case-folded name.
+    Person(Box<str>),
+    /// A destination outside the hub.
+    External(Target),
+}
+
+/// Parses `person:NAME` into the case-folded name. Returns `None` for any other form.
+fn parse_person(text: &str) -> Option<Result<Box<str>, ProtocolError>> {
+    let name = text.strip_prefix(SubjectKind::Person.prefix())?;
+    Some(validate_client_name(name).map(fold_case))
+}
+
+impl Source {
+    /// Parses a channel, a pattern or `person:NAME`.
+    pub fn parse(text: &str) -> Result<Source, ProtocolError> {
+        match parse_person(text) {
+            Some(name) => name.map(Source::Person),
+            None => Pattern::parse(text).map(Source::Channels),
+        }
+    }
+
+    /// Returns a channel that the source matches, for a test notification.
+    pub fn example_channel(&self) -> Option<String> {
+        match self {
+            Source::Channels(pattern) => Some(pattern.as_str().replace(['*', '>'], "test")),
+            Source::Person(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&match self {
+            Source::Channels(pattern) => SubjectKind::Channel.qualify(pattern.as_str()),
+            Source::Person(name) => SubjectKind::Person.qualify(name),
+        })
+    }
+}
+
+impl Endpoint {
+    /// Parses `person:NAME` or a [`Target`].
+    pub fn parse(text: &str) -> Result<Endpoint, ProtocolError> {
+        match parse_person(text) {
+            Some(name) => name.map(Endpoint::Person),
+            None => Target::parse(text)
+                .map(Endpoint::External)
+                .map_err(|error| ProtocolError::bad_argument(error.0)),
+        }
+    }
+
+    /// Returns the name of the endpoint's type, such as `person` or `webhook`.
+    pub fn kind(&self) -> &'static str {
+        self.target().map_or("person", Target::kind)
+    }
+
+    /// Returns the endpoint's text without its secrets.
+    pub fn masked(&self) -> String {
+        match self {
+            Endpoint::Person(name) => format!("person:{name}"),
+            Endpoint::External(target) => target.masked(),
+        }
+    }
+
+    /// Returns a value that is equal for endpoints with the same destination.
+    pub fn fingerprint(&self) -> String {
+        self.target()
+            .map_or_else(|| self.masked(), Target::fingerprint)
+    }
+
+    /// Returns the destination, if it is outside the hub.
+    pub fn target(&self) -> Option<&Target> {
+        match self {
+            Endpoint::Person(_) => None,
+            Endpoint::External(target) => Some(target),
+        }
+    }
+}
+
+/// A route as cached by a server.
+pub struct Route {
+    pub id: RouteId,
+    pub owner: Login,
+    pub source: Source,
+    pub endpoint: Endpoint,
+    pub conditions: RouteConditions,
+    pub definition: Definition,
+    /// Whether the latest attempt had succeeded when the route was loaded.
+    pub was_working: bool,
+    hours: Option<Hours>,
+}
+
+impl Route {
+    /// Parses a stored route. Fails if the row is corrupt or this server lacks its time zone.
+    pub(crate) fn parse(stored: StoredRoute) -> Result<Route, ProtocolError> {
+        let StoredRoute {
+            id,
+            definition,
+            status,
+            ..
+        } = stored;
+        let corrupt = |error: serde_json::Error| ProtocolError::bad_argument(error.to_string());
+
+        let conditions: RouteConditions =
+            serde_json::from_str(&definition.conditions).map_err(corrupt)?;
+        let hours = conditions
+            .hours
+            .as_deref()
+            .map(|hours| Hours::parse(hours, time_zone(conditions.tz.as_deref())?.0))
+            .transpose()?;
+        Ok(Route {
+            id,
+            owner: login(serde_json::from_str(&definition.owner).map_err(corrupt)?),
+            source: Source::parse(&definition.source)?,
+            endpoint: Endpoint::parse(&definition.target)?,
+            conditions,
+            definition,
+            was_working: status.success_ms.is_some() && !status.is_failing,
+            hours,
+        })
+    }
+
+    /// Returns the case-folded name of the account that the source or the target names.
+    pub fn person(&self) -> Option<&str> {
+        self.definition.person.as_deref()
+    }
+
+    /// Returns `true` if `principal` is the account that the source or the target names.
+    pub fn is_for(&self, principal: &Principal) -> bool {
+        let account = principal.account().zip(self.person());
+        account.is_some_and(|(account, person)| account.name.eq_ignore_ascii_case(person))
+    }
+
+    /// Returns the person to whom the route delegates its owner's right to acknowledge the alerts
+    /// of `channel`. Returns `None` if the owner lacks that right, or is that person.
+    pub(crate) fn assignee(&self, channel: &str, access: &AccessControl) -> Option<&str> {
+        let person = self.person()?;
+        let may_write = access.allows(
+            Some(&self.owner),
+            Permission::Write,
+            SubjectKind::Channel,
+            channel,
+        );
+        (may_write && !self.is_for(&self.owner.principal)).then_some(person)
+    }
+
+    /// Returns the addresses that the route may connect to, which depends on its owner's current
+    /// role.
+    pub(crate) fn network(&self, access: &AccessControl) -> Network {
+        if access.is_admin(Some(&self.owner)) {
+            Network::Any
+        } else {
+            Network::Public
+        }
+    }
+
+    /// Checks that the route may currently send a message of `channel`, or a direct message if that
+    /// is `None`. The error explains why not.
+    pub fn authorize(
+        &self,
+        channel: Option<&str>,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<(), String> {
+        if let (Source::Channels(source), Some(channel)) = (&self.source, channel)
+            && source.as_str() != channel
+            && access.is_private(channel)
+        {
+            return Err("wildcards do not match a private channel".to_owned());
+        }
+        self.authorize_with(access, now_ms, |reader| {
+            channel.is_none_or(|channel| {
+                access.allows(
+                    Some(reader),
+                    Permission::Read,
+                    SubjectKind::Channel,
+                    channel,
+                )
+            })
+        })
+    }
+
+    /// Checks that the route may currently send some of the messages of its source.
+    pub fn authorize_source(&self, access: &AccessControl, now_ms: i64) -> Result<(), String> {
+        match &self.source {
+            Source::Channels(pattern) if pattern.has_wildcards() => {
+                self.authorize_with(access, now_ms, |reader| {
+                    access.may_read_some_channels(Some(reader), pattern.as_str())
+                })
+            }
+            Source::Channels(channel) => self.authorize(Some(channel.as_str()), access, now_ms),
+            Source::Person(_) => self.authorize(None, access, now_ms),
+        }
+    }
+
+    fn authorize_with(
+        &self,
+        access: &AccessControl,
+        now_ms: i64,
+        can_read: impl Fn(&Login) -> bool,
+    ) -> Result<(), String> {
+        let check_reader = |reader: &Login| {
+            access
+                .check_not_revoked(&reader.principal, now_ms)
+                .map_err(|error| error.message.into_owned())?;
+            if !can_read(reader) {
+                return Err(format!("{} may not read the channel", reader.principal));
+            }
+            Ok(())
+        };
+        check_reader(&self.owner)?;
+
+        let owner = &self.owner.principal;
+        let Some(person) = self.person().filter(|_| !self.is_for(owner)) else {
+            return Ok(());
+        };
+        let account = access
+            .cache()
+            .account(person)
+            .map(|account| account.password_principal().without_credential());
+        check_reader(&login(
+            account.ok_or_else(|| format!("the account {person} was deleted"))?,
+        ))?;
+
+        let may_name_person = match self.source {
+            Source::Channels(_) => access.allows(
+                Some(&self.owner),
+                Permission::Write,
+                SubjectKind::Person,
+                person,
+            ),
+            Source::Person(_) => access.is_admin(Some(&self.owner)),
+        };
+        if !may_name_person {
+            return Err(format!("{owner} may not route messages for {person}"));
+        }
+        Ok(())
+    }
+
+    /// Returns on whose behalf the route's links acknowledge: the person that it names, or else its
+    /// owner. Returns `None` if that person's account was deleted.
+    pub fn link_login(&self, access: &AccessControl) -> Option<Login> {
+        let principal = match self.person() {
+            Some(name) => access.cache().account(name)?.password_principal(),
+            None => self.owner.principal.clone(),
+        };
+        Some(access.login(principal.without_credential()))
+    }
+
+    /// Returns what an acknowledgment link signs besides the ids of its alert and its route, which
+    /// are reused after a restore: the recipient, and when the alert opened, in Unix milliseconds.
+    pub fn link_context(&self, opened_ms: i64) -> String {
+        format!(
+            "{opened_ms}\n{}\n{}",
+            self.source, self.definition.fingerprint
+        )
+    }
+}
+
+/// Checks that `login` may write to an alert's channel, or that somebody who still may has assigned
+/// the alert to its account.
+pub fn authorize_ack(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+    login: Option<&Login>,
+    channel: &str,
+    alert: AlertId,
+) -> Result<Result<(), ProtocolError>, Error> {
+    let allowed = access.authorize(
+        login,
+        None,
+        Permission::Write,
+        SubjectKind::Channel,
+        channel,
+    );
+    if allowed.is_err()
+        && let Some(account) = login.and_then(Login::account)
+    {
+        let now_ms = repository::now_ms(sql)?;
+        for assigner in alerts::assigners(sql, alert, &fold_case(account))? {
+            if let Ok(assigner) = serde_json::from_str(&assigner)
+                && access.still_allows(&assigner, &[Permission::Write], channel, now_ms)
+            {
+                return Ok(Ok(()));
+            }
+        }
+    }
+    Ok(allowed)
+}
+
+/// Creates a login that is only used to evaluate rules, and therefore needs no unique number.
+fn login(principal: Principal) -> Login {
+    Login {
+        number: 0,
+        principal,
+    }
+}
+
+/// The one or two routes that take a message out of the hub.
+#[derive(Clone, Copy)]
+pub struct Path<'a> {
+    /// The route from the message's channel. For a direct message or a mention, it equals `last`.
+    pub first: &'a Route,
+    /// The route that leads to the target. It equals `first` unless that leads to a person.
+    pub last: &'a Route,
+}
+
+impl<'a> Path<'a> {
+    /// Creates a path of one route.
+    pub(crate) fn direct(route: &'a Route) -> Path<'a> {
+        Path {
+            first: route,
+            last: route,
+        }
+    }
+
+    /// Returns `false` if the path sends only alerts.
+    pub(crate) fn takes_ordinary_messages(&self) -> bool {
+        self.routes()
+            .all(|route| route.conditions.after_s.is_none())
+    }
+
+    /// Returns the lowest priority that the path sends.
+    pub(crate) fn min_priority(&self) -> u8 {
+        let limits = self.routes().filter_map(|route| route.conditions.priority);
+        limits.max().unwrap_or(1)
+    }
+
+    /// Returns how long an alert must be unacknowledged before the path sends it, in seconds. The
+    /// delays of two routes add up.
+    pub(crate) fn after_s(&self) -> u64 {
+        self.routes()
+            .filter_map(|route| route.conditions.after_s)
+            .sum()
+    }
+
+    /// Returns the interval of an alert's repeats and how long they continue, in seconds. If both
+    /// routes repeat, the shorter interval applies.
+    pub(crate) fn repeat_s(&self) -> Option<(u64, u64)> {
+        self.routes()
+            .filter_map(|route| route.conditions.repeat_s.zip(route.conditions.until_s))
+            .min()
+    }
+
+    /// Returns when the quiet hours that apply at `now_ms` end, in milliseconds since the Unix
+    /// epoch.
+    pub(crate) fn quiet_until(&self, priority: u8, now_ms: i64) -> Option<i64> {
+        self.routes()
+            .filter(|_| priority < URGENT_PRIORITY)
+            .filter_map(|route| route.hours.as_ref()?.quiet_until(now_ms))
+            .max()
+    }
+
+    /// Returns `true` if the owner of a route was deleted. The route has then passed to the
+    /// operator, and the cached path is out of date.
+    pub(crate) fn has_deleted_owner(&self, access: &AccessControl) -> bool {
+        let cache = access.cache();
+        self.routes().any(|route| {
+            cache
+                .check_credential_exists(&route.owner.principal)
+                .is_err()
+        })
+    }
+
+    /// Applies [`Route::authorize`] to both routes.
+    pub(crate) fn authorize(
+        &self,
+        channel: Option<&str>,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<(), String> {
+        self.routes()
+            .try_for_each(|route| route.authorize(channel, access, now_ms))
+    }
+
+    fn routes(&self) -> impl Iterator<Item = &'a Route> {
+        let last = Some(self.last).filter(|last| last.id != self.first.id);
+        std::iter::once(self.first).chain(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn sources_round_trip(text in "#?(person:|service:){0,2}#?[aB.*>]{0,3}") {
+            if let Ok(source) = Source::parse(&text) {
+                prop_assert_eq!(Source::parse(&source.to_string()), Ok(source));
+            }
+        }
+    }
+}

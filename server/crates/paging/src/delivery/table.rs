@@ -1,0 +1,322 @@
+//! An immutable snapshot of the routes, the silences and the signing keys, indexed for lookups.
+//!
+//! A new snapshot reads only the routes that have changed, and shares the others with the previous
+//! one.
+
+use super::route::{Endpoint, Path, Route, Source};
+use hubbub_auth::AccessControl;
+use hubbub_hub::{PatternTree, PrivateChannels};
+use hubbub_notify::{LinkKey, VapidKey};
+use hubbub_shared::names::Pattern;
+use hubbub_store::repository::routes::{self, RouteId, StoredRoute};
+use hubbub_store::repository::silences::{self, Silence};
+use hubbub_store::{Error, Sql};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+/// The names under which the signing keys are stored.
+const VAPID_KEY: &str = "vapid";
+const LINK_KEY: &str = "link";
+
+/// The routes and silences of one version of the database.
+#[derive(Default)]
+pub struct RouteTable {
+    /// The value of [`routes::version`] at which the table was read. `None` until the first read,
+    /// because a database that was copied has routes at version 0.
+    pub version: Option<i64>,
+    /// The hub's identity for Web Push, once [`SigningKeys::store`] has run.
+    pub vapid_key: Option<Arc<VapidKey>>,
+    /// The key that signs acknowledgment links, once [`SigningKeys::store`] has run.
+    pub link_key: Option<Arc<LinkKey>>,
+    by_id: BTreeMap<RouteId, Arc<Route>>,
+    /// The routes from channels, by pattern. Like `by_person`, this omits ended routes.
+    by_pattern: RoutesBySource,
+    by_person: RoutesBySource,
+    /// The keys of `by_pattern` that have wildcards.
+    wildcards: Arc<PatternTree<Wildcard>>,
+    silences: Vec<(Pattern, Silence)>,
+    /// The channels that a silence with wildcards does not cover. Not part of the snapshot.
+    private: Arc<PrivateChannels>,
+}
+
+/// The routes of each source, oldest first. No list is empty.
+type RoutesBySource = HashMap<Arc<str>, Arc<Vec<Arc<Route>>>>;
+
+struct Wildcard(Pattern);
+
+impl AsRef<Pattern> for Wildcard {
+    fn as_ref(&self) -> &Pattern {
+        &self.0
+    }
+}
+
+/// New signing keys, for a hub that has none yet.
+pub struct SigningKeys {
+    vapid: String,
+    link: String,
+}
+
+impl SigningKeys {
+    /// Generates keys. The first call in a process gathers entropy, which takes about 60 ms of CPU
+    /// time, so call it neither on the executor nor in a transaction.
+    pub fn generate() -> SigningKeys {
+        SigningKeys {
+            vapid: VapidKey::generate(),
+            link: LinkKey::generate(),
+        }
+    }
+
+    /// Stores the keys, unless the hub already has some. Requires the hub lock.
+    pub fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
+        routes::ensure_signing_key(sql, VAPID_KEY, &self.vapid)?;
+        routes::ensure_signing_key(sql, LINK_KEY, &self.link)
+    }
+}
+
+impl RouteTable {
+    /// Creates a table that has not been read yet.
+    pub(super) fn empty(private: Arc<PrivateChannels>) -> RouteTable {
+        RouteTable {
+            private,
+            ..RouteTable::default()
+        }
+    }
+
+    /// Reads a table. Only the routes that have changed since `previous` are read, if that is known.
+    pub(super) fn load(sql: &mut dyn Sql, previous: &RouteTable) -> Result<RouteTable, Error> {
+        // Read the version first. If the rows are newer, the next refresh reads them again.
+        let version = routes::version(sql)?;
+        let mut table = RouteTable {
+            version: Some(version),
+            vapid_key: routes::signing_key(sql, VAPID_KEY)?
+                .and_then(|key| VapidKey::parse(&key).ok())
+                .map(Arc::new),
+            link_key: routes::signing_key(sql, LINK_KEY)?
+                .and_then(|key| LinkKey::parse(&key).ok())
+                .map(Arc::new),
+            silences: silences::current(sql)?
+                .into_iter()
+                .filter_map(|silence| Some((Pattern::parse(&silence.pattern).ok()?, silence)))
+                .collect(),
+            ..RouteTable::empty(previous.private.clone())
+        };
+
+        // A key caches the tokens that it has signed, and push services want those reused.
+        let public_key = |table: &RouteTable| table.vapid_key.as_deref().map(VapidKey::public_key);
+        if public_key(&table) == public_key(previous) {
+            table.vapid_key = previous.vapid_key.clone();
+        }
+
+        let changed = match previous.version {
+            Some(since) => routes::changed_between(sql, since, version)?,
+            None => None,
+        };
+        let Some(changed) = changed else {
+            table.insert_all(routes::all(sql)?, previous);
+            table.index_wildcards();
+            return Ok(table);
+        };
+
+        table.by_id = previous.by_id.clone();
+        table.by_pattern = previous.by_pattern.clone();
+        table.by_person = previous.by_person.clone();
+        table.wildcards = previous.wildcards.clone();
+        for id in &changed {
+            table.remove(*id);
+        }
+        table.insert_all(routes::load(sql, &changed)?, previous);
+
+        let has_wildcards = |id: &RouteId| {
+            let route = table.get(*id).or(previous.get(*id));
+            route.is_some_and(|route| wildcard_source(route).is_some())
+        };
+        if changed.iter().any(has_wildcards) {
+            table.index_wildcards();
+        }
+        Ok(table)
+    }
+
+    /// Adds routes. Those that are unchanged in `previous` are not parsed again.
+    fn insert_all(&mut self, rows: Vec<StoredRoute>, previous: &RouteTable) {
+        for stored in rows {
+            let id = stored.id;
+            let route = match previous.get(id) {
+                Some(route) if route.definition == stored.definition => Ok(route.clone()),
+                _ => Route::parse(stored).map(Arc::new),
+            };
+            match route {
+                Ok(route) => self.insert(route),
+                Err(error) => log::error!(route = id; "cannot load a route: {}", error.message),
+            }
+        }
+    }
+
+    fn insert(&mut self, route: Arc<Route>) {
+        if !route.definition.is_ended {
+            let (index, key) = self.index_of(&route.source);
+            let routes = Arc::make_mut(index.entry(key.into()).or_default());
+            let at = routes.partition_point(|other| other.id < route.id);
+            routes.insert(at, route.clone());
+        }
+        self.by_id.insert(route.id, route);
+    }
+
+    fn remove(&mut self, id: RouteId) {
+        let Some(route) = self.by_id.remove(&id) else {
+            return;
+        };
+        let (index, key) = self.index_of(&route.source);
+        if let Some(routes) = index.get_mut(key) {
+            Arc::make_mut(routes).retain(|other| other.id != id);
+            if routes.is_empty() {
+                index.remove(key);
+            }
+        }
+    }
+
+    /// Returns the index that lists the routes from `source`, and their key in it.
+    fn index_of<'a>(&mut self, source: &'a Source) -> (&mut RoutesBySource, &'a str) {
+        match source {
+            Source::Channels(pattern) => (&mut self.by_pattern, pattern.as_str()),
+            Source::Person(name) => (&mut self.by_person, name),
+        }
+    }
+
+    fn index_wildcards(&mut self) {
+        let mut tree = PatternTree::default();
+        let patterns = self
+            .by_pattern
+            .values()
+            .filter_map(|routes| wildcard_source(&routes[0]));
+        for pattern in patterns {
+            tree.insert(Wildcard(pattern.clone()));
+        }
+        self.wildcards = Arc::new(tree);
+    }
+
+    /// Returns `true` if there are no routes.
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// Returns `true` if there is a route from any person.
+    pub(crate) fn has_people(&self) -> bool {
+        !self.by_person.is_empty()
+    }
+
+    pub fn get(&self, id: RouteId) -> Option<&Arc<Route>> {
+        self.by_id.get(&id)
+    }
+
+    /// Iterates over all routes, oldest first.
+    pub fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
+        self.by_id.values()
+    }
+
+    /// Returns the routes from the account with this case-folded name.
+    pub fn routes_of(&self, name: &str) -> &[Arc<Route>] {
+        self.by_person.get(name).map_or(&[], |routes| routes)
+    }
+
+    /// Returns the paths out of the hub that begin with `first`.
+    pub fn paths_through<'a>(&'a self, first: &'a Route) -> Vec<Path<'a>> {
+        match &first.endpoint {
+            Endpoint::External(_) => vec![Path::direct(first)],
+            Endpoint::Person(name) => {
+                let routes = self.routes_of(name).iter();
+                routes.map(|last| Path { first, last }).collect()
+            }
+        }
+    }
+
+    /// Checks that a route is permitted at `now_ms`, and leads out of the hub. The error explains
+    /// why it sends nothing.
+    pub fn check_route(
+        &self,
+        route: &Route,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<(), String> {
+        route.authorize_source(access, now_ms)?;
+        let is_permitted = |last: &Arc<Route>| last.authorize_source(access, now_ms).is_ok();
+        match &route.endpoint {
+            Endpoint::Person(name) if !self.routes_of(name).iter().any(is_permitted) => {
+                Err(format!("{name} has no usable device or address"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the paths from a channel to targets outside the hub, regardless of their conditions
+    /// and permissions. Paths to a person come first, so that they prevail over another path to the
+    /// same destination.
+    pub(crate) fn paths(&self, channel: &str) -> Vec<Path<'_>> {
+        let mut sources = Vec::from_iter(self.by_pattern.get(channel));
+        self.wildcards.for_each_match(channel, &mut |wildcard| {
+            sources.extend(self.by_pattern.get(wildcard.0.as_str()));
+        });
+
+        let mut paths: Vec<_> = sources
+            .into_iter()
+            .flat_map(|routes| routes.iter())
+            .flat_map(|route| self.paths_through(route))
+            .collect();
+        paths.sort_by_key(|path| (path.last.person().is_none(), path.first.id));
+        paths
+    }
+
+    /// Returns the paths from a channel that the ACLs permit at `now_ms`, regardless of their
+    /// conditions.
+    pub(crate) fn authorized_paths(
+        &self,
+        channel: &str,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Vec<Path<'_>> {
+        let mut paths = self.paths(channel);
+        paths.retain(|path| path.authorize(Some(channel), access, now_ms).is_ok());
+        paths
+    }
+
+    /// Returns the number of destinations that an alert with this priority reaches, at once or by
+    /// escalation.
+    pub fn alert_target_count(
+        &self,
+        channel: &str,
+        priority: u8,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> u64 {
+        let paths = self.authorized_paths(channel, access, now_ms);
+        let destinations: HashSet<_> = paths
+            .iter()
+            .filter(|path| priority >= path.min_priority())
+            .map(|path| &path.last.definition.fingerprint)
+            .collect();
+        destinations.len() as u64
+    }
+
+    /// Iterates over the silences that are in effect at `now_ms`.
+    pub fn silences(&self, now_ms: i64) -> impl Iterator<Item = &(Pattern, Silence)> {
+        self.silences
+            .iter()
+            .filter(move |(_, silence)| silence.until_ms > now_ms)
+    }
+
+    /// Returns when the last silence that covers `channel` at `now_ms` ends, in milliseconds since
+    /// the Unix epoch.
+    pub fn silenced_until(&self, channel: &str, now_ms: i64) -> Option<i64> {
+        self.silences(now_ms)
+            .filter(|(pattern, _)| self.private.matches(pattern, channel))
+            .map(|(_, silence)| silence.until_ms)
+            .max()
+    }
+}
+
+/// Returns a route's source if that is a pattern with wildcards.
+fn wildcard_source(route: &Route) -> Option<&Pattern> {
+    match &route.source {
+        Source::Channels(pattern) if pattern.has_wildcards() => Some(pattern),
+        _ => None,
+    }
+}

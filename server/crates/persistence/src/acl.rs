@@ -1,0 +1,725 @@
+//! The access control tables: accounts, tokens, rules, bans and the welcome message, and those of
+//! [`super::people`].
+//!
+//! Every transaction that modifies them holds the hub-wide database lock and appends the changed
+//! keys to the `acl_change` log. A cache catches up by rereading those rows. If the log does not
+//! continue from the cache's version, as after a long outage or a restore from backup, all rows are
+//! reloaded. A corrupt row fails the whole read, because skipping it could lose a deny rule or a
+//! ban.
+//!
+//! In the schema, `who` is the grantee of a rule, `whom` is the target of a ban, and `can` holds
+//! the restrictions of a token.
+
+use super::people;
+use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
+use hubbub_auth::{AccessControl, AclCache, new_ping_key};
+use hubbub_hub::Principal;
+use hubbub_shared::names::fold_case;
+use hubbub_store::repository::{self, inbox, lock_hub, monitors, queue, routes};
+use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// The number of entries retained in the change log. On a busy hub, that lets a server catch up
+/// after being disconnected for a few minutes.
+const LOG_LENGTH: i64 = 1_000;
+/// The maximum number of rows in an incremental cache update. An update of this size holds the
+/// cache's lock for a few milliseconds.
+const MAX_KEYS: usize = 2_500;
+
+/// The primary keys of the rows modified by a change.
+#[derive(Default, Serialize, Deserialize)]
+struct ChangedKeys {
+    accounts: BTreeSet<String>,
+    tokens: BTreeSet<String>,
+    rules: BTreeSet<(String, String)>,
+    bans: BTreeSet<String>,
+    #[serde(default)]
+    invitations: BTreeSet<String>,
+    #[serde(default)]
+    private_channels: BTreeSet<String>,
+}
+
+impl ChangedKeys {
+    fn len(&self) -> usize {
+        let people = self.invitations.len() + self.private_channels.len();
+        self.accounts.len() + self.tokens.len() + self.rules.len() + self.bans.len() + people
+    }
+}
+
+/// Fills the cache at startup. Fails with [`ErrorKind::Corrupt`] if any row is invalid.
+pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
+    reader.snapshot(&mut |sql| reload(sql, access))
+}
+
+/// Updates the cache if the database has changed. Must not run concurrently for the same cache.
+pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
+    if version(reader)? == access.cache().version() {
+        return Ok(());
+    }
+    reader.snapshot(&mut |sql| catch_up(sql, access))
+}
+
+/// Takes the hub lock for the rest of the transaction and brings the cache up to date.
+///
+/// Must be called before the transaction writes to the access control tables.
+pub fn lock(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
+    lock_hub(sql)?;
+    catch_up(sql, access)
+}
+
+/// Loads all rows into a new cache. Also returns whether the database has ever had an account, a
+/// rule or a ban.
+pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
+    let mut rows = read(sql, None)?;
+    // Treat a rule's grantee as a known account, so that the hub stays access-controlled even if
+    // only the rules remain.
+    for grantee in rows
+        .rules
+        .keys()
+        .map(|(grantee, _)| grantee)
+        .chain(rows.accounts.keys())
+        .filter(|grantee| *grantee != EVERYONE)
+    {
+        rows.names.entry(grantee.clone()).or_default();
+    }
+
+    let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
+    let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
+    let (had_acl, had_account): (bool, bool) = (flag(0)?, flag(1)?);
+    if had_account && rows.names.is_empty() {
+        return Err(Error::new(
+            ErrorKind::Corrupt,
+            "the database had accounts, but they are missing",
+        ));
+    }
+    Ok((AclCache::new(version(sql)?, rows), had_acl))
+}
+
+/// Writes `changes` and returns the new version. Requires the hub lock and an up-to-date `cache`.
+///
+/// Deleting an account also deletes its inbox, the jobs that it owns, and the routes from and to it.
+/// Its other routes and its monitors pass to the operator.
+pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Version, Error> {
+    write_accounts(sql, cache, changes)?;
+    write_tokens(sql, &changes.tokens)?;
+    delete_logged_out_devices(sql, cache, changes)?;
+    write_rules_and_bans(sql, changes)?;
+    people::write(sql, changes)?;
+    if changes.affects_acl() || changes.welcome.is_some() {
+        write_state(
+            sql,
+            changes.affects_acl(),
+            !changes.names.is_empty(),
+            changes.welcome.as_deref(),
+        )?;
+    }
+    supersede_imported(sql, changes)?;
+
+    let keys = ChangedKeys {
+        accounts: changes
+            .accounts
+            .keys()
+            .chain(changes.names.keys())
+            .cloned()
+            .collect(),
+        tokens: changes.tokens.keys().cloned().collect(),
+        rules: changes
+            .rules
+            .keys()
+            .map(|(grantee, subject)| (grantee.clone(), subject.to_string()))
+            .collect(),
+        bans: changes.bans.keys().cloned().collect(),
+        invitations: changes.invitations.keys().cloned().collect(),
+        private_channels: changes.private_channels.keys().cloned().collect(),
+    };
+    let logged_keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
+    // A row that does not load would stop every server, so it must not be committed.
+    read(sql, Some(keys))?;
+
+    let version = Version {
+        number: cache.version().number + 1,
+        nonce: fastrand::i64(..),
+    };
+    let insert = "INSERT INTO acl_change (version, nonce, keys) VALUES ($1, $2, $3)";
+    sql.execute(insert, &[&version.number, &version.nonce, &logged_keys])?;
+    sql.execute(
+        "DELETE FROM acl_change WHERE version <= $1",
+        &[&(version.number - LOG_LENGTH)],
+    )?;
+    Ok(version)
+}
+
+/// Returns the owner string stored for an account's channels.
+pub fn channel_owner(account: &Principal) -> String {
+    format!("account/{}", account.namespace())
+}
+
+/// Returns the case-folded account name in a [`channel_owner`], or `None` for any other owner.
+pub fn channel_owner_name(owner: &str) -> Option<&str> {
+    owner.strip_prefix("account/")?.split('#').next()
+}
+
+/// Returns the access control state that `sql` sees, or `None` if that is the cached state.
+pub fn load_if_changed(
+    sql: &mut dyn Sql,
+    access: &AccessControl,
+) -> Result<Option<AccessControl>, Error> {
+    if version(sql)? == access.cache().version() {
+        return Ok(None);
+    }
+    load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
+}
+
+/// Records who has set the rules and bans in `changes`.
+pub fn write_authors(
+    sql: &mut dyn Sql,
+    changes: &Changes,
+    author: &Principal,
+) -> Result<(), Error> {
+    let rules = changes
+        .rules
+        .iter()
+        .map(|((grantee, subject), new)| (format!("rule/{grantee}/{subject}"), new.is_some()));
+    let bans = changes
+        .bans
+        .iter()
+        .map(|(target, new)| (format!("ban/{target}"), new.is_some()));
+    for (object, exists) in rules.chain(bans) {
+        sql.execute("DELETE FROM acl_author WHERE object = $1", &[&object])?;
+        if exists && let Some(account) = author.account() {
+            let insert = "INSERT INTO acl_author (object, author) VALUES ($1, $2)";
+            sql.execute(insert, &[&object, &&*account.name])?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`. These names are not
+/// cached.
+pub fn authors(sql: &mut dyn Sql) -> Result<BTreeMap<String, String>, Error> {
+    let rows = sql.query("SELECT object, author FROM acl_author", &[])?;
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
+}
+
+/// Sets the flags that record whether the database has ever had access control or an account, and
+/// optionally the welcome message. The flags are never cleared.
+pub fn write_state(
+    sql: &mut dyn Sql,
+    has_acl: bool,
+    has_account: bool,
+    welcome: Option<&str>,
+) -> Result<(), Error> {
+    let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome)
+        VALUES (1, $1, $2, coalesce($3, ''))
+        ON CONFLICT (id) DO UPDATE
+        SET had_acl = acl_state.had_acl OR excluded.had_acl,
+            had_account = acl_state.had_account OR excluded.had_account,
+            welcome = coalesce($3, acl_state.welcome)";
+    sql.execute(upsert, &[&has_acl, &has_account, &welcome])
+        .map(drop)
+}
+
+/// Stores the last-used times of tokens, in Unix milliseconds. These times are not cached.
+pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let rows: Vec<_> = uses
+        .iter()
+        .map(|(id, at_ms)| vec![id.to_param(), at_ms.to_param()])
+        .collect();
+    sql.execute_many(
+        "UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2",
+        &rows,
+    )
+    .map(drop)
+}
+
+/// Returns the last-used time of each token by ID, optionally for one account only.
+pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
+    let rows = match account {
+        Some(name) => sql.query(
+            "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
+            &[&&*fold_case(name)],
+        )?,
+        None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
+    };
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
+}
+
+/// Returns the error for a row that cannot be decoded.
+pub fn corrupt_row_error(table: &str, key: &str) -> Error {
+    let message = format!(
+        "row {key:?} in table {table} is corrupt or from a newer version; correct or delete it \
+         with SQL"
+    );
+    Error::new(ErrorKind::Corrupt, message)
+}
+
+fn version(sql: &mut dyn Sql) -> Result<Version, Error> {
+    let latest = sql.query_opt(
+        "SELECT version, nonce FROM acl_change ORDER BY version DESC LIMIT 1",
+        &[],
+    )?;
+    latest
+        .as_ref()
+        .map_or(Ok(Version::default()), decode_version)
+}
+
+fn decode_version(row: &Row) -> Result<Version, Error> {
+    Ok(Version {
+        number: row.get(0)?,
+        nonce: row.get(1)?,
+    })
+}
+
+fn reload(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
+    load(sql).map(|(cache, has_acl)| access.replace(cache, has_acl))
+}
+
+fn catch_up(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
+    let (cached, latest) = (access.cache().version(), version(sql)?);
+    if cached == latest {
+        return Ok(());
+    }
+    match changed_keys(sql, cached)? {
+        Some(keys) => read(sql, Some(keys)).map(|changes| access.apply(latest, changes)),
+        None => reload(sql, access),
+    }
+}
+
+/// Returns the keys changed after `since`, or `None` if the log does not cover them or there are
+/// too many.
+fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>, Error> {
+    let select = "SELECT version, nonce, keys FROM acl_change WHERE version >= $1 ORDER BY version";
+    let log = sql.query(select, &[&since.number])?;
+    if log.first().map(decode_version).transpose()? != Some(since) {
+        return Ok(None);
+    }
+
+    let mut merged = ChangedKeys::default();
+    for row in &log[1..] {
+        let Some(keys) = row
+            .get::<Option<&str>>(2)?
+            .and_then(|json| from_json::<ChangedKeys>(json).ok())
+        else {
+            return Ok(None);
+        };
+        merged.accounts.extend(keys.accounts);
+        merged.tokens.extend(keys.tokens);
+        merged.rules.extend(keys.rules);
+        merged.bans.extend(keys.bans);
+        merged.invitations.extend(keys.invitations);
+        merged.private_channels.extend(keys.private_channels);
+    }
+    Ok((merged.len() <= MAX_KEYS).then_some(merged))
+}
+
+/// Reads the rows with the given keys, or all rows if `keys` is `None`. Keys without a row are
+/// reported as deletions.
+fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> {
+    /// Selects and decodes rows whose first column is their key.
+    macro_rules! rows {
+        ($table:literal, $select:literal, $column:literal, $keys:expr, $decode:expr) => {{
+            let rows = match keys.as_ref().map($keys) {
+                None => sql.query($select, &[])?,
+                Some(keys) if Vec::<String>::is_empty(&keys) => Vec::new(),
+                Some(keys) => {
+                    sql.query(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?
+                }
+            };
+            let decode = |row: Row| {
+                let key: String = row.get(0).map_err(|_| corrupt_row_error($table, "?"))?;
+                let value = $decode(&row).map_err(|_: Error| corrupt_row_error($table, &key))?;
+                Ok((key, value))
+            };
+            rows.into_iter()
+                .map(decode)
+                .collect::<Result<Vec<_>, Error>>()?
+        }};
+    }
+    let list = |keys: &BTreeSet<String>| keys.iter().cloned().collect();
+
+    let mut changes = Changes::default();
+    if let Some(keys) = &keys {
+        changes
+            .accounts
+            .extend(keys.accounts.iter().map(|key| (key.clone(), None)));
+        changes
+            .tokens
+            .extend(keys.tokens.iter().map(|key| (key.clone(), None)));
+        changes
+            .bans
+            .extend(keys.bans.iter().map(|key| (key.clone(), None)));
+        changes
+            .invitations
+            .extend(keys.invitations.iter().map(|key| (key.clone(), None)));
+        changes
+            .private_channels
+            .extend(keys.private_channels.iter().map(|key| (key.clone(), None)));
+        for (grantee, subject) in &keys.rules {
+            changes.rules.insert(
+                (
+                    grantee.clone(),
+                    subject
+                        .parse()
+                        .map_err(|_| corrupt_row_error("acl_change", grantee))?,
+                ),
+                None,
+            );
+        }
+    }
+
+    changes.names.extend(rows!(
+        "account_name",
+        "SELECT key, deleted_ms FROM account_name",
+        "key",
+        |keys| list(&keys.accounts),
+        |row: &Row| row.get::<Option<i64>>(1)
+    ));
+    changes.accounts.extend(rows!(
+        "account",
+        "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms, \
+         display_name FROM account",
+        "key",
+        |keys| list(&keys.accounts),
+        |row| decode_account(row).map(Some)
+    ));
+    changes.tokens.extend(rows!(
+        "token",
+        "SELECT id, name, serial, hash, label, expires_ms, can, issued_by,
+            logged_out, token.created_ms
+        FROM token JOIN account ON key = token.account",
+        "id",
+        |keys| list(&keys.tokens),
+        |row| decode_token(row).map(Some)
+    ));
+    changes.bans.extend(rows!(
+        "ban",
+        "SELECT whom, until_ms, reason FROM ban",
+        "whom",
+        |keys| list(&keys.bans),
+        |row: &Row| Ok(Some(Ban {
+            until_ms: row.get(1)?,
+            reason: row.get(2)?
+        }))
+    ));
+    changes.invitations.extend(rows!(
+        "invitation",
+        "SELECT id, hash, label, channels, issued_by, created_ms, expires_ms FROM invitation",
+        "id",
+        |keys| list(&keys.invitations),
+        |row| people::decode_invitation(row).map(Some)
+    ));
+    changes.private_channels.extend(rows!(
+        "private_channel",
+        "SELECT name, owner, members FROM private_channel",
+        "name",
+        |keys| list(&keys.private_channels),
+        |row| people::decode_private_channel(row).map(Some)
+    ));
+    let rules = rows!(
+        "acl_rule",
+        "SELECT who, subject, access FROM acl_rule",
+        "who",
+        |keys| keys
+            .rules
+            .iter()
+            .map(|(grantee, _)| grantee.clone())
+            .collect(),
+        |row: &Row| Ok((row.get::<String>(1)?, row.get::<String>(2)?))
+    );
+    for (grantee, (subject, access)) in rules {
+        let (Ok(parsed), Ok(access)) = (subject.parse(), access.parse()) else {
+            return Err(corrupt_row_error(
+                "acl_rule",
+                &format!("{grantee}/{subject}"),
+            ));
+        };
+        let key = (grantee, parsed);
+        if keys.is_none() || changes.rules.contains_key(&key) {
+            changes.rules.insert(key, Some(access));
+        }
+    }
+    changes.welcome = sql
+        .query_opt("SELECT welcome FROM acl_state", &[])?
+        .map(|row| row.get(0))
+        .transpose()?;
+    Ok(changes)
+}
+
+fn decode_account(row: &Row) -> Result<Account, Error> {
+    let role: &str = row.get(3)?;
+    let role = Role::parse(role).ok_or_else(|| Error::new(ErrorKind::Corrupt, role))?;
+    Ok(Account {
+        name: row.get(1)?,
+        serial: row.get::<i64>(2)? as u64,
+        role,
+        password: row.get(4)?,
+        password_version: row.get::<i64>(5)? as u64,
+        name_reused_ms: row.get(6)?,
+        created_ms: row.get(7)?,
+        display_name: row.get(8)?,
+    })
+}
+
+fn decode_token(row: &Row) -> Result<Token, Error> {
+    Ok(Token {
+        account: row.get(1)?,
+        serial: row.get::<i64>(2)? as u64,
+        hash: row.get(3)?,
+        label: row.get(4)?,
+        expires_ms: row.get(5)?,
+        restrictions: row.get::<Option<&str>>(6)?.map(from_json).transpose()?,
+        issued_by: row.get::<Option<&str>>(7)?.map(from_json).transpose()?,
+        logged_out: row.get(8)?,
+        created_ms: row.get(9)?,
+    })
+}
+
+fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<(), Error> {
+    let upsert = "INSERT INTO account_name (key, deleted_ms) VALUES ($1, $2)
+        ON CONFLICT (key) DO UPDATE SET deleted_ms = excluded.deleted_ms";
+    execute_all(
+        sql,
+        upsert,
+        changes
+            .names
+            .iter()
+            .map(|(key, at_ms)| vec![key.to_param(), at_ms.to_param()]),
+    )?;
+
+    for key in deleted(&changes.accounts) {
+        let Some(account) = cache.account(key) else {
+            continue;
+        };
+        queue::delete_by_owner(sql, &account.password_principal().namespace())?;
+        inbox::delete(sql, key)?;
+        repository::conversations::expire_abandoned(sql, key)?;
+        let (owner, operator) = (stored_owner(account), Principal::Operator.to_json());
+        let is_banned = cache
+            .check_not_banned(key, repository::now_ms(sql)?)
+            .is_err();
+        let was_admin = account.role == Role::Admin && !is_banned;
+        routes::remove_account(sql, key, &owner, &operator, was_admin)?;
+        for channel in monitors::owned_by(sql, &owner)? {
+            // The former owner knows the old ping key.
+            let ping_key =
+                new_ping_key().map_err(|error| Error::new(ErrorKind::Other, error.message))?;
+            monitors::transfer(sql, &channel, &operator, &ping_key)?;
+        }
+        sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
+        sql.request_scrub();
+    }
+
+    let upsert = "INSERT INTO account
+            (key, name, serial, role, password, password_version, name_reused_ms, created_ms,
+            display_name)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+        ON CONFLICT (key) DO UPDATE
+        SET role = excluded.role, password = excluded.password,
+            password_version = excluded.password_version, display_name = excluded.display_name";
+    let rows = upserted(&changes.accounts).map(|(key, account)| {
+        vec![
+            key.to_param(),
+            account.name.to_param(),
+            Param::Int(account.serial as i64),
+            Param::Text(account.role.as_str()),
+            account.password.to_param(),
+            Param::Int(account.password_version as i64),
+            account.name_reused_ms.to_param(),
+            account.created_ms.to_param(),
+            account.display_name.to_param(),
+        ]
+    });
+    execute_all(sql, upsert, rows)
+}
+
+/// Returns the value that is stored as the owner of an account's routes and monitors.
+pub fn stored_owner(account: &Account) -> String {
+    account.password_principal().without_credential().to_json()
+}
+
+/// Deletes the devices whose login `changes` end, by a logout, a revocation or a new password. The
+/// expiry of a token does not affect its devices.
+fn delete_logged_out_devices(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &Changes,
+) -> Result<(), Error> {
+    let ended: Vec<String> = changes
+        .tokens
+        .iter()
+        .filter(|(_, token)| token.as_ref().is_none_or(|token| token.logged_out))
+        .map(|(id, _)| id.clone())
+        .filter(|id| !changes.pruned_tokens.contains(id))
+        .collect();
+    if !ended.is_empty() {
+        routes::delete_devices_of_tokens(sql, &ended)?;
+    }
+
+    for (key, account) in upserted(&changes.accounts) {
+        let previous = cache.account(key);
+        if previous.is_some_and(|previous| previous.password_version != account.password_version) {
+            routes::delete_devices_without_token(sql, key)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {
+    execute_all(
+        sql,
+        "DELETE FROM token WHERE id = $1",
+        deleted(tokens).map(|id| vec![id.to_param()]),
+    )?;
+
+    let upsert = "INSERT INTO token
+            (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
+        ON CONFLICT (id) DO UPDATE
+        SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
+    let encoded: Vec<_> = upserted(tokens)
+        .map(|(_, token)| {
+            (
+                fold_case(&token.account),
+                token.restrictions.as_ref().map(to_json),
+                token.issued_by.as_ref().map(to_json),
+            )
+        })
+        .collect();
+    let rows =
+        upserted(tokens)
+            .zip(&encoded)
+            .map(|((id, token), (account, restrictions, issued_by))| {
+                vec![
+                    id.to_param(),
+                    Param::Text(account),
+                    token.hash.to_param(),
+                    token.label.to_param(),
+                    token.expires_ms.to_param(),
+                    restrictions.to_param(),
+                    issued_by.to_param(),
+                    token.logged_out.to_param(),
+                    token.created_ms.to_param(),
+                ]
+            });
+    execute_all(sql, upsert, rows)
+}
+
+fn write_rules_and_bans(
+    sql: &mut dyn Sql,
+    Changes { rules, bans, .. }: &Changes,
+) -> Result<(), Error> {
+    let old: Vec<_> = deleted(rules)
+        .map(|(grantee, subject)| [grantee.clone(), subject.to_string()])
+        .collect();
+    let delete = "DELETE FROM acl_rule WHERE who = $1 AND subject = $2";
+    execute_all(
+        sql,
+        delete,
+        old.iter()
+            .map(|row| row.iter().map(String::to_param).collect()),
+    )?;
+
+    let new: Vec<_> = upserted(rules)
+        .map(|((grantee, subject), access)| {
+            [grantee.clone(), subject.to_string(), access.to_string()]
+        })
+        .collect();
+    let upsert = "INSERT INTO acl_rule (who, subject, access, account)
+        VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
+        ON CONFLICT (who, subject) DO UPDATE SET access = excluded.access";
+    execute_all(
+        sql,
+        upsert,
+        new.iter()
+            .map(|row| row.iter().map(String::to_param).collect()),
+    )?;
+
+    execute_all(
+        sql,
+        "DELETE FROM ban WHERE whom = $1",
+        deleted(bans).map(|target| vec![target.to_param()]),
+    )?;
+    let upsert = "INSERT INTO ban (whom, until_ms, reason, account)
+        VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
+        ON CONFLICT (whom) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
+    let rows = upserted(bans).map(|(target, ban)| {
+        vec![
+            target.to_param(),
+            ban.until_ms.to_param(),
+            ban.reason.to_param(),
+        ]
+    });
+    execute_all(sql, upsert, rows)
+}
+
+/// Marks the rows imported from earlier versions as superseded by `changes`, so that
+/// `hubbubd migrate` cannot restore their old values.
+///
+/// In the `access` table, the entry `''` marks an imported row that still exists, and `'-'` marks a
+/// deleted one.
+fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
+    let accounts = changes
+        .accounts
+        .iter()
+        .map(|(name, row)| (format!("account/{name}"), row.is_some()));
+    let tokens = changes
+        .tokens
+        .iter()
+        .map(|(id, row)| (format!("token/{id}"), row.is_some()));
+    let rules = changes
+        .rules
+        .iter()
+        .map(|((grantee, subject), row)| (format!("rule/{grantee}/{subject}"), row.is_some()));
+    let bans = changes
+        .bans
+        .iter()
+        .map(|(target, row)| (format!("ban/{target}"), row.is_some()));
+    let keys: Vec<_> = accounts.chain(tokens).chain(rules).chain(bans).collect();
+
+    let rows = keys
+        .iter()
+        .map(|(key, exists)| vec![key.to_param(), Param::Text(if *exists { "" } else { "-" })]);
+    execute_all(
+        sql,
+        "UPDATE access SET entry = $2, at_ms = now_ms() WHERE key = $1 AND entry = ''",
+        rows,
+    )
+}
+
+fn execute_all<'a>(
+    sql: &mut dyn Sql,
+    statement: &'static str,
+    rows: impl Iterator<Item = Vec<Param<'a>>>,
+) -> Result<(), Error> {
+    let rows: Vec<_> = rows.collect();
+    if !rows.is_empty() {
+        sql.execute_many(statement, &rows)?;
+    }
+    Ok(())
+}
+
+fn upserted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = (&K, &T)> {
+    rows.iter()
+        .filter_map(|(key, row)| Some((key, row.as_ref()?)))
+}
+
+fn deleted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = &K> {
+    rows.iter()
+        .filter(|(_, row)| row.is_none())
+        .map(|(key, _)| key)
+}
+
+pub(super) fn to_json<T: Serialize>(value: &T) -> String {
+    serde_json::to_string(value).expect("rules, principals and keys serialize to JSON")
+}
+
+pub(super) fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Error> {
+    serde_json::from_str(json).map_err(|error| Error::new(ErrorKind::Corrupt, error.to_string()))
+}

@@ -1,0 +1,73 @@
+//! The tables of invitations and private channels. [`super::acl`] reads and writes them together
+//! with the other access control tables.
+
+use super::acl::{from_json, to_json};
+use hubbub_auth::records::{Changes, Invitation, PrivateChannel};
+use hubbub_store::repository::conversations;
+use hubbub_store::{Error, Row, Sql};
+
+/// Decodes the columns `id, hash, label, channels, issued_by, created_ms, expires_ms`.
+pub(super) fn decode_invitation(row: &Row) -> Result<Invitation, Error> {
+    Ok(Invitation {
+        hash: row.get(1)?,
+        label: row.get(2)?,
+        channels: from_json(row.get(3)?)?,
+        issued_by: from_json(row.get(4)?)?,
+        created_ms: row.get(5)?,
+        expires_ms: row.get(6)?,
+    })
+}
+
+/// Decodes the columns `name, owner, members`.
+pub(super) fn decode_private_channel(row: &Row) -> Result<PrivateChannel, Error> {
+    Ok(PrivateChannel {
+        owner: row.get(1)?,
+        members: from_json(row.get(2)?)?,
+    })
+}
+
+/// Writes the invitations, private channels and conversations of `changes`. Its accounts must have
+/// been written already.
+pub(super) fn write(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
+    for (id, invitation) in &changes.invitations {
+        let Some(invitation) = invitation else {
+            sql.execute("DELETE FROM invitation WHERE id = $1", &[id])?;
+            continue;
+        };
+        let upsert = "INSERT INTO invitation
+                (id, hash, label, channels, issued_by, created_ms, expires_ms)
+            VALUES ($1, $2, $3, $4, $5, $6, $7)
+            ON CONFLICT (id) DO UPDATE SET channels = excluded.channels";
+        sql.execute(
+            upsert,
+            &[
+                id,
+                &invitation.hash,
+                &invitation.label,
+                &to_json(&invitation.channels),
+                &to_json(&invitation.issued_by),
+                &invitation.created_ms,
+                &invitation.expires_ms,
+            ],
+        )?;
+    }
+
+    for (name, channel) in &changes.private_channels {
+        let Some(PrivateChannel { owner, members }) = channel else {
+            sql.execute("DELETE FROM private_channel WHERE name = $1", &[name])?;
+            continue;
+        };
+        let upsert = "INSERT INTO private_channel (name, owner, members) VALUES ($1, $2, $3)
+            ON CONFLICT (name) DO UPDATE SET owner = excluded.owner, members = excluded.members";
+        sql.execute(upsert, &[name, owner, &to_json(members)])?;
+    }
+
+    for (account, channel) in &changes.followed {
+        // An account whose list is full still becomes a member.
+        conversations::add(sql, account, channel, None)?;
+    }
+    for (account, channel) in &changes.unfollowed {
+        conversations::remove(sql, account, channel)?;
+    }
+    Ok(())
+}

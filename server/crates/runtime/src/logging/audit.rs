@@ -1,0 +1,108 @@
+//! Audit logging of failed logins, and of changes to access and paging. Secrets are never logged.
+
+use hubbub_hub::{Client, LogLimit, Principal};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+/// The length of the window in which each rate limiter below counts log lines, in seconds.
+const BURST_SECS: u32 = 60;
+
+/// The rate limiters for logging failed logins, keyed by login method and by whether the attempt
+/// was throttled. They are separate so that a flood of one kind of failure cannot keep password
+/// guesses out of the log.
+static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
+
+/// Login counters, labeled by `method` and `result`.
+pub static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> = LazyLock::new(Family::default);
+
+/// Counts a successful login. `method` is `password`, `token` or `certificate`.
+pub fn login_succeeded(method: &'static str) {
+    LOGINS
+        .get_or_create(&[("method", method), ("result", "accepted")])
+        .inc();
+}
+
+/// Counts a failed login and logs it, subject to a rate limit. `method` is `password`, `token`,
+/// `certificate`, `invitation` or `url`.
+pub fn login_failed(
+    client: &Client,
+    method: &'static str,
+    account: Option<&str>,
+    error: &ProtocolError,
+) {
+    let is_throttled = error.code == Code::RateLimited;
+    let result = if is_throttled { "throttled" } else { "refused" };
+    LOGINS
+        .get_or_create(&[("method", method), ("result", result)])
+        .inc();
+
+    let Some(suppressed) = LIMITS
+        .lock()
+        .entry((method, is_throttled))
+        .or_insert_with(|| LogLimit::with_burst(BURST_SECS))
+        .try_acquire(Instant::now())
+    else {
+        return;
+    };
+    log::warn!(
+        addr:% = client.ip(),
+        account = account.unwrap_or("-"),
+        method,
+        protocol = client.format().name,
+        reason:% = error,
+        suppressed;
+        "login failed"
+    );
+}
+
+/// Whoever makes a change. An account is never known by its connection's name, which it can choose.
+#[derive(Clone)]
+pub struct Actor {
+    /// The identity in the audit log: an account name, an e-mail address, or a role that starts
+    /// with `$`.
+    pub id: String,
+    /// The name that lists show as the author of the change.
+    pub name: String,
+    /// The principal whose permissions allow the change.
+    pub principal: Principal,
+    /// The client's address. Deferred work, such as a scheduled message, has none.
+    pub addr: Option<IpAddr>,
+}
+
+impl Actor {
+    /// Identifies a principal. `client_name` is used only if it is anonymous.
+    pub fn new(principal: &Principal, client_name: &str, addr: Option<IpAddr>) -> Actor {
+        let (id, name) = match principal {
+            Principal::Account(account, _) => (&*account.name, principal.to_string()),
+            Principal::Operator => ("$operator", principal.to_string()),
+            Principal::Anonymous => ("$anonymous", client_name.to_owned()),
+        };
+        Actor {
+            id: id.to_owned(),
+            name,
+            principal: principal.clone(),
+            addr,
+        }
+    }
+
+    /// Writes a change to the audit log. Not rate-limited.
+    ///
+    /// Call it from the task that commits the change. The code that replies to a command does not
+    /// run if the client has disconnected.
+    pub fn log(&self, object: &str, change: &str) {
+        let addr = self.addr.map(|addr| addr.to_string());
+        log::info!(
+            by = self.id.as_str(),
+            addr = addr.as_deref().unwrap_or("-"),
+            object,
+            change;
+            "access changed"
+        );
+    }
+}

@@ -1,0 +1,162 @@
+//! The async runtime facade. All use of async-std and async-io goes through this module, so that
+//! the runtime can be replaced in one place.
+
+// This is the only module that may use the runtime's types and functions directly.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
+
+use futures::future::BoxFuture;
+use std::any::Any;
+use std::future::Future;
+use std::io;
+use std::io::Write;
+use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
+use std::os::unix::net::UnixStream;
+use std::pin::Pin;
+use std::sync::OnceLock;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+/// A non-blocking TCP connection.
+pub type Socket = async_io::Async<TcpStream>;
+/// A non-blocking listening socket.
+pub type Acceptor = async_io::Async<TcpListener>;
+/// A non-blocking UDP socket.
+pub type DatagramSocket = async_io::Async<UdpSocket>;
+
+/// A fair mutex that may be held across an `await`.
+pub type Mutex<T> = async_std::sync::Mutex<T>;
+
+/// Starts the executor with `threads` worker threads.
+///
+/// Has no effect once a task has been spawned.
+pub fn init(threads: usize) {
+    let config = async_global_executor::GlobalExecutorConfig::default()
+        // The executor reads its thread count from this environment variable. An empty name matches
+        // no variable, so `threads` always applies.
+        .with_env_var("")
+        .with_min_threads(threads)
+        .with_thread_name_fn(|| "async-std/runtime".to_owned());
+    async_global_executor::init_with_config(config);
+}
+
+/// Starts a detached task.
+pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+    // The runtime's task code is large. Boxing compiles it once instead of once per future type.
+    let future: BoxFuture<'static, ()> = Box::pin(future);
+    // Dropping the handle detaches the task.
+    drop(async_std::task::spawn(future));
+}
+
+/// Runs a future on the executor and blocks until it completes.
+///
+/// The future is spawned rather than polled here. Otherwise the calling thread would drive the
+/// reactor and have to hand every readiness event to another thread.
+pub fn run<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
+    futures::executor::block_on(async_std::task::spawn(future))
+}
+
+/// Opens a TCP connection.
+pub async fn connect(addr: SocketAddr) -> io::Result<Socket> {
+    Socket::connect(addr).await
+}
+
+/// Resolves a host and port.
+pub async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>> {
+    unblock(move || host_and_port.to_socket_addrs().map(Iterator::collect)).await
+}
+
+/// Runs `work` on the blocking pool.
+pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // The types are erased for the same reason as in `spawn`.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let result = async_std::task::spawn_blocking(work).await;
+    *result.downcast().expect("`work` returns a `T`")
+}
+
+/// Drops a large value on the blocking pool.
+pub fn drop_in_background(value: impl Send + 'static) {
+    drop_boxed_in_background(Box::new(value));
+}
+
+fn drop_boxed_in_background(value: Box<dyn Send>) {
+    drop(async_std::task::spawn_blocking(|| drop(value)));
+}
+
+pub async fn sleep(duration: Duration) {
+    async_io::Timer::after(duration).await;
+}
+
+/// Yields to all ready tasks, including those with pending I/O events.
+///
+/// Waits on a socket that is always readable, which takes one iteration of the reactor. A plain
+/// yield only runs tasks that are already awake, and a zero-length timer does not yield at all.
+pub async fn yield_now() {
+    type Pair = (async_io::Async<UnixStream>, UnixStream);
+    static ALWAYS_READABLE: OnceLock<Option<Pair>> = OnceLock::new();
+    let pair = ALWAYS_READABLE.get_or_init(|| {
+        let (reader, mut writer) = UnixStream::pair().ok()?;
+        writer.write_all(&[0]).ok()?;
+        Some((async_io::Async::new(reader).ok()?, writer))
+    });
+    match pair {
+        Some((readable, _)) => drop(readable.readable().await),
+        None => async_std::task::yield_now().await,
+    }
+}
+
+/// Waits until the caller may run the next slice of a long computation. A slice should take about a
+/// millisecond.
+///
+/// All long-running tasks wait in one queue, which periodically pauses so that ordinary tasks can
+/// run. The delay for ordinary tasks is therefore bounded, no matter how many long-running tasks
+/// there are.
+pub async fn acquire_time_slice() {
+    /// How long slices may run back to back, delaying all other tasks.
+    const YIELD_INTERVAL: Duration = Duration::from_millis(5);
+    static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
+    let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(Instant::now()));
+    let mut last_yield = last_yield.lock().await;
+    if last_yield.elapsed() >= YIELD_INTERVAL {
+        yield_now().await;
+        *last_yield = Instant::now();
+    }
+}
+
+/// A timer for a deadline that changes frequently.
+///
+/// Arming a timer wakes the reactor, so the inner timer is re-armed as rarely as possible. If the
+/// deadline moves later, the timer is left to fire early and is re-armed then. If the deadline
+/// moves earlier, it is re-armed immediately.
+#[derive(Default)]
+pub struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
+
+impl LazyTimer {
+    /// Returns `Poll::Ready` once `deadline` has passed. `None` disarms the timer.
+    pub fn poll(&mut self, deadline: Option<Instant>, context: &mut Context<'_>) -> Poll<()> {
+        let Some(deadline) = deadline else {
+            self.0 = None;
+            return Poll::Pending;
+        };
+        loop {
+            self.0.take_if(|armed| armed.0 > deadline);
+            let (at, timer) = &mut **self
+                .0
+                .get_or_insert_with(|| Box::new((deadline, async_io::Timer::at(deadline))));
+            ready!(Pin::new(timer).poll(context));
+            let is_due = *at == deadline;
+            self.0 = None;
+            if is_due {
+                return Poll::Ready(());
+            }
+        }
+    }
+}
+
+/// Awaits `future`, or returns `None` if `deadline` passes first.
+pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+    let future = std::pin::pin!(future);
+    match futures::future::select(future, async_io::Timer::at(deadline)).await {
+        futures::future::Either::Left((value, _)) => Some(value),
+        futures::future::Either::Right(_) => None,
+    }
+}

@@ -1,0 +1,735 @@
+//! Request-reply services.
+//!
+//! Built-in services ([`hubbub_builtin`]) run inline or in the worker [`pool`]. Requests for other
+//! services are forwarded to the clients that provide them. The [`pending`] table tracks every
+//! deferred reply, including scatter-gather queries to peers.
+
+mod dispatch;
+pub mod fair_queue;
+mod pending;
+pub mod pool;
+mod remote;
+mod service;
+
+pub use pending::{GatherOutcome, GatheredResponses, ReplyTo};
+pub use remote::{
+    Archive, DATABASE_SOURCE, DATABASE_TIMEOUT, GatherRequest, GatherTargets, Lookup, Offer,
+    PEER_QUERY_SERVICE, Page, RemoteRequest, RemoteServer, RetentionWindow, database_read_error,
+    message_bytes,
+};
+
+use dispatch::{Dispatcher, builtins, find_builtin, reply};
+use event_listener::Event;
+use hubbub_builtin::{Builtin, Cost, Task};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
+use hubbub_shared::encoding::{Outgoing, Payload};
+use hubbub_shared::names::{is_system_channel, validate_channel_name};
+use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
+use hubbub_shared::protocol::reply::{ClientInfo, ServiceInfo};
+use parking_lot::{Mutex, MutexGuard};
+use pending::{Pending, PendingKind, PendingReplies, Request};
+use pool::{Outcome, WorkerPool};
+use service::{LocalProvider, Service};
+use std::collections::{HashMap, VecDeque};
+use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// Estimated bookkeeping overhead of a pending request, in bytes, charged in addition to its
+/// payload.
+const REQUEST_OVERHEAD: u64 = 768;
+
+/// How long a request with an idempotency key outlives its caller's connection, so that the caller
+/// can reconnect and retry.
+const RETRY_WINDOW: Duration = Duration::from_secs(30);
+
+/// The cost of completing or reassigning one pending reply, which takes roughly 2 µs. It is charged
+/// to the work budget of the current turn (one scheduling slice of a task).
+const PENDING_REPLY_COST: usize = 512;
+/// The cost of removing a provider from one service, which takes up to 1 µs.
+const WITHDRAW_COST: usize = 256;
+
+/// The memory charged for each offered service, in bytes. The estimate assumes a long description.
+const SERVICE_BYTES: usize = 4 << 10;
+
+/// The maximum number of removed services whose names are retained, so that requests for them fail
+/// with `no-responders` rather than `no-such-service`.
+const MAX_DEPARTED: usize = 1_000;
+
+/// Pending replies identify their responder by a client or peer key. This reserved key stands for
+/// the worker pool.
+const POOL_KEY: u64 = u64::MAX;
+/// The reserved responder key that stands for the database.
+const DATABASE_KEY: u64 = u64::MAX - 1;
+
+/// A client's request to a service.
+pub struct NewRequest<'a> {
+    pub service: &'a str,
+    pub payload: Payload<'a>,
+    pub timeout: Duration,
+    /// The command ID to echo in the reply.
+    pub command_id: Option<&'a str>,
+    /// Identifies the caller for fair queuing in the worker pool. Defaults to the client's key.
+    /// Protocols that open a connection per request set it, so that all of a caller's requests
+    /// count together.
+    pub fairness_key: Option<u64>,
+    /// Identifies retries of this request.
+    pub idempotency_key: Option<&'a str>,
+}
+
+/// Checks a client's permission on the named service. The last argument is the current time in Unix
+/// milliseconds. Calling a service requires `Write`, and providing it requires `Read`.
+pub type Authorizer =
+    Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
+
+/// The service registry and request router of one server.
+pub struct Services {
+    dispatcher: Mutex<Dispatcher>,
+    /// Notified when a new deadline is earlier than all others.
+    pub deadline_changed: Event,
+    /// While the server is draining, notified after each turn that completed a pending reply.
+    pub reply_sent: Event,
+    /// The hub's reply counter at the end of the previous turn. Updated only while the server is
+    /// draining.
+    last_reply_count: AtomicU64,
+    /// Runs slow requests to built-in services.
+    pub pool: Arc<WorkerPool>,
+    /// Reads stored messages from the database. Unset if the server has no database.
+    pub archive: OnceLock<Arc<dyn Archive>>,
+}
+
+impl Default for Services {
+    /// Creates a registry with only the built-in services.
+    fn default() -> Self {
+        let pool = Arc::<WorkerPool>::default();
+        let dispatcher = Dispatcher {
+            services: builtins()
+                .map(|builtin| (builtin.name.into(), Service::new(builtin.about)))
+                .collect(),
+            changed: None,
+            pending: PendingReplies::default(),
+            pool: pool.clone(),
+            requests: 0,
+            lost_responders: Vec::new(),
+            departed: VecDeque::new(),
+            offered: HashMap::new(),
+            authorizer: None,
+        };
+        Services {
+            dispatcher: Mutex::new(dispatcher),
+            deadline_changed: Event::new(),
+            reply_sent: Event::new(),
+            last_reply_count: AtomicU64::new(0),
+            pool,
+            archive: OnceLock::new(),
+        }
+    }
+}
+
+impl Services {
+    /// Registers a client as a provider of a service. If `alias` is set, the requests that this
+    /// client receives carry the alias in place of the service name.
+    pub fn offer(
+        &self,
+        client: &Arc<Client>,
+        name: &str,
+        about: &str,
+        alias: Option<&str>,
+    ) -> Result<(), ProtocolError> {
+        let name = validate_name(name)?;
+        if find_builtin(name).is_some_and(|builtin| !builtin.replaceable) {
+            let message = format!("{name} is a built-in service; choose another name");
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        if about.len() > MAX_SHORT_TEXT_BYTES {
+            let message =
+                format!("description too long: the limit is {MAX_SHORT_TEXT_BYTES} bytes");
+            return Err(ProtocolError::new(Code::TooLarge, message));
+        }
+
+        let name: Arc<str> = name.into();
+        let memory_charge = client.lease_memory(SERVICE_BYTES)?;
+        let mut dispatcher = self.dispatcher.lock();
+        // If the client closes right after this check, `client_closed` waits for the lock and then
+        // removes the new service.
+        if client.is_closed() {
+            return Ok(());
+        }
+
+        let offered = dispatcher.offered.entry(client.key).or_default();
+        if !offered.contains(&name) {
+            if !memory::may_hold(offered.len() * SERVICE_BYTES) {
+                return Err(memory::exhausted_error());
+            }
+            if offered.len() >= MAX_SERVICES_PER_CLIENT {
+                let message =
+                    format!("a client may offer at most {MAX_SERVICES_PER_CLIENT} services");
+                return Err(ProtocolError::new(Code::TooMany, message));
+            }
+            offered.push(name.clone());
+        }
+
+        let service = dispatcher
+            .services
+            .entry(name.clone())
+            .or_insert_with(|| Service::new(""));
+        if !about.is_empty() {
+            service.about = about.to_owned();
+        }
+        let provider = service
+            .providers
+            .entry(client.key)
+            .or_insert_with(|| LocalProvider {
+                client: client.clone(),
+                alias: None,
+                _memory_charge: memory_charge,
+            });
+        if let Some(alias) = alias {
+            provider.alias = Some(alias.into());
+        }
+        dispatcher.mark_changed(&name);
+        Ok(())
+    }
+
+    /// Unregisters a client as a provider of a service. The client may still respond to requests
+    /// that are already assigned to it.
+    pub fn withdraw(&self, client: &Client, name: &str) -> Result<(), ProtocolError> {
+        let name = validate_name(name)?;
+        let mut dispatcher = self.dispatcher.lock();
+        let offered = dispatcher.offered.get_mut(&client.key);
+        let index = offered.as_ref().and_then(|offered| {
+            offered
+                .iter()
+                .position(|offered_name| **offered_name == *name)
+        });
+        let (Some(offered), Some(index)) = (offered, index) else {
+            return Err(ProtocolError::new(
+                Code::NoSuchService,
+                format!("you do not offer {name}"),
+            ));
+        };
+        let name = offered.swap_remove(index);
+        if offered.is_empty() {
+            dispatcher.offered.remove(&client.key);
+        }
+        dispatcher.remove_provider(&name, client.key);
+        Ok(())
+    }
+
+    /// Returns `true` if the service exists on any server.
+    pub fn contains(&self, name: &str) -> bool {
+        self.dispatcher.lock().services.contains_key(name)
+    }
+
+    /// Returns the description of a service, if clients on any server offer it.
+    pub fn description(&self, name: &str) -> Option<String> {
+        let dispatcher = self.dispatcher.lock();
+        dispatcher
+            .services
+            .get(name)
+            .filter(|service| service.is_offered())
+            .map(|service| service.about.clone())
+    }
+
+    /// Returns the services that a client offers.
+    pub fn offered_by(&self, client: &Client) -> Vec<Arc<str>> {
+        self.dispatcher
+            .lock()
+            .offered
+            .get(&client.key)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// Returns `true` if a client is waiting for a reply, or has yet to respond to a request that
+    /// was assigned to it.
+    pub fn is_busy(&self, client: &Client) -> bool {
+        client.is_waiting() || self.dispatcher.lock().pending.has_assigned(client.key)
+    }
+
+    /// Fails all pending requests of local clients with `error`.
+    pub fn fail_all(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
+        let mut dispatcher = self.dispatcher.lock();
+        for pending in dispatcher.pending.take_local() {
+            dispatcher.fail(pending, error, hub, turn);
+        }
+    }
+
+    /// Sends a request to a service. The reply goes to the caller's connection.
+    pub fn request(
+        &self,
+        hub: &Hub,
+        caller: &Arc<Client>,
+        request: &NewRequest<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        let NewRequest {
+            payload,
+            timeout,
+            command_id,
+            fairness_key,
+            ..
+        } = *request;
+        check_size(payload, None, &hub.limits)?;
+        let name = validate_name(request.service)?;
+
+        if let Some(key) = request.idempotency_key {
+            let deadline = turn.now.instant + timeout;
+            let mut dispatcher = self.dispatcher.lock();
+            self.notify_if_earliest(deadline, &dispatcher);
+            if dispatcher
+                .pending
+                .reattach(key, caller, command_id, deadline)
+            {
+                return Ok(());
+            }
+            drop(dispatcher);
+            if let Some(response) = hub.dedup.lock().response(key, turn.now.instant) {
+                hub.send(
+                    caller,
+                    &Outgoing::Response(command_id, name, Payload::Json(&response?)),
+                    0,
+                    turn,
+                );
+                return Ok(());
+            }
+        }
+
+        if hub.is_draining() {
+            return Err(hub.draining_error());
+        }
+        let builtin = find_builtin(name);
+        if let Some(builtin) =
+            builtin.filter(|builtin| !builtin.replaceable || !self.is_offered(builtin.name))
+        {
+            let task = Task::new(payload, &hub.limits);
+            if (builtin.cost)(&task) == Cost::Inline {
+                let response = self.run_inline(builtin, &task, turn)?;
+                hub.send(
+                    caller,
+                    &Outgoing::Response(command_id, name, Payload::Json(&response)),
+                    0,
+                    turn,
+                );
+                return Ok(());
+            }
+        }
+
+        let charged_bytes = REQUEST_OVERHEAD + payload.len() as u64;
+        // Limit the total size of a caller's pending requests to the size limit of its outbox.
+        let pending_bytes = caller.pending_bytes.load(Ordering::Relaxed) + charged_bytes;
+        if !memory::may_hold(pending_bytes as usize) {
+            return Err(memory::exhausted_error());
+        }
+        if pending_bytes > hub.limits.max_queue as u64 {
+            let message = "too many pending requests; wait for some replies";
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+
+        let (memory_charge, tenant) = (
+            caller.lease_memory(charged_bytes as usize)?,
+            caller.tenant(),
+        );
+        let from = caller.name();
+        let mut dispatcher = self.dispatcher.lock();
+        if !caller.outbox.is_open() {
+            return Ok(()); // the caller is closing, so the request would never be cleaned up
+        }
+        let Some((service, _)) = dispatcher.services.get_key_value(name) else {
+            let (code, message) = if dispatcher
+                .departed
+                .iter()
+                .any(|departed| **departed == *name)
+            {
+                (
+                    Code::NoResponders,
+                    format!("all providers of {name} have disconnected"),
+                )
+            } else {
+                (
+                    Code::NoSuchService,
+                    format!("no such service: {name}; list them with the services command"),
+                )
+            };
+            return Err(ProtocolError::new(code, message));
+        };
+
+        let pending = Box::new(Pending {
+            reply_to: ReplyTo::Client(caller.clone(), command_id.map(Into::into)),
+            started: turn.now.instant,
+            deadline: turn.now.instant + timeout,
+            kind: PendingKind::Request(Request {
+                from,
+                service: service.clone(),
+                payload: payload.to_buf().into(),
+                charged_bytes,
+                _memory_charge: memory_charge,
+                fairness_key: if tenant.is_limited() {
+                    tenant.id
+                } else {
+                    fairness_key.unwrap_or(caller.key)
+                },
+                tried: Vec::new(),
+                idempotency_key: request.idempotency_key.map(Box::from),
+                ticket: None,
+            }),
+        });
+        caller
+            .pending_bytes
+            .fetch_add(charged_bytes, Ordering::Relaxed);
+        self.start_request(&mut dispatcher, pending, hub, turn);
+        Ok(())
+    }
+
+    /// Sets the permission check. It runs before a request is redelivered to another provider, and
+    /// before a provider's response is accepted.
+    pub fn set_authorizer(&self, authorizer: Authorizer) {
+        self.dispatcher.lock().authorizer = Some(authorizer);
+    }
+
+    /// Runs a built-in service on the current thread and updates its statistics.
+    fn run_inline(
+        &self,
+        builtin: &Builtin,
+        task: &Task<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<String, ProtocolError> {
+        let started = Instant::now();
+        let response = pool::catch_panic(|| (builtin.handler)(task));
+        let elapsed = started.elapsed();
+        turn.consume_budget(elapsed.as_nanos() as usize / NANOS_PER_WORK_UNIT);
+        let mut dispatcher = self.dispatcher.lock();
+        dispatcher.requests += 1;
+        if let Some(service) = dispatcher.services.get_mut(builtin.name) {
+            service.requests += 1;
+            service.record_completion(elapsed, response.is_ok());
+        }
+        response
+    }
+
+    /// Returns `true` if a client on any server offers the service.
+    fn is_offered(&self, name: &str) -> bool {
+        self.dispatcher
+            .lock()
+            .services
+            .get(name)
+            .is_some_and(Service::is_offered)
+    }
+
+    /// Completes a request with a result from the worker pool, unless it is no longer pending.
+    pub fn on_pool_outcome(&self, outcome: &Outcome, hub: &Hub, turn: &mut TurnContext) {
+        let result = outcome
+            .response
+            .as_ref()
+            .map(|response| Payload::Json(response));
+        let mut dispatcher = self.dispatcher.lock();
+        if let Some(pending) = dispatcher.pending.take(outcome.request_id, POOL_KEY) {
+            Self::complete(dispatcher, pending, result, hub, turn);
+        }
+    }
+
+    /// Records a finished request and replies to its caller.
+    ///
+    /// The reply may be large, so the lock is normally released first. For a request with an
+    /// idempotency key, the lock is held until the response is cached. A retry thus always finds
+    /// either the pending request or its response.
+    fn complete(
+        mut dispatcher: MutexGuard<'_, Dispatcher>,
+        pending: Box<Pending>,
+        result: Result<Payload<'_>, &ProtocolError>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
+        dispatcher.record_completion(&pending, result.is_ok(), turn);
+        let _guard = pending.has_idempotency_key().then_some(dispatcher);
+        reply(pending, result, hub, turn);
+    }
+
+    /// Counts a new request and routes it to a provider.
+    fn start_request(
+        &self,
+        dispatcher: &mut Dispatcher,
+        pending: Box<Pending>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
+        let PendingKind::Request(request) = &pending.kind else {
+            return;
+        };
+        dispatcher.requests += 1;
+        if let Some(service) = dispatcher.services.get_mut(&request.service) {
+            service.requests += 1;
+        }
+        self.notify_if_earliest(pending.deadline, dispatcher);
+        dispatcher.route(pending, hub, turn);
+    }
+
+    /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
+    fn notify_if_earliest(&self, deadline: Instant, dispatcher: &Dispatcher) {
+        if dispatcher
+            .pending
+            .next_deadline()
+            .is_none_or(|next| deadline < next)
+        {
+            self.deadline_changed.notify(1);
+        }
+    }
+
+    /// Handles a provider's response, which is either a payload or an error message.
+    pub fn respond(
+        &self,
+        provider: &Client,
+        request_id: &str,
+        response: Result<Payload<'_>, &str>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        check_size(response.unwrap_or_else(Payload::Text), None, &hub.limits)?;
+        let id = u64::from_str_radix(request_id, 16).ok();
+        let mut dispatcher = self.dispatcher.lock();
+        let Some(pending) = id.and_then(|id| dispatcher.pending.take(id, provider.key)) else {
+            let message = "unknown request ID; the request may have timed out or been reassigned";
+            return Err(ProtocolError::bad_argument(message));
+        };
+        if let Err(error) = dispatcher.reauthorize(provider, Permission::Read, &pending, turn) {
+            dispatcher.redeliver(pending, hub, turn);
+            return Err(error);
+        }
+
+        let result = response.map_err(|text| match &pending.kind {
+            PendingKind::Request(Request { service, .. }) => {
+                ProtocolError::new(Code::Internal, format!("{service}: {text}"))
+            }
+            PendingKind::ScatterGather(_) => ProtocolError::new(Code::Internal, text.to_owned()),
+        });
+        Self::complete(dispatcher, pending, result.as_ref().copied(), hub, turn);
+        Ok(())
+    }
+
+    /// Returns when to call [`Services::expire`] next.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let dispatcher = self.dispatcher.lock();
+        dispatcher
+            .lost_responders
+            .last()
+            .map(|(_, since)| *since)
+            .or_else(|| dispatcher.pending.next_deadline())
+    }
+
+    /// Times out overdue replies and reassigns the requests of disconnected providers, until the
+    /// turn's budget is exhausted. If work remains, [`Services::next_deadline`] returns a time in
+    /// the past.
+    pub fn expire(&self, hub: &Hub, turn: &mut TurnContext) {
+        let next = |turn: &mut TurnContext| {
+            if turn.should_yield() {
+                return None;
+            }
+            let mut dispatcher = self.dispatcher.lock();
+            let pending = dispatcher.pending.take_expired(turn.now.instant)?;
+            dispatcher.record_completion(&pending, /* is_ok */ false, turn);
+            // Charge the work budget for merging the responses received so far.
+            let response_bytes = match &pending.kind {
+                PendingKind::ScatterGather(gather) => {
+                    gather.responses.iter().flatten().map(String::len).sum()
+                }
+                PendingKind::Request(_) => 0,
+            };
+            turn.consume_budget(PENDING_REPLY_COST + response_bytes);
+            let is_queued = match &pending.kind {
+                PendingKind::Request(request) => request
+                    .ticket
+                    .as_ref()
+                    .is_some_and(|ticket| ticket.is_waiting()),
+                PendingKind::ScatterGather(_) => false,
+            };
+            Some((pending, is_queued))
+        };
+        // Remove the expired requests before replying to any of them. A reply cancels the request's
+        // job, and the freed worker could otherwise start a job that has also expired.
+        let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
+
+        for (mut pending, is_queued) in expired {
+            let ms = pending
+                .deadline
+                .saturating_duration_since(pending.started)
+                .as_millis();
+            match &mut pending.kind {
+                PendingKind::Request(Request { service, .. }) => {
+                    let error = if is_queued {
+                        let message = format!(
+                            "{service} did not start within {ms} ms, because the server is busy"
+                        );
+                        ProtocolError::new(Code::TooMany, message)
+                    } else {
+                        ProtocolError::new(
+                            Code::Timeout,
+                            format!("{service} did not respond within {ms} ms"),
+                        )
+                    };
+                    reply(pending, Err(&error), hub, turn);
+                }
+                PendingKind::ScatterGather(gather) => {
+                    for (key, name) in gather.waiting.drain(..) {
+                        if key == DATABASE_KEY {
+                            gather.responses.push(Err(database_read_error()));
+                        } else {
+                            gather.missing.push(name.to_string());
+                        }
+                    }
+                    reply(pending, Ok(Payload::Json("null")), hub, turn);
+                }
+            }
+        }
+        self.reassign_orphans(hub, turn);
+    }
+
+    /// Reassigns the requests that disconnected clients and peers were handling, until the turn's
+    /// budget is exhausted.
+    fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
+        while !turn.should_yield() {
+            let mut dispatcher = self.dispatcher.lock();
+            let Some((key, _)) = dispatcher.lost_responders.last().copied() else {
+                return;
+            };
+            let Some(id) = dispatcher.pending.first_assigned_to(key) else {
+                dispatcher.lost_responders.pop();
+                continue;
+            };
+            turn.consume_budget(PENDING_REPLY_COST);
+            if let Some(PendingKind::ScatterGather(gather)) = dispatcher
+                .pending
+                .get(id, key)
+                .map(|pending| &mut pending.kind)
+            {
+                let name = gather.waiting.iter().find(|(waiting, _)| *waiting == key);
+                gather
+                    .missing
+                    .extend(name.map(|(_, name)| name.to_string()));
+                let completed = dispatcher.pending.mark_responded(id, key);
+                drop(dispatcher);
+                if let Some(pending) = completed {
+                    reply(pending, Ok(Payload::Json("null")), hub, turn);
+                }
+            } else if let Some(pending) = dispatcher.pending.take(id, key) {
+                dispatcher.redeliver(pending, hub, turn);
+            }
+        }
+        self.deadline_changed.notify(1);
+    }
+
+    /// Handles the disconnection of a client or peer that still has requests assigned.
+    fn on_responder_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
+        self.dispatcher
+            .lock()
+            .lost_responders
+            .push((key, turn.now.instant));
+        self.reassign_orphans(hub, turn);
+    }
+
+    /// Returns up to `limit` services whose names sort after `name`, in alphabetical order. The
+    /// details are `None` for services offered only on other servers.
+    pub fn list_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<ServiceInfo>)> {
+        let dispatcher = self.dispatcher.lock();
+        let row = |name: &Arc<str>, service: &Service| ServiceInfo {
+            name: name.to_string(),
+            about: service.about.clone(),
+            providers: service.providers.len() as u64
+                + u64::from(is_served_by_builtin(name, service)),
+            requests: service.requests,
+            errors: service.errors,
+            p50_us: service.latencies.value_at_quantile(0.5),
+            p99_us: service.latencies.value_at_quantile(0.99),
+        };
+        let is_local = |name: &str, service: &Service| {
+            !service.providers.is_empty() || find_builtin(name).is_some()
+        };
+        let next = dispatcher
+            .services
+            .range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
+            .take(limit);
+        next.map(|(name, service)| {
+            (
+                name.clone(),
+                is_local(name, service).then(|| row(name, service)),
+            )
+        })
+        .collect()
+    }
+
+    /// Returns the number of services, the number of pending requests, and the total number of
+    /// requests since startup.
+    pub fn counts(&self) -> (u64, u64, u64) {
+        let dispatcher = self.dispatcher.lock();
+        (
+            dispatcher.services.len() as u64,
+            dispatcher.pending.requests as u64,
+            dispatcher.requests,
+        )
+    }
+}
+
+impl Observer for Services {
+    /// Unregisters the client's services and reassigns the requests that it was handling. The
+    /// client's own requests are dropped, except those with an idempotency key, which it may retry.
+    fn client_closed(
+        &self,
+        hub: &Hub,
+        client: &Arc<Client>,
+        _: &ClientInfo,
+        turn: &mut TurnContext,
+    ) {
+        let mut dispatcher = self.dispatcher.lock();
+        for name in dispatcher.offered.remove(&client.key).unwrap_or_default() {
+            dispatcher.remove_provider(&name, client.key);
+            turn.consume_budget(WITHDRAW_COST);
+        }
+        let until = turn.now.instant + RETRY_WINDOW;
+        drop(dispatcher.pending.detach_client(client.key, until));
+        if dispatcher.pending.next_deadline() == Some(until) {
+            self.deadline_changed.notify(1);
+        }
+        let has_assigned = dispatcher.pending.has_assigned(client.key);
+        drop(dispatcher);
+        if has_assigned {
+            self.on_responder_lost(client.key, hub, turn);
+        }
+    }
+
+    /// Wakes a draining server that is waiting for pending replies.
+    fn turn_ended(&self, hub: &Hub, _: &mut TurnContext) {
+        if hub.is_draining() {
+            let replies = hub.counters.deferred_replies.get();
+            if self.last_reply_count.swap(replies, Ordering::Relaxed) != replies {
+                self.reply_sent.notify(usize::MAX);
+            }
+        }
+    }
+}
+
+/// Returns `true` if the built-in implementation currently handles the service's requests.
+fn is_served_by_builtin(name: &str, service: &Service) -> bool {
+    find_builtin(name).is_some_and(|builtin| !builtin.replaceable || !service.is_offered())
+}
+
+fn validate_name(name: &str) -> Result<&str, ProtocolError> {
+    let name = validate_channel_name(name).map_err(|error| {
+        ProtocolError::new(
+            error.code,
+            format!("{}; service names follow the same rules", error.message),
+        )
+    })?;
+    if is_system_channel(name) {
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "names starting with $ are reserved for the hub",
+        ));
+    }
+    Ok(name)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,300 @@
+//! A worker pool that keeps CPU-heavy requests off the executor.
+//!
+//! The queue is bounded and serves callers round-robin. Threads start on demand, run at low
+//! priority by default, and take no hub locks. Results return to the executor through a channel.
+//! Dropping a [`Ticket`] cancels its job, even after it has started.
+
+use super::fair_queue::{EntryKey, FairQueue, Flow};
+use hubbub_builtin::CancellationFlag;
+use hubbub_runtime::supervisor;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::{Condvar, Mutex};
+use std::sync::Arc;
+
+/// The nice value of [`Priority::Low`]. The maximum, 19, would cause requests to time out on busy
+/// machines.
+const NICENESS: i32 = 10;
+/// The number of results that can be buffered before the workers block. It is small because a
+/// result can be very large.
+const MAX_OUTCOMES: usize = 16;
+
+/// The scheduling priority of a pool's threads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// For work that may take seconds. On a busy machine, these threads get a tenth of a normal
+    /// thread's CPU time.
+    Low,
+    /// For short work that clients await with a timeout.
+    Normal,
+}
+
+/// The result of a request.
+pub struct Outcome {
+    /// The request's ID in the table of pending replies.
+    pub request_id: u64,
+    /// The response as JSON, or an error.
+    pub response: Result<String, ProtocolError>,
+}
+
+/// A handle to a queued or running job. Dropping it cancels the job.
+pub struct Ticket {
+    shared: Arc<Shared>,
+    key: EntryKey,
+    cancelled: Arc<CancellationFlag>,
+}
+
+impl Ticket {
+    /// Returns `true` if the job has not started yet.
+    pub fn is_waiting(&self) -> bool {
+        self.shared.queue.lock().waiting.contains(self.key)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.cancelled.set();
+        self.shared.queue.lock().waiting.remove(self.key);
+    }
+}
+
+/// A pool of worker threads with a fair queue.
+pub struct WorkerPool {
+    shared: Arc<Shared>,
+    outcomes: async_channel::Receiver<Outcome>,
+}
+
+struct Shared {
+    priority: Priority,
+    queue: Mutex<Queue>,
+    work_available: Condvar,
+    outcomes: async_channel::Sender<Outcome>,
+}
+
+/// Computes the reply, as JSON.
+type Work = dyn FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send;
+
+struct Job {
+    work: Box<Work>,
+    cancelled: Arc<CancellationFlag>,
+}
+
+/// The waiting jobs, and the state of the threads.
+#[derive(Default)]
+struct Queue {
+    waiting: FairQueue<Job>,
+    max_threads: usize,
+    threads: usize,
+    /// Threads without work.
+    idle: usize,
+    closed: bool,
+}
+
+impl Default for WorkerPool {
+    /// Creates a pool with one low-priority thread.
+    fn default() -> Self {
+        WorkerPool::new(Priority::Low)
+    }
+}
+
+impl WorkerPool {
+    /// Creates a pool with one thread.
+    pub fn new(priority: Priority) -> Self {
+        let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
+        let queue = Queue {
+            max_threads: 1,
+            ..Queue::default()
+        };
+        let shared = Shared {
+            priority,
+            queue: Mutex::new(queue),
+            work_available: Condvar::new(),
+            outcomes: sender,
+        };
+        WorkerPool {
+            shared: Arc::new(shared),
+            outcomes,
+        }
+    }
+
+    /// Sets the maximum number of threads. A value of 0 is treated as 1.
+    pub fn set_max_threads(&self, threads: usize) {
+        self.shared.queue.lock().max_threads = threads.max(1);
+    }
+
+    /// Queues a job for a request. Fails with `too-many` if the caller's share of the queue is
+    /// full.
+    pub fn submit(
+        &self,
+        flow: Flow,
+        request_id: u64,
+        work: impl FnOnce(&CancellationFlag) -> Result<String, ProtocolError> + Send + 'static,
+    ) -> Result<Ticket, ProtocolError> {
+        let mut queue = self.shared.queue.lock();
+        if !queue.waiting.has_capacity_for(flow) {
+            let message = "the queue for this service is full; try again later";
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+
+        let needs_thread = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
+        if needs_thread && !self.start_thread(&mut queue) && queue.threads == 0 {
+            return Err(ProtocolError::new(
+                Code::Internal,
+                "cannot start a worker thread",
+            ));
+        }
+
+        let (key, cancelled) = ((flow, request_id), Arc::<CancellationFlag>::default());
+        queue.waiting.insert(
+            key,
+            Job {
+                work: Box::new(work),
+                cancelled: cancelled.clone(),
+            },
+        );
+        drop(queue);
+        self.shared.work_available.notify_one();
+        Ok(Ticket {
+            shared: self.shared.clone(),
+            key,
+            cancelled,
+        })
+    }
+
+    /// Returns the number of jobs that have not started.
+    #[cfg(test)]
+    pub fn waiting(&self) -> usize {
+        self.shared.queue.lock().waiting.len()
+    }
+
+    /// Waits for the next result. Returns `None` after the threads have exited.
+    pub async fn next_outcome(&self) -> Option<Outcome> {
+        self.outcomes.recv().await.ok()
+    }
+
+    fn start_thread(&self, queue: &mut Queue) -> bool {
+        let shared = self.shared.clone();
+        let started = std::thread::Builder::new()
+            .name("worker".to_owned())
+            .spawn(move || shared.run_worker());
+        match started {
+            Ok(_) => queue.threads += 1,
+            Err(ref error) => log::warn!(error:%; "cannot start a worker thread"),
+        }
+        started.is_ok()
+    }
+}
+
+impl Drop for WorkerPool {
+    fn drop(&mut self) {
+        self.shared.queue.lock().closed = true;
+        self.shared.work_available.notify_all();
+    }
+}
+
+/// Runs `work`, converting a panic into an `internal` error.
+pub(crate) fn catch_panic(
+    work: impl FnOnce() -> Result<String, ProtocolError>,
+) -> Result<String, ProtocolError> {
+    supervisor::isolate(work).unwrap_or_else(|| {
+        Err(ProtocolError::new(
+            Code::Internal,
+            "the service failed on this request; see the hub's log",
+        ))
+    })
+}
+
+impl Shared {
+    fn run_worker(&self) {
+        if self.priority == Priority::Low {
+            // On Linux this sets the priority of this thread only.
+            if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
+                log::debug!(error:%; "cannot lower the priority of a worker thread");
+            }
+        }
+        while let Some((key, Job { work, cancelled })) = self.next_job() {
+            let response = catch_panic(|| work(&cancelled));
+            if !cancelled.is_set()
+                && self
+                    .outcomes
+                    .send_blocking(Outcome {
+                        request_id: key.1,
+                        response,
+                    })
+                    .is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    fn next_job(&self) -> Option<(EntryKey, Job)> {
+        let mut queue = self.queue.lock();
+        loop {
+            if queue.closed {
+                return None;
+            }
+            if let Some(next) = queue.waiting.pop() {
+                return Some(next);
+            }
+            queue.idle += 1;
+            self.work_available.wait(&mut queue);
+            queue.idle -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flow(caller: u64) -> Flow {
+        Flow {
+            caller,
+            is_long: false,
+        }
+    }
+
+    #[test]
+    fn cancelled_work_is_not_started() {
+        let pool = WorkerPool::default();
+        let (sender, receiver) = std::sync::mpsc::channel::<()>();
+        let first = pool.submit(flow(1), 1, move |_| {
+            receiver
+                .recv()
+                .map(|()| "first".to_owned())
+                .map_err(|e| ProtocolError::bad_argument(e.to_string()))
+        });
+        let second = pool.submit(flow(1), 2, |_| panic!("a canceled job must not start"));
+        drop(second);
+        let third = pool.submit(flow(2), 3, |_| Ok("third".to_owned()));
+        sender.send(()).expect("the first job is still waiting");
+        let outcomes = [(); 2]
+            .map(|()| futures::executor::block_on(pool.next_outcome()).expect("the job completes"));
+        let responses =
+            outcomes.map(|outcome| (outcome.request_id, outcome.response.unwrap_or_default()));
+        assert_eq!(
+            responses,
+            [(1, "first".to_owned()), (3, "third".to_owned())]
+        );
+        assert!(first.is_ok() && third.is_ok());
+    }
+
+    #[test]
+    fn dropping_pool_stops_threads() {
+        let pool = WorkerPool::default();
+        pool.set_max_threads(3);
+        let tickets: Vec<_> = (0..9)
+            .map(|n| pool.submit(flow(n), n, |_| Ok(String::new())))
+            .collect();
+        for _ in &tickets {
+            assert!(futures::executor::block_on(pool.next_outcome()).is_some());
+        }
+        let WorkerPool { shared, .. } = &pool;
+        assert!((1..=3).contains(&shared.queue.lock().threads));
+        let shared = Arc::downgrade(shared);
+        drop((tickets, pool));
+        while shared.strong_count() > 0 {
+            std::thread::yield_now();
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Client protocols, and the ports that serve them.
+//!
+//! Each protocol translates between its wire format and the functions in [`hubbub_core`].
+//! Protocols never import each other.
+
+use futures::future::BoxFuture;
+use hubbub_core::Server;
+use hubbub_engine::attachments::Attachments;
+use hubbub_http::{HttpConnection, HttpContext, WebConfig};
+use hubbub_hub::outbox::format;
+use hubbub_hub::{Format, Now, TurnContext};
+use hubbub_legacy::{blob, fleet, persistent, points};
+use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};
+use hubbub_net::writer::Writer;
+use hubbub_runtime::rt;
+use hubbub_shared::protocol::error::ProtocolError;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The server-wide state of all protocols.
+pub struct Protocols {
+    server: Arc<Server>,
+    data_dir: PathBuf,
+    http_context: Arc<HttpContext>,
+    attachments: Option<Arc<Attachments>>,
+    mqtt: Arc<hubbub_mqtt::Mqtt>,
+    nats: Arc<hubbub_nats::Nats>,
+}
+
+impl Protocols {
+    /// Creates the protocol state. Protocols that store files put them in `data_dir`.
+    pub fn new(server: &Arc<Server>, web: &WebConfig, data_dir: &Path) -> Protocols {
+        let attachments = server.engine().ok().map(|engine| {
+            // Attachments must not fill an in-memory database.
+            let limit = if engine.store.is_in_memory {
+                server.hub.limits.max_memory / 8
+            } else {
+                usize::MAX
+            };
+            Arc::new(Attachments::new(
+                engine,
+                web.max_attachment_bytes.min(limit),
+            ))
+        });
+        let files = attachments.clone().filter(|_| web.max_attachment_bytes > 0);
+
+        let mqtt = hubbub_mqtt::Mqtt::new(server);
+        let nats = hubbub_nats::Nats::new(server);
+        let websocket_protocols = vec![
+            ("mqtt", hubbub_mqtt::factory(&mqtt, true)),
+            ("nats", hubbub_nats::factory(&nats, true)),
+        ];
+
+        let http_context = HttpContext {
+            request_count: Default::default(),
+            server: server.clone(),
+            web: web.clone(),
+            files,
+            metrics: Default::default(),
+            native_protocol: native_factory(server),
+            websocket_protocols,
+        };
+
+        Protocols {
+            server: server.clone(),
+            data_dir: data_dir.to_owned(),
+            http_context: http_context.into(),
+            attachments,
+            mqtt,
+            nats,
+        }
+    }
+
+    /// Loads stored protocol state and starts the background tasks.
+    ///
+    /// `addr_of` maps a protocol name to the address that clients of that protocol connect to.
+    ///
+    /// # Errors
+    /// Returns a `storage` error if the database cannot be read.
+    pub async fn start(
+        &self,
+        writer: &Arc<Writer>,
+        addr_of: impl Fn(&str) -> Option<SocketAddr>,
+    ) -> Result<(), ProtocolError> {
+        if let Some(attachments) = self.attachments.clone() {
+            rt::spawn(async move { attachments.run_cleanup().await });
+        }
+        self.nats.start(addr_of("nats"), writer);
+        self.mqtt.start(writer).await
+    }
+
+    /// Loads the state that changed while the server was joining the cluster. Call this after
+    /// connecting to the other servers and before accepting clients.
+    pub async fn on_peers_connected(&self) {
+        self.mqtt.on_peers_connected().await;
+    }
+
+    /// Flushes the write-behind buffers. Call this after all clients are closed.
+    pub async fn flush(&self) {
+        self.mqtt.flush().await;
+    }
+
+    /// Returns a future that enters lame duck mode: it asks NATS clients to move to other servers,
+    /// and gives them time to do so. Await it before draining the server.
+    pub fn lame_duck(&self, writer: &Arc<Writer>) -> BoxFuture<'static, ()> {
+        let (nats, writer) = (self.nats.clone(), writer.clone());
+        Box::pin(async move { nats.lame_duck(&writer).await })
+    }
+
+    /// Notifies NATS clients that the server is draining.
+    pub async fn announce_drain(&self, writer: &Writer) {
+        let mut turn = TurnContext::new(Now::read());
+        self.nats.broadcast_info(&mut turn);
+        writer.finish_turn(turn).await;
+    }
+
+    /// Returns the main client port, which serves the native protocol unless the first bytes
+    /// identify another one.
+    pub fn client_port(&self) -> Port {
+        let (server, http_context) = (self.server.clone(), self.http_context.clone());
+        Port {
+            format: &format::BEFORE_HANDSHAKE,
+            detectors: vec![
+                hubbub_mqtt::detector(&self.mqtt),
+                Box::new(move |client, bytes| hubbub_http::detect(&http_context, client, bytes)),
+                Box::new(move |client, bytes| persistent::detect(&server, client, bytes)),
+            ],
+            default_protocol: with_admission(&self.server, native_factory(&self.server)),
+        }
+    }
+
+    /// Returns the dedicated port for the protocol called `name`, or `None` if the name is unknown.
+    pub fn port(&self, name: &str) -> Option<Port> {
+        let http_context = self.http_context.clone();
+        let (format, factory): (&'static Format, ProtocolFactory) = match name {
+            "http" => (
+                &hubbub_http::BEFORE_HANDSHAKE,
+                Box::new(move |client, _| Box::new(HttpConnection::new(&http_context, client))),
+            ),
+            "mqtt" => (
+                &hubbub_mqtt::BEFORE_HANDSHAKE,
+                hubbub_mqtt::factory(&self.mqtt, false),
+            ),
+            "nats" => (
+                &hubbub_nats::FORMAT,
+                hubbub_nats::factory(&self.nats, false),
+            ),
+            _ => return legacy_port(name, &self.server, &self.data_dir),
+        };
+        Some(Port {
+            format,
+            detectors: Vec::new(),
+            default_protocol: with_admission(&self.server, factory),
+        })
+    }
+}
+
+fn native_factory(server: &Arc<Server>) -> ProtocolFactory {
+    let server = server.clone();
+    Box::new(move |client, turn| Box::new(hubbub_native::Session::new(&server, client, turn.now)))
+}
+
+/// Returns the port for the legacy protocol called `name`, or `None` if the name is unknown.
+fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
+    let (shared_server, data_dir) = (server.clone(), data_dir.to_owned());
+    let (format, factory): (&'static Format, ProtocolFactory) = match name {
+        "blob" => (
+            &blob::FRAMED,
+            Box::new(move |client, _| Box::new(blob::BlobConnection::new(&shared_server, client))),
+        ),
+        "points" => (
+            &points::FORMAT,
+            Box::new(move |client, turn| points::serve(&shared_server, client, turn)),
+        ),
+        "fleet" => {
+            let fleet = fleet::Fleet::new(server.clone(), data_dir);
+            (
+                &fleet::FORMAT,
+                Box::new(move |client, _| Box::new(fleet::FleetConnection::new(&fleet, client))),
+            )
+        }
+        _ => return None,
+    };
+
+    let detector_server = server.clone();
+    // Reject HTTP explicitly, because a web page can send requests to any port.
+    let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| {
+        hubbub_http::detect_and_reject(&detector_server, client, bytes)
+    })];
+    Some(Port {
+        format,
+        detectors,
+        default_protocol: with_admission(server, factory),
+    })
+}
+
+/// Wraps `factory` so that the server can reject a new client before its protocol starts.
+fn with_admission(server: &Arc<Server>, factory: ProtocolFactory) -> ProtocolFactory {
+    let server = server.clone();
+    Box::new(move |client, turn| {
+        server.admit(client, turn);
+        factory(client, turn)
+    })
+}
