@@ -16,7 +16,6 @@ pub mod message;
 pub mod names;
 pub mod protocol;
 pub mod run_file;
-pub mod sort;
 
 pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;

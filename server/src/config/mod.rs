@@ -26,7 +26,6 @@ pub use tls::TlsConfig;
 use hubbub_cluster::config::{ClusterConfig, DEFAULT_PEER_TIMEOUT};
 use hubbub_http::WebConfig;
 use hubbub_runtime::logging::LogFormat;
-use hubbub_shared::sort;
 
 use clap::ArgMatches;
 use hubbub_hub::quota::TenantLimits;
@@ -190,7 +189,7 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
         temporary_dir,
         ..
     } = resolver;
-    sort::by_key(&mut settings, |setting| {
+    settings.sort_by_key(|setting| {
         OPTIONS
             .iter()
             .position(|option| option.name == setting.name)

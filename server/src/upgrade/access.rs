@@ -12,7 +12,6 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Item, Message};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Access, Subject};
-use hubbub_shared::sort;
 use hubbub_store::repository::{inbox, queue};
 use hubbub_store::{Error, Row, Sql, Transaction};
 use serde::Deserialize;
@@ -119,7 +118,7 @@ fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
             records.push(decode(row)?);
         }
     }
-    sort::by_key(&mut records, |(at_ms, _)| *at_ms);
+    records.sort_by_key(|(at_ms, _)| *at_ms);
     Ok(records)
 }
 

@@ -5,7 +5,6 @@ use hubbub_engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
-use hubbub_shared::sort;
 use hubbub_store::repository::attachment::{self, CHUNK_BYTES, NewAttachment};
 use hubbub_store::{Database, Durability, Error, Sql};
 use std::collections::HashMap;
@@ -80,7 +79,7 @@ fn scan(directory: &Path) -> io::Result<Vec<LegacyFile>> {
     for file in &mut files {
         file.owner = owners.remove(&file.name).unwrap_or_default();
     }
-    sort::by_key(&mut files, |file| std::cmp::Reverse(file.age));
+    files.sort_by_key(|file| std::cmp::Reverse(file.age));
     Ok(files)
 }
 

@@ -4,7 +4,6 @@
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::message::Message;
-use hubbub_shared::sort;
 use hubbub_store::repository::mqtt::retained::{self, Retained};
 use hubbub_store::repository::mqtt::session_queue::{self, Writes};
 use hubbub_store::repository::mqtt::sessions::{
@@ -135,9 +134,7 @@ pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
 
     let mut entries = take_rows(sql, "value/mqtt/queue/")?;
     // The keys are SESSION/MESSAGE/SUBSCRIPTION, and message ids sort by time.
-    sort::by(&mut entries, |a, b| {
-        a.get::<&str>(0).ok().cmp(&b.get::<&str>(0).ok())
-    });
+    entries.sort_by(|a, b| a.get::<&str>(0).ok().cmp(&b.get::<&str>(0).ok()));
     for row in entries {
         let Some((key, job_key)) = row.get::<&str>(0)?.split_once('/') else {
             continue;

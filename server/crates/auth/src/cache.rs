@@ -8,7 +8,6 @@ use super::rules;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::sort;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
@@ -231,7 +230,7 @@ impl AclCache {
             .filter_map(|(_, token)| token.issued_by.as_ref()?.token())
             .collect();
         inactive.retain(|(id, _)| !issuers.contains(id));
-        sort::by_key(&mut inactive, |(_, token)| token.created_ms);
+        inactive.sort_by_key(|(_, token)| token.created_ms);
         let prunable = inactive.into_iter().map(|(id, _)| id.to_owned()).collect();
         TokenUsage {
             usable: usable.len(),

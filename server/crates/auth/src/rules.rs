@@ -5,7 +5,6 @@
 
 use hubbub_shared::names::is_system_channel;
 use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject, SubjectKind};
-use hubbub_shared::sort;
 use std::collections::HashSet;
 
 /// Maximum number of candidates that [`widest_allowed`] evaluates. Each costs a pass over all
@@ -23,9 +22,7 @@ fn precedence(subject: &Subject) -> impl Ord + '_ {
 
 /// Sorts the rules of one account by precedence.
 pub fn sort(rules: &mut [Rule]) {
-    sort::by(rules, |a, b| {
-        precedence(&a.subject).cmp(&precedence(&b.subject))
-    });
+    rules.sort_by(|a, b| precedence(&a.subject).cmp(&precedence(&b.subject)));
 }
 
 /// Inserts or replaces a rule in a sorted list, or removes it if `access` is `None`.

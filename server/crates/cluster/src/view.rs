@@ -13,7 +13,6 @@ use hubbub_net::tls::TlsAcceptor;
 use hubbub_services::{GatherTargets, RemoteServer, Services};
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
-use hubbub_shared::sort;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -400,7 +399,7 @@ impl ClusterView {
             .filter(|server| !is_replaced(server))
             .map(to_info)
             .collect();
-        sort::by(&mut others, |a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        others.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         rows.extend(others);
         rows
     }

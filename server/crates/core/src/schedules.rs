@@ -19,7 +19,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
-use hubbub_shared::{datetime, duration, sort};
+use hubbub_shared::{datetime, duration};
 use hubbub_store::repository::queue::Lease;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -326,9 +326,8 @@ async fn list(
 
     // When a server claims a due schedule, the schedule moves within the queue. It can therefore be
     // listed out of order or twice.
-    sort::by(&mut list.schedules, |a, b| {
-        (&a.at, a.id).cmp(&(&b.at, b.id))
-    });
+    list.schedules
+        .sort_by(|a, b| (&a.at, a.id).cmp(&(&b.at, b.id)));
     list.schedules.dedup_by_key(|row| row.id);
     Ok(list)
 }

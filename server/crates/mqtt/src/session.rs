@@ -25,7 +25,6 @@ use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead_letter_channel, is_system_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::sort;
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
@@ -553,7 +552,7 @@ impl Session {
         if outbound.cursor.replace(position).is_none() {
             // Messages that were in flight on the previous connection are retransmitted first (MQTT
             // 5.0, section 4.4).
-            sort::by_key(&mut entries, |entry| entry.delivery.packet_id == 0);
+            entries.sort_by_key(|entry| entry.delivery.packet_id == 0);
             outbound.queue.prepend(entries);
         } else if self.is_deferring.load(Ordering::Relaxed) {
             for entry in entries {

@@ -1,7 +1,6 @@
 //! The result of an attempt, and the redaction of secrets from it.
 
 use crate::notification::{single_line, truncate};
-use hubbub_shared::sort;
 use percent_encoding::percent_decode_str;
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub(crate) fn redact(text: &str, secrets: &[String]) -> String {
         .flat_map(|secret| [secret.replace(' ', "+"), secret.replace('+', " "), secret])
         .filter(|secret| !secret.is_empty())
         .collect();
-    sort::by_key(&mut secrets, |secret| Reverse(secret.len()));
+    secrets.sort_by_key(|secret| Reverse(secret.len()));
 
     let mut text = unescape(text);
     for secret in &secrets {

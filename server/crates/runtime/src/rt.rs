@@ -5,7 +5,6 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use futures::future::BoxFuture;
-use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::io::Write;
@@ -67,18 +66,11 @@ pub async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>> {
 
 /// Runs `work` on the blocking pool.
 pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    // The types are erased for the same reason as in `spawn`.
-    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
-    let result = async_std::task::spawn_blocking(work).await;
-    *result.downcast().expect("`work` returns a `T`")
+    async_std::task::spawn_blocking(work).await
 }
 
 /// Drops a large value on the blocking pool.
 pub fn drop_in_background(value: impl Send + 'static) {
-    drop_boxed_in_background(Box::new(value));
-}
-
-fn drop_boxed_in_background(value: Box<dyn Send>) {
     drop(async_std::task::spawn_blocking(|| drop(value)));
 }
 

@@ -11,7 +11,6 @@ use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
-use hubbub_shared::sort;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -190,7 +189,7 @@ impl Page {
         merged
             .messages
             .retain(|message| merged.until.is_none_or(|until| message.id <= Some(until)));
-        sort::by_key(&mut merged.messages, |message| message.id);
+        merged.messages.sort_by_key(|message| message.id);
         merged.messages.dedup_by_key(|message| message.id);
         merged
     }

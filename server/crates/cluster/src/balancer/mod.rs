@@ -9,7 +9,6 @@
 //! needlessly. No client is redirected more than once.
 
 use super::membership::member::Load;
-use hubbub_shared::sort;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -157,7 +156,7 @@ impl Balancer {
     fn choose(&mut self, mut candidates: Vec<Candidate>) -> Vec<String> {
         // Break ties differently on each server, so that they do not all choose the same target.
         let own = self.own_id.as_u128();
-        sort::by(&mut candidates, |a, b| {
+        candidates.sort_by(|a, b| {
             let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
             by_score.then_with(|| (a.id.as_u128() ^ own).cmp(&(b.id.as_u128() ^ own)))
         });

@@ -8,7 +8,6 @@
 
 use hubbub_runtime::files;
 use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
-use hubbub_shared::sort;
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -118,9 +117,7 @@ impl RuntimeDir {
             .iter()
             .filter_map(|entry| self.read(entry))
             .collect();
-        sort::by(&mut running, |a, b| {
-            (&a.ready.name, &a.id).cmp(&(&b.ready.name, &b.id))
-        });
+        running.sort_by(|a, b| (&a.ready.name, &a.id).cmp(&(&b.ready.name, &b.id)));
         Ok(running)
     }
 

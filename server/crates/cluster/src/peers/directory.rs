@@ -7,7 +7,6 @@
 use super::tables::{ClientRow, Table};
 use hubbub_hub::Owner;
 use hubbub_shared::names::fold_case;
-use hubbub_shared::sort;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use uuid::Uuid;
@@ -165,7 +164,7 @@ impl ClientDirectory {
                 Some((id, self.servers.get(&id)?.name.clone(), owner.clone()))
             })
             .collect();
-        sort::by(&mut servers, |a, b| a.1.cmp(&b.1));
+        servers.sort_by(|a, b| a.1.cmp(&b.1));
         servers
     }
 

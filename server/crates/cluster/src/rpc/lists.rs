@@ -22,7 +22,6 @@ use hubbub_shared::protocol::reply::{
     ChannelInfo, ChannelsReply, ClientInfo, ClientsReply, HistoryReply, Reply, ServiceInfo,
     ServicesReply,
 };
-use hubbub_shared::sort;
 use serde::de::DeserializeOwned;
 use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
@@ -567,12 +566,11 @@ impl Merge for ClientsReply {
     /// Sorts open clients first, oldest connection first, and then closed clients, most recently
     /// closed first.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
-        sort::by(&mut self.clients, |a, b| {
-            match (&a.closed_at, &b.closed_at) {
+        self.clients
+            .sort_by(|a, b| match (&a.closed_at, &b.closed_at) {
                 (None, None) => a.connected_at.cmp(&b.connected_at),
                 (a, b) => a.is_some().cmp(&b.is_some()).then_with(|| b.cmp(a)),
-            }
-        });
+            });
         self.truncated |= truncate_rows(&mut self.clients, limit, max_bytes, client_bytes);
         self.missing = missing;
     }
@@ -647,7 +645,7 @@ impl Merge for HistoryReply {
     }
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
-        sort::by(&mut self.messages, |a, b| chronological(b, a));
+        self.messages.sort_by(|a, b| chronological(b, a));
         // A message can be both in the cache and in the database.
         self.messages
             .dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));

@@ -16,7 +16,6 @@ use hubbub_shared::protocol::limits::{
     MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS, MAX_COUNTED_CHANNELS,
 };
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_shared::sort;
 use hubbub_store::repository::conversations::{self, Conversation};
 use hubbub_store::repository::unread::{self, Staged};
 use hubbub_store::repository::{amendments, search};
@@ -179,7 +178,7 @@ impl Counter {
             }
             rows.extend(total.map(|total| ConversationInfo { revision, ..total }));
         }
-        sort::by(&mut rows, |a, b| a.channel.cmp(&b.channel));
+        rows.sort_by(|a, b| a.channel.cmp(&b.channel));
         Ok(rows)
     }
 

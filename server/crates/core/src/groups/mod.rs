@@ -11,6 +11,7 @@ use hubbub_cluster::peers::hints::Hint;
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
 use hubbub_hub::{ConsumerConfig, PendingCommand, Principal, is_server_local};
+use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
@@ -19,7 +20,6 @@ use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::protocol::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
-use hubbub_shared::{duration, sort};
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -233,9 +233,7 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
                 }
             }
             let mut groups: Vec<_> = rows.into_values().collect();
-            sort::by(&mut groups, |a, b| {
-                (&a.group, &a.channel).cmp(&(&b.group, &b.channel))
-            });
+            groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
             Ok(Reply::Groups(GroupsReply {
                 groups,
                 missing: gathered.missing,

@@ -21,7 +21,6 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::people::{InviteInfo, InviteReply, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_shared::sort;
 use qrcode::{Color, QrCode};
 
 /// The start of every invitation's secret.
@@ -114,7 +113,7 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
         .invitations()
         .filter(|(_, invitation)| invitation.expires_ms > call.turn.now.unix_ms)
         .collect();
-    sort::by_key(&mut pending, |(_, invitation)| invitation.created_ms);
+    pending.sort_by_key(|(_, invitation)| invitation.created_ms);
 
     let invites = pending
         .into_iter()

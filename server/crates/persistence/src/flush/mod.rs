@@ -8,7 +8,6 @@ use super::history_writer::{HistoryWriter, MAX_STAGED_CHANNELS, RETRY_DELAY};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_hub::Channel;
-use hubbub_shared::sort;
 use hubbub_store::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -97,7 +96,7 @@ fn run_round(
     deadline: Instant,
 ) -> Result<(), Error> {
     // Serve the smallest requests first, so that a large one cannot delay them.
-    sort::by_key(requests, |request| request.channels.len());
+    requests.sort_by_key(|request| request.channels.len());
     let named: usize = requests.iter().map(|request| request.channels.len()).sum();
     let hub = writer.hub.clone();
     // A transaction that contained a channel twice would stage its messages twice.

@@ -17,7 +17,6 @@ use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::sort;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
@@ -263,7 +262,7 @@ impl Dispatcher {
             true
         });
 
-        sort::by_key(&mut ready, |(at, ..)| *at);
+        ready.sort_by_key(|(at, ..)| *at);
         ready.truncate(MAX_GROUPS);
         let bytes = MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2);
         for (_, jobs, group) in &ready {

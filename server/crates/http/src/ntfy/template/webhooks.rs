@@ -3,7 +3,6 @@
 
 use super::Fields;
 use crate::ntfy::publication::MAX_TITLE;
-use hubbub_shared::sort;
 use serde_json::Value;
 
 /// The maximum length of a message in bytes. Push services accept up to 4 KiB.
@@ -221,7 +220,7 @@ fn format_commits(commits: &[Value]) -> String {
 /// alerts that did not fit, if any.
 fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
-    sort::by_key(&mut alerts, |alert| is_resolved(alert));
+    alerts.sort_by_key(|alert| is_resolved(alert));
 
     let mut out = String::new();
     let mut shown = 0;

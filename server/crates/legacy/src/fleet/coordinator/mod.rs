@@ -10,7 +10,6 @@
 use super::line::Line;
 use hubbub_hub::{Now, Timestamp, seconds};
 use hubbub_shared::legacy::fleet::{ClientReport, Event, Report, Status};
-use hubbub_shared::sort;
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
 
@@ -456,7 +455,7 @@ impl Coordinator {
         else {
             return;
         };
-        sort::by_key(&mut ended, |client| client.id);
+        ended.sort_by_key(|client| client.id);
         let passed = ended
             .iter()
             .filter(|client| client.status == Status::Pass)

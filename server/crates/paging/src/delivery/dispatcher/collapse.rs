@@ -4,7 +4,6 @@
 //! swallow a direct message or a mention.
 
 use crate::delivery::job::{Delivery, Subject, priority};
-use hubbub_shared::sort;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::repository::routes::RouteId;
@@ -63,7 +62,7 @@ impl Buckets {
                 continue;
             }
 
-            sort::by_key(&mut fresh, |(job, _)| job.lease.job);
+            fresh.sort_by_key(|(job, _)| job.lease.job);
             let excess = fresh.split_off(tokens.saturating_sub(1));
             merged += excess.len() - 1;
             let due_ms = now_ms.max(full_ms - (BURST - 1) * REFILL_MS);

@@ -7,7 +7,6 @@ use crate::repository::feed::{self, Changes, FeedCursor};
 use crate::repository::lock_hub;
 use crate::{Error, Param, Reader, Row, Sql, ToParam};
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::sort;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::time::Instant;
@@ -210,7 +209,7 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Summary>,
         .iter()
         .map(summary)
         .collect::<Result<Vec<_>, Error>>()?;
-    sort::by(&mut summaries, |a, b| a.channel.cmp(&b.channel));
+    summaries.sort_by(|a, b| a.channel.cmp(&b.channel));
     Ok(summaries)
 }
 

@@ -11,7 +11,6 @@ use crate::repository::feed::{self, Changes, FeedCursor, Version};
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, NewJob, QueueId};
 use crate::{Error, Param, Reader, Row, Sql};
-use hubbub_shared::sort;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -631,7 +630,7 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
     // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
     // subscription.
     for list in subscriptions.values_mut() {
-        sort::by_key(list, |subscription| subscription.number);
+        list.sort_by_key(|subscription| subscription.number);
     }
 
     let session = |row: &Row| {
