@@ -152,7 +152,8 @@ const DIALECTS: [Dialect; 2] = [Dialect::Plain, Dialect::Pickle];
 
 #[divan::bench(args = DIALECTS)]
 fn encode_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
-    let (batch, mut out) = (batch(), Vec::new());
+    let batch = batch();
+    let mut out = Vec::new();
     bencher
         .counter(BytesCount::new(SIZE))
         .bench_local(|| encode_typed(dialect, black_box(&batch), &mut out));
@@ -160,7 +161,8 @@ fn encode_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
 
 #[divan::bench]
 fn encode_untyped_value(bencher: Bencher<'_, '_>) {
-    let (value, mut out) = (value(), Vec::new());
+    let value = value();
+    let mut out = Vec::new();
     bencher
         .counter(BytesCount::new(SIZE))
         .bench_local(|| encode_untyped(black_box(&value), &mut out));
@@ -188,7 +190,8 @@ fn medians<A, B>(
     mut first: impl FnMut() -> A,
     mut second: impl FnMut() -> B,
 ) -> (Duration, Duration) {
-    let (mut first_times, mut second_times) = (Vec::new(), Vec::new());
+    let mut first_times = Vec::new();
+    let mut second_times = Vec::new();
     for _ in 0..ROUNDS {
         let start = Instant::now();
         drop(black_box(first()));
@@ -203,7 +206,9 @@ fn medians<A, B>(
 }
 
 fn print_ratios() {
-    let (batch, value, json) = (batch(), value(), untyped_json());
+    let batch = batch();
+    let value = value();
+    let json = untyped_json();
     println!(
         "a message of {} records, {} bytes of JSON; median of {ROUNDS}",
         batch.records.len(),
@@ -227,7 +232,8 @@ fn print_ratios() {
     };
     for dialect in DIALECTS {
         let frame = response_frame(dialect);
-        let (mut typed_out, mut untyped_out) = (Vec::new(), Vec::new());
+        let mut typed_out = Vec::new();
+        let mut untyped_out = Vec::new();
         let encode_times = medians(
             || encode_typed(dialect, &batch, &mut typed_out),
             || encode_untyped(&value, &mut untyped_out),

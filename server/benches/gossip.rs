@@ -82,7 +82,8 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
     let traffic_with_load_reports =
         measure_traffic(&mut cluster, seconds, /* report_load */ true);
 
-    let (mut join_s, mut detect_s) = (Vec::new(), Vec::new());
+    let mut join_s = Vec::new();
+    let mut detect_s = Vec::new();
     let limit = Duration::from_secs(120);
     for trial in 0..trials {
         if trial > 0 {

@@ -53,7 +53,9 @@ fn input(encoding: Encoding) -> Vec<u8> {
 
 /// Calls `on_command` with each complete line or frame in `bytes`.
 fn decode<'a>(bytes: &'a [u8], mut on_command: impl FnMut(Encoding, &'a [u8])) {
-    let (mut decoder, limits, mut used) = (Decoder::default(), Limits::default(), 0);
+    let mut decoder = Decoder::default();
+    let limits = Limits::default();
+    let mut used = 0;
     while let Decoded::Complete(body, length) = decoder.decode(&bytes[used..], &limits) {
         used += length;
         if let Some(encoding) = decoder.encoding() {
@@ -268,7 +270,8 @@ fn link() -> (Encryptor, Decryptor) {
         peer_addr: addr,
         version: "1".to_owned(),
     };
-    let (a, b) = (member(1), member(2));
+    let a = member(1);
+    let b = member(2);
     let config_for = |me| HandshakeConfig {
         keys: &keys,
         me,
@@ -295,7 +298,8 @@ fn link() -> (Encryptor, Decryptor) {
 fn encrypt_and_decrypt_records(bencher: Bencher, size: usize) {
     let plaintext = vec![7; size];
     let (mut encryptor, mut decryptor) = link();
-    let (mut wire, mut decrypted) = (Vec::new(), Vec::new());
+    let mut wire = Vec::new();
+    let mut decrypted = Vec::new();
     bencher.counter(BytesCount::new(size)).bench_local(|| {
         decrypted.clear();
         encryptor.encrypt(&[black_box(&plaintext[..])], &mut wire);

@@ -174,7 +174,8 @@ fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow
 }
 
 fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let (selector, out) = (config::load_selector(matches, host)?, &mut Output);
+    let selector = config::load_selector(matches, host)?;
+    let out = &mut Output;
     // Parsed here rather than by clap, whose errors would echo the password.
     let parse_address = |flag| {
         let address = options.get_one::<String>(flag).map(|url| url.parse());

@@ -104,7 +104,8 @@ impl Protocols {
     /// Returns a future that enters lame duck mode: it asks NATS clients to move to other servers,
     /// and gives them time to do so. Await it before draining the server.
     pub fn lame_duck(&self, writer: &Arc<Writer>) -> BoxFuture<'static, ()> {
-        let (nats, writer) = (self.nats.clone(), writer.clone());
+        let nats = self.nats.clone();
+        let writer = writer.clone();
         Box::pin(async move { nats.lame_duck(&writer).await })
     }
 
@@ -118,7 +119,8 @@ impl Protocols {
     /// Returns the main client port, which serves the native protocol unless the first bytes
     /// identify another one.
     pub fn client_port(&self) -> Port {
-        let (server, http_context) = (self.server.clone(), self.http_context.clone());
+        let server = self.server.clone();
+        let http_context = self.http_context.clone();
         Port {
             format: &format::BEFORE_HANDSHAKE,
             detectors: vec![
@@ -163,7 +165,8 @@ fn native_factory(server: &Arc<Server>) -> ProtocolFactory {
 
 /// Returns the port for the legacy protocol called `name`, or `None` if the name is unknown.
 fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
-    let (shared_server, data_dir) = (server.clone(), data_dir.to_owned());
+    let shared_server = server.clone();
+    let data_dir = data_dir.to_owned();
     let (format, factory): (&'static Format, ProtocolFactory) = match name {
         "blob" => (
             &blob::FRAMED,

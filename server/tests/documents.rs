@@ -15,7 +15,8 @@ fn check_section(document: &str, name: &str, expected: &str) {
         .join("../docs")
         .join(document);
     let text = std::fs::read_to_string(&path).expect("the document exists");
-    let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
+    let start = format!("<!-- {name} -->\n");
+    let end = format!("<!-- /{name} -->");
     let (before, rest) = text
         .split_once(&start)
         .expect("the section has a start marker");
@@ -83,7 +84,8 @@ fn commands_table_is_up_to_date() {
             .iter()
             .filter(|_| spec.encodings != Encodings::TextOnly);
         let arguments: Vec<_> = json_args.map(format_argument).collect();
-        let (aliases, arguments) = (aliases.join(", "), arguments.join(", "));
+        let aliases = aliases.join(", ");
+        let arguments = arguments.join(", ");
         table += &format!(
             "| {} | {aliases} | {arguments} | {} |\n",
             text_syntax(spec),

@@ -121,7 +121,8 @@ fn heavy_packet_loss_between_two_servers_marks_neither_down() {
 fn cluster_converges_within_ten_seconds_after_partition() {
     for (seed, partition_secs) in [(1, 8), (2, 30), (3, 30), (4, 300), (5, 30), (6, 30)] {
         let mut cluster = converged_cluster(seed, 5, lossy());
-        let (minority, majority) = ([addr(0), addr(1)], [addr(2), addr(3), addr(4)]);
+        let minority = [addr(0), addr(1)];
+        let majority = [addr(2), addr(3), addr(4)];
         cluster.network.partition(&minority, &majority);
         cluster.run_for(secs(partition_secs));
         cluster.network.heal();
@@ -189,7 +190,8 @@ fn graceful_leave_is_not_reported_as_failure() {
             let left = |e: &&(Duration, Event)| matches!(&e.1, Event::Down { left: true, .. });
             assert_eq!(cluster.servers[other].events.iter().filter(left).count(), 1);
         }
-        let (traffic, peer_id) = (cluster.membership(3).traffic(), cluster.id(0));
+        let traffic = cluster.membership(3).traffic();
+        let peer_id = cluster.id(0);
         // None of these calls may send a packet.
         cluster.with_membership(3, |m, now| m.set_load(now, Load::default()));
         cluster.with_membership(3, |m, now| m.suspect(now, peer_id));
@@ -392,7 +394,8 @@ fn replayed_and_forged_packets_are_rejected() {
 #[test]
 fn only_loopback_peers_are_accepted_without_secret() {
     let cluster = SimCluster::start(22, 3, Conditions::default());
-    let (now, me) = (cluster.now(0), cluster.membership(0).me().clone());
+    let now = cluster.now(0);
+    let me = cluster.membership(0).me().clone();
     let other = Member {
         peer_addr: "127.0.0.1:7001".parse().unwrap(),
         ..cluster.membership(1).me().clone()

@@ -74,7 +74,9 @@ impl ToyProtocol {
                 .next()
                 .ok_or_else(|| ProtocolError::bad_argument("missing argument"))
         };
-        let (name, first, second) = (word()?, word()?, word()?);
+        let name = word()?;
+        let first = word()?;
+        let second = word()?;
         match name {
             "sub" => {
                 let number = first
@@ -105,7 +107,8 @@ impl ToyProtocol {
 
 impl Protocol for ToyProtocol {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let (unread, mut consumed) = (input.unread(), 0);
+        let unread = input.unread();
+        let mut consumed = 0;
         while let Some(colon) = unread[consumed..].iter().position(|byte| *byte == b':') {
             let length_prefix = std::str::from_utf8(&unread[consumed..consumed + colon])
                 .ok()

@@ -108,8 +108,13 @@ fn parse_day_and_time(
     words: &[&str],
     today: NaiveDate,
 ) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
-    let (mut date, mut weekday, mut time, mut day_part) = (None, None, None, None);
-    let (mut month, mut day, mut year) = (None, None, None);
+    let mut date = None;
+    let mut weekday = None;
+    let mut time = None;
+    let mut day_part = None;
+    let mut month = None;
+    let mut day = None;
+    let mut year = None;
     for &word in words.iter().filter(|word| !FILLER_WORDS.contains(word)) {
         let ordinal = ["st", "nd", "rd", "th"]
             .iter()
@@ -195,7 +200,8 @@ fn parse_time(word: &str) -> Option<NaiveTime> {
 /// Formats `time` relative to `now`: `today at 9:30`, `tomorrow at 9:30` or
 /// `on 24 Dec 2026 at 18:00`. Seconds are included only within five minutes of `now`.
 pub fn format_relative<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) -> String {
-    let (date, today) = (time.date_naive(), now.date_naive());
+    let date = time.date_naive();
+    let today = now.date_naive();
     let is_near = time.clone().signed_duration_since(now.clone()).abs() < Duration::minutes(5);
     let seconds = if is_near {
         format!(":{:02}", time.second())

@@ -28,7 +28,8 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
     }
 
     // humantime panics if the sum of several terms overflows, so parse one term at a time.
-    let (mut total, mut rest) = (Duration::ZERO, text);
+    let mut total = Duration::ZERO;
+    let mut rest = text;
     while !rest.is_empty() {
         let unit_start = rest.find(char::is_alphabetic).unwrap_or(rest.len());
         let end = rest[unit_start..]

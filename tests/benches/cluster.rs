@@ -119,7 +119,9 @@ impl Table {
             "", "samples", "median", "p99", "worst"
         );
         for row in &self.0 {
-            let (median, p99, worst) = (row.quantile(0.5), row.quantile(0.99), row.quantile(1.0));
+            let median = row.quantile(0.5);
+            let p99 = row.quantile(0.99);
+            let worst = row.quantile(1.0);
             let title = format!("{}, {}", row.title, row.unit);
             println!(
                 "{title:<58}{:>7}{median:>11.1}{p99:>11.1}{worst:>11.1}",
@@ -179,7 +181,8 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
         let before = cluster.usage()?;
         let since = Instant::now();
         std::thread::sleep(idle_time);
-        let (after, seconds) = (cluster.usage()?, since.elapsed().as_secs_f64());
+        let after = cluster.usage()?;
+        let seconds = since.elapsed().as_secs_f64();
         for (before, after) in before.iter().zip(&after) {
             let rate = |metric: fn(&Usage) -> f64| (metric(after) - metric(before)) / seconds;
             table.add(

@@ -34,7 +34,8 @@ fn main() -> ExitCode {
         .concat();
     println!("Worst ping in ms, by the bystander's protocol\n{columns}   limit");
 
-    let (mut measured, mut failed) = (0, 0);
+    let mut measured = 0;
+    let mut failed = 0;
     for protocol in Protocol::ALL {
         for workload in protocol.workloads() {
             let name = format!("{}: {}", protocol.name(), workload.name);

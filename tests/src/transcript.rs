@@ -22,7 +22,8 @@ pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
         let index = step
             .find(['>', '=', '<', '.'])
             .unwrap_or_else(|| panic!("invalid transcript step: {step}"));
-        let (name, content) = (&step[..index], step[index + 1..].trim_start());
+        let name = &step[..index];
+        let content = step[index + 1..].trim_start();
         let (client, reply_lines) = clients
             .entry(name.to_owned())
             .or_insert_with(|| (hub.named(encoding, name), VecDeque::new()));

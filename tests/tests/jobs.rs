@@ -275,7 +275,8 @@ fn killing_server_expires_only_its_own_leases() {
     };
     // One member on each server takes a lease on a job, that is, receives it without acknowledging
     // it. The test then kills server 0.
-    let ((mut survivor, slow_job), _victim) = (lease_job(1, "slow"), lease_job(0, "stranded"));
+    let (mut survivor, slow_job) = lease_job(1, "slow");
+    let _victim = lease_job(0, "stranded");
     let mut bob = join_group(cluster.hub(1));
     assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
     cluster.kill(0);

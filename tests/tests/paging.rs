@@ -356,7 +356,8 @@ impl Alertmanager {
     /// Starts Alertmanager, and waits until it listens. Returns `None` if the test is skipped.
     fn start(mut receiver: Value) -> Option<Alertmanager> {
         let mut command = program("alertmanager/usr/bin/prometheus-alertmanager")?;
-        let (addr, dir) = (port::reserve(), tempfile::tempdir().unwrap());
+        let addr = port::reserve();
+        let dir = tempfile::tempdir().unwrap();
         receiver["name"] = json!("hubbub");
         let route = json!({
             "receiver": "hubbub",
@@ -463,7 +464,8 @@ impl MailRelay {
     /// Starts the server. Returns `None` if the test is skipped.
     fn start() -> Option<MailRelay> {
         let dir = tempfile::tempdir().unwrap();
-        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let certificate = dir.path().join("cert.pem");
+        let key = dir.path().join("key.pem");
         let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         std::fs::write(&certificate, generated.cert.pem()).unwrap();
         std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();

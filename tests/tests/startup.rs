@@ -56,10 +56,8 @@ impl User {
     fn start_all(&self, arg_lists: &[&[&str]]) -> Vec<Server> {
         let started = arg_lists.iter().map(|args| {
             let id = unique_file_name();
-            let (ready, log) = (
-                self.dir.path().join(format!("{id}.ready")),
-                self.dir.path().join(id),
-            );
+            let ready = self.dir.path().join(format!("{id}.ready"));
+            let log = self.dir.path().join(id);
             let file = std::fs::File::create(&log).unwrap();
             let mut command = self.hubbubd(args);
             command
@@ -199,10 +197,8 @@ fn rerun_in_network_namespace() -> Option<()> {
         return Some(());
     }
 
-    let (mut unshare, ip) = (
-        prerequisite::program("unshare")?,
-        prerequisite::program("ip")?,
-    );
+    let mut unshare = prerequisite::program("unshare")?;
+    let ip = prerequisite::program("ip")?;
     unshare
         .args(["-rn", "sh", "-c", r#""$0" link set lo up && exec "$@""#])
         .arg(ip.get_program());
@@ -230,7 +226,8 @@ fn second_server_gets_own_name_ports_and_directory() {
         return;
     };
     let user = User::new();
-    let (first, second) = (user.start(&[]), user.start(&[]));
+    let first = user.start(&[]);
+    let second = user.start(&[]);
     assert_eq!(second.name(), format!("{}-2", first.name()));
     let ports = |server: &Server| {
         (
@@ -418,10 +415,8 @@ fn status_and_shutdown_find_server_with_custom_data_directory() {
 #[test]
 fn status_lists_all_servers_and_shutdown_requires_name() {
     let user = User::new();
-    let (mut alpha, beta) = (
-        user.start_on_free_ports(&["--name", "alpha"]),
-        user.start_on_free_ports(&["--name", "beta"]),
-    );
+    let mut alpha = user.start_on_free_ports(&["--name", "alpha"]);
+    let beta = user.start_on_free_ports(&["--name", "beta"]);
     let (code, text, _) = user.run(&["status"]);
     assert_eq!(code, Some(0), "{text}");
     for expected in [&alpha, &beta]
@@ -596,16 +591,15 @@ fn operator_token_is_not_sent_to_impostor() {
 /// Returns the proxy's address and a buffer that collects everything its clients send.
 fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (addr, captured) = (
-        listener.local_addr().unwrap(),
-        Arc::<Mutex<Vec<u8>>>::default(),
-    );
+    let addr = listener.local_addr().unwrap();
+    let captured = Arc::<Mutex<Vec<u8>>>::default();
     let sink = captured.clone();
     std::thread::spawn(move || {
         for client in listener.incoming() {
-            let (mut client, mut hub) = (client.unwrap(), TcpStream::connect(hub).unwrap());
-            let (mut to_client, mut from_hub) =
-                (client.try_clone().unwrap(), hub.try_clone().unwrap());
+            let mut client = client.unwrap();
+            let mut hub = TcpStream::connect(hub).unwrap();
+            let mut to_client = client.try_clone().unwrap();
+            let mut from_hub = hub.try_clone().unwrap();
             std::thread::spawn(move || std::io::copy(&mut from_hub, &mut to_client));
             let mut buffer = [0; 4096];
             while let Ok(count @ 1..) = client.read(&mut buffer) {

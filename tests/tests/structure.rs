@@ -120,7 +120,8 @@ fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
 /// Expands the use tree at the start of `code` into `paths`, so that `a::{b, c::d}` yields `a::b`
 /// and `a::c::d`. Returns the number of bytes consumed.
 fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) -> usize {
-    let (mut path, mut offset) = (base, 0);
+    let mut path = base;
+    let mut offset = 0;
     loop {
         let rest = &code[offset..];
         let whitespace = rest.len() - rest.trim_start().len();
@@ -185,7 +186,8 @@ fn reachable_from<'a>(
     from: &'a PathBuf,
     imports: &BTreeMap<&'a PathBuf, BTreeSet<&'a PathBuf>>,
 ) -> BTreeSet<&'a PathBuf> {
-    let (mut seen, mut stack) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut stack = vec![from];
     while let Some(file) = stack.pop() {
         stack.extend(imports[file].iter().filter(|other| seen.insert(**other)));
     }

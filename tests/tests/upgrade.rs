@@ -322,10 +322,8 @@ fn postgres_data_survives_upgrade() {
         return;
     };
     for version in VERSIONS {
-        let (fixture, url) = (
-            Fixture::with_version(version, "postgres"),
-            postgres.create_database(),
-        );
+        let fixture = Fixture::with_version(version, "postgres");
+        let url = postgres.create_database();
         let dump = fixture.root.path().join("alpha.sql");
         fs::write(&dump, fixture.dump("alpha")).unwrap();
         let loaded = postgres.psql(&url).arg("-f").arg(dump).output().unwrap();
@@ -339,10 +337,8 @@ fn postgres_data_survives_upgrade() {
 
 #[test]
 fn migrate_recognizes_file_merged_by_earlier_version() {
-    let (fixture, cluster_fixture) = (
-        Fixture::with_version("72804867", "sqlite"),
-        Fixture::open("cluster"),
-    );
+    let fixture = Fixture::with_version("72804867", "sqlite");
+    let cluster_fixture = Fixture::open("cluster");
     fixture.load_sqlite("alpha");
     cluster_fixture.load_sqlite("beta");
     let source = cluster_fixture.root.path().join("beta");
@@ -431,7 +427,8 @@ fn diverged_databases_are_merged_into_postgres() {
     let Some(postgres) = postgres::shared() else {
         return;
     };
-    let (fixture, url) = (Fixture::open("cluster"), postgres.create_database());
+    let fixture = Fixture::open("cluster");
+    let url = postgres.create_database();
     fixture.load_sqlite("alpha");
     fixture.load_sqlite("beta");
 
@@ -445,7 +442,8 @@ fn diverged_databases_are_merged_into_postgres() {
 #[test]
 fn named_cluster_fails_to_start_if_old_database_is_unclaimed() {
     let fixture = Fixture::open("sqlite");
-    let (root, base) = (fixture.root.path(), fixture.root.path().join("hubbub"));
+    let root = fixture.root.path();
+    let base = fixture.root.path().join("hubbub");
     fixture.load_sqlite("alpha");
     fs::rename(root.join("alpha"), &base).unwrap();
     let server_in_cluster = |cluster: &str| {

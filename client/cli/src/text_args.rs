@@ -27,7 +27,8 @@ pub(crate) fn reorder(
     root.build();
     let mut args = args.into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();
-    let (mut command, mut text) = (&root, Vec::new());
+    let mut command = &root;
+    let mut text = Vec::new();
 
     while let Some(arg) = args.next() {
         let arg_text = arg.to_string_lossy();

@@ -127,7 +127,8 @@ mod tests {
         let (sender, receiver) = async_channel::unbounded();
         read_lines(input, &sender);
         drop(sender);
-        let (mut lines, mut error) = (Vec::new(), None);
+        let mut lines = Vec::new();
+        let mut error = None;
         while let Ok(batch) = receiver.recv_blocking() {
             match batch {
                 Ok(batch) => lines.extend(batch),

@@ -284,10 +284,8 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
                 (Some(at), Some(reason)) => format!("{at} {reason}"),
                 _ => "open".to_owned(),
             };
-            let (messages_in, messages_out) = (
-                format_count(client.messages_in),
-                format_count(client.messages_out),
-            );
+            let messages_in = format_count(client.messages_in);
+            let messages_out = format_count(client.messages_out);
             table.add_row([
                 name,
                 address,
@@ -384,7 +382,8 @@ mod tests {
     #[test]
     fn reconnect_shows_address_when_server_changes() {
         let reconnected = |server: &str| {
-            let (name, addr) = ("bob".to_owned(), "10.0.0.2:7411".to_owned());
+            let name = "bob".to_owned();
+            let addr = "10.0.0.2:7411".to_owned();
             let event = Event::Reconnected {
                 name,
                 server: server.into(),

@@ -222,7 +222,8 @@ impl Client {
         name: &str,
         content: &[u8],
     ) -> Result<Attachment, Error> {
-        let (addr, options) = (self.addr(), &self.handle.shared.options);
+        let addr = self.addr();
+        let options = &self.handle.shared.options;
         let timeout = options.command_timeout;
         let result = rt::timeout(
             timeout,
@@ -433,7 +434,8 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        let (patterns, since) = (parse_patterns(patterns)?, since.into());
+        let patterns = parse_patterns(patterns)?;
+        let since = since.into();
         // Messages for an earlier subscription to the same channels may still be in flight, and
         // must not be mistaken for the replay. They all arrive before the reply to this ping.
         self.ping().await?;
@@ -725,7 +727,8 @@ impl Client {
     ) -> ReplyResult {
         let shared = &self.handle.shared;
         let id = self.with_session(Session::next_id);
-        let (spec, has_key) = (CommandSpec::find(op), line.has_key());
+        let spec = CommandSpec::find(op);
+        let has_key = line.has_key();
         let line = Arc::new(line.finish(Some(id)));
         self.check_length(&line)?;
         check_parses_up_to_id(&line, id)?;

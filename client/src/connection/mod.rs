@@ -207,7 +207,8 @@ async fn connect_and_login(
     follow_redirects: bool,
 ) -> Result<Connection, ConnectFailure> {
     let stream = connect(addr, options).await?;
-    let (mut lines, mut early_events) = (LineBuffer::default(), Vec::new());
+    let mut lines = LineBuffer::default();
+    let mut early_events = Vec::new();
     let mut hello = handshake(
         addr,
         &stream,

@@ -343,7 +343,8 @@ impl Router {
             .channels
             .get_mut(message.channel.as_str())
             .expect("inserted above");
-        let (mut first_gap, mut last) = (None, None);
+        let mut first_gap = None;
+        let mut last = None;
         for target in &mut channel.targets {
             let is_recipient = match replay_target {
                 // The hub switches to live delivery before it confirms the replay, so this may be
@@ -772,10 +773,8 @@ mod tests {
     #[test]
     fn sequence_tracking_continues_on_another_server() {
         let mut router = Router::new(true);
-        let (mut one, mut two) = (
-            subscribe(&mut router, 1, &["ops"], None),
-            subscribe(&mut router, 2, &[">"], None),
-        );
+        let mut one = subscribe(&mut router, 1, &["ops"], None);
+        let mut two = subscribe(&mut router, 2, &[">"], None);
         for (origin, seq) in [("alpha", 1), ("beta", 7)] {
             router.deliver(message("ops", origin, seq));
         }
@@ -864,14 +863,16 @@ mod tests {
             router.confirm(id, None);
             receiver
         };
-        let (mut wildcard, mut exact) = (add(1, "jobs.*"), add(2, "jobs.a"));
+        let mut wildcard = add(1, "jobs.*");
+        let mut exact = add(2, "jobs.a");
         for (seq, via) in [
             (1, Some("jobs.*")),
             (2, None),
             (3, None),
             (4, Some("jobs.*")),
         ] {
-            let (via, delivery) = (via.map(str::to_owned), Some(format!("{seq:08x}")));
+            let via = via.map(str::to_owned);
+            let delivery = Some(format!("{seq:08x}"));
             router.deliver(Message {
                 via,
                 delivery,

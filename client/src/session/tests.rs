@@ -266,7 +266,8 @@ fn add_command(
     has_key: bool,
     unacked_before: u64,
 ) -> oneshot::Receiver<ReplyResult> {
-    let ((sender, receiver), id) = (oneshot::channel(), session.next_id());
+    let (sender, receiver) = oneshot::channel();
+    let id = session.next_id();
     let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
     session.add_pending(
         id,
@@ -363,7 +364,8 @@ fn only_idempotent_commands_are_retried() {
 #[test]
 fn unacked_publish_times_out_with_accumulated_errors() {
     let (mut session, mut events) = session();
-    let (now, timeout) = (Instant::now(), Duration::from_secs(5));
+    let now = Instant::now();
+    let timeout = Duration::from_secs(5);
     let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n")]);
     session.adopt_unconfirmed(
         &unconfirmed,

@@ -238,7 +238,8 @@ async fn exchange(
 }
 
 async fn read_response(mut stream: &Stream) -> io::Result<Response> {
-    let (mut bytes, mut filled) = (vec![0; MAX_RESPONSE], 0);
+    let mut bytes = vec![0; MAX_RESPONSE];
+    let mut filled = 0;
     while filled < MAX_RESPONSE {
         match stream.read(&mut bytes[filled..]).await? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),

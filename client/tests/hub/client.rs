@@ -49,7 +49,8 @@ async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> String
 fn message_is_delivered_with_headers_and_reply_channel() {
     run(async {
         let hub = Hub::start("alpha");
-        let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
+        let alice = connect(&hub, "alice").await;
+        let bob = connect(&hub, "bob").await;
         let mut exact = bob.subscribe(["ops"]).await.unwrap();
         let mut wildcard = bob.subscribe([">"]).await.unwrap();
         let message = alice.publish_with("#ops", json!({"build": 512}));
@@ -79,7 +80,8 @@ fn message_is_delivered_with_headers_and_reply_channel() {
 fn unacked_publishes_are_ordered_and_flushed() {
     run(async {
         let hub = Hub::start("alpha");
-        let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
+        let alice = connect(&hub, "alice").await;
+        let bob = connect(&hub, "bob").await;
         let mut sub = bob.subscribe(["ops"]).await.unwrap();
         for n in 0..20_000 {
             alice.publish_with("ops", n).send_unacked().await.unwrap();
@@ -99,12 +101,12 @@ fn unacked_publishes_are_ordered_and_flushed() {
 fn group_receives_each_message_once_without_gaps() {
     run(async {
         let hub = Hub::start("alpha");
-        let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
-        let (a, b) = (
-            alice.subscribe_group("g", ["jobs"]),
-            bob.subscribe_group("g", ["jobs"]),
-        );
-        let (mut a, mut b) = (a.await.unwrap(), b.await.unwrap());
+        let alice = connect(&hub, "alice").await;
+        let bob = connect(&hub, "bob").await;
+        let a = alice.subscribe_group("g", ["jobs"]);
+        let b = bob.subscribe_group("g", ["jobs"]);
+        let mut a = a.await.unwrap();
+        let mut b = b.await.unwrap();
         assert!(matches!(
             alice.subscribe(["jobs"]).await,
             Err(Error::BadArgument(_))
@@ -236,10 +238,8 @@ fn in_flight_request_survives_reconnect_and_runs_once() {
     run(async {
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
-        let (alice, bob) = (
-            connect(&hub, "alice").await,
-            options(relay.addr()).name("bob"),
-        );
+        let alice = connect(&hub, "alice").await;
+        let bob = options(relay.addr()).name("bob");
         let bob = bob.connect().await.unwrap();
         let mut events = bob.events();
         let mut requests = alice.serve("slow", "").await.unwrap();
@@ -348,7 +348,8 @@ fn name_conflict_on_reconnect_emits_rename_notice() {
 #[test]
 fn drain_redirects_client_to_advertised_server() {
     run(async {
-        let (old, new) = (Hub::start("alpha"), Hub::start("beta"));
+        let old = Hub::start("alpha");
+        let new = Hub::start("beta");
         let client = connect(&old, "alice").await;
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
@@ -409,7 +410,8 @@ fn disconnect_closes_client_when_reconnect_is_disabled() {
             .connect()
             .await
             .unwrap();
-        let (ops, events) = (client.subscribe(["ops"]).await.unwrap(), client.events());
+        let ops = client.subscribe(["ops"]).await.unwrap();
+        let events = client.events();
         hub.drop_connections();
         assert!(matches!(
             ops.collect::<Vec<_>>().await[..],
@@ -431,7 +433,8 @@ fn disconnect_closes_client_when_reconnect_is_disabled() {
 fn every_request_gets_response_or_error() {
     run(async {
         let hub = Hub::start("alpha");
-        let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
+        let alice = connect(&hub, "alice").await;
+        let bob = connect(&hub, "bob").await;
         let mut requests = alice.serve("double", "doubles a number").await.unwrap();
         assert!(matches!(
             alice.serve("double", "").await,
@@ -495,7 +498,8 @@ fn close_ends_streams_and_dropping_last_handle_disconnects() {
     run(async {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
-        let (ops, events) = (client.subscribe(["ops"]).await.unwrap(), client.events());
+        let ops = client.subscribe(["ops"]).await.unwrap();
+        let events = client.events();
         let other = client.clone();
         client
             .publish_with("ops", "last")
@@ -569,7 +573,9 @@ fn disconnects_never_lose_messages_without_reporting_gap() {
             hub.publish("ops", r#""last""#)
         };
         let reading = async {
-            let (mut arrived, mut missed, mut last_seq) = (0, 0, 0);
+            let mut arrived = 0;
+            let mut missed = 0;
+            let mut last_seq = 0;
             loop {
                 match ops.next().await.unwrap() {
                     Delivery::Message(message) => {

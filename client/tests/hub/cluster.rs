@@ -356,10 +356,8 @@ fn drain_migrates_session_and_reports_gaps() {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let client = connect(&alpha, "alice").await;
         let mut events = client.events();
-        let (mut ops, mut all) = (
-            client.subscribe(["ops"]).await.unwrap(),
-            client.subscribe([">"]).await.unwrap(),
-        );
+        let mut ops = client.subscribe(["ops"]).await.unwrap();
+        let mut all = client.subscribe([">"]).await.unwrap();
         let _requests = client.serve("add", "adds").await.unwrap();
         alpha.publish("ops", "1");
         alpha.deliver("gamma-1", 7, "ops", "2");

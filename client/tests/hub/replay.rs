@@ -90,7 +90,8 @@ fn replay_longer_than_queue_applies_backpressure() {
         // Drop the connection halfway through the replay.
         assert_eq!(next_deliveries(&mut ops, 10_000).await, expected[..10_000]);
         hub.drop_connections();
-        let (mut messages, mut markers) = (Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut markers = Vec::new();
         while messages.len() < 10_000 {
             let delivery = next_deliveries(&mut ops, 1).await.remove(0);
             if delivery.starts_with("ops") {

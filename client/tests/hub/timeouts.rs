@@ -71,7 +71,8 @@ fn idle_timeout_detects_hung_server() {
 #[test]
 fn client_fails_over_from_hung_server() {
     run(async {
-        let (hung, healthy) = (Relay::to(&Hub::start("alpha")).await, Hub::start("beta"));
+        let hung = Relay::to(&Hub::start("alpha")).await;
+        let healthy = Hub::start("beta");
         let both = Options::from_servers(&format!("{},{}", hung.addr(), healthy.addr()));
         let client = both
             .idle_timeout(Duration::from_secs(2))

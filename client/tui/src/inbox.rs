@@ -387,16 +387,15 @@ impl Inbox {
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
         let mut empty_polls = 0;
         while empty_polls < self.subscriptions.len() {
-            let (index, burst) = (
-                self.round_robin.0 % self.subscriptions.len(),
-                self.round_robin.1,
-            );
+            let index = self.round_robin.0 % self.subscriptions.len();
+            let burst = self.round_robin.1;
             let source = &mut self.subscriptions[index].source;
             let polled = match source {
                 Source::Live(subscription) => subscription.poll_next_unpin(cx),
                 Source::Replay(serial, replay) => match replay.poll_unpin(cx) {
                     Poll::Ready(replayed) => {
-                        let (serial, messages) = (*serial, replayed.messages);
+                        let serial = *serial;
+                        let messages = replayed.messages;
                         *source = replayed.subscription.map_or(Source::Ended, Source::Live);
                         let messages = messages.map_err(|error| error.to_string());
                         return Poll::Ready(Incoming::Replayed(serial, messages));

@@ -179,7 +179,8 @@ pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action
 /// prompt for it.
 pub(crate) fn needs_password_prompt(line: &str) -> Option<&str> {
     let mut words = line.strip_prefix('/')?.split_ascii_whitespace();
-    let (command, name) = (words.next()?, words.next()?);
+    let command = words.next()?;
+    let name = words.next()?;
     let is_bare_login = words.next().is_none() && command_op(command) == Some(Op::Login);
     (is_bare_login && !is_token(name)).then_some(name)
 }
@@ -377,7 +378,8 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
         .target
         .filter(|_| context.mode == InputMode::Interactive)?;
     let mut words = text::split_arguments(line);
-    let (command, first) = (words.next()?, words.next());
+    let command = words.next()?;
+    let first = words.next();
     let op = command_op(command)?;
     let current = match target {
         Target::Channel(name) => name.clone(),
@@ -680,7 +682,8 @@ mod tests {
                 false
             )
         );
-        let (target, joined) = (ops_channel(), ["dev".to_owned()]);
+        let target = ops_channel();
+        let joined = ["dev".to_owned()];
         let context = ParseContext {
             target: Some(&target),
             mode: InputMode::Interactive,

@@ -32,7 +32,8 @@ pub(crate) fn check_guide_section(name: &str, expected: &str) {
         .unwrap_or_else(|poisoned| poisoned.into_inner());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/terminal.md");
     let text = std::fs::read_to_string(&path).expect("cannot read docs/guides/terminal.md");
-    let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
+    let start = format!("<!-- {name} -->\n");
+    let end = format!("<!-- /{name} -->");
     let (before, rest) = text.split_once(&start).expect("missing start marker");
     let (actual, after) = rest.split_once(&end).expect("missing end marker");
     if actual == format!("{expected}\n") {
@@ -260,7 +261,8 @@ fn gaps_and_reconnects_are_reported() {
 #[test]
 fn failover_reports_new_server() {
     block_on(async {
-        let (mut alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
+        let mut alpha = Hub::start("alpha");
+        let beta = Hub::start("beta");
         alpha.set_peers(&[beta.addr()], 0);
         let mut bob = TestSession::interactive(&alpha, "bob").await;
         alpha.kill().await;
@@ -312,7 +314,8 @@ fn publish_during_replays(patterns: &str) {
         // This keeps `ops.>` the hub's oldest pattern, which it names in `via`.
         eve.run_ok("/join ops.>").await;
         bob.run_ok(&format!("/join {patterns}")).await;
-        let (client, inbox) = (bob.0.client().clone(), &mut bob.0.inbox);
+        let client = bob.0.client().clone();
+        let inbox = &mut bob.0.inbox;
         let publish = || eve.0.client().publish("ops.db", "x");
 
         // Only one copy of the first message has been read when the replay starts.

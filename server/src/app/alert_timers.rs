@@ -56,7 +56,8 @@ pub(super) async fn start(server: &Arc<Server>, engine: &Engine, writer: &Arc<Wr
         writer.clone(),
         monitors::TIMER_QUEUE,
         move |timers| {
-            let (server, outage_ms) = (handler.clone(), outage_ms.load(Ordering::Relaxed));
+            let server = handler.clone();
+            let outage_ms = outage_ms.load(Ordering::Relaxed);
             async move { server.handle_monitor_timers(timers, outage_ms).await }
         },
     ));
@@ -83,7 +84,8 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
             .await
             .unwrap_or_default();
 
-        let (mut turn, mut receipts) = (TurnContext::new(Now::read()), Vec::new());
+        let mut turn = TurnContext::new(Now::read());
+        let mut receipts = Vec::new();
         for message in messages {
             receipts.extend(server.publish_timer_message(message, &mut turn));
         }

@@ -287,10 +287,8 @@ async fn serve(
             join_all(ports.map(accept)).await;
             Ok(())
         });
-        let (drain_requested, name_conflict) = (
-            pin!(wait_for_drain_request(&server)),
-            pin!(server_manager.wait_for_conflict()),
-        );
+        let drain_requested = pin!(wait_for_drain_request(&server));
+        let name_conflict = pin!(server_manager.wait_for_conflict());
         match select(accepting, select(drain_requested, name_conflict)).await {
             Either::Left((result, _)) => {
                 failure = result.err();
@@ -386,7 +384,8 @@ async fn start_delivery(
     };
     server.routes.start(settings, &engine, writer).await?;
 
-    let (routes, draining) = (server.routes.clone(), server.clone());
+    let routes = server.routes.clone();
+    let draining = server.clone();
     let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(config.limits.max_job_bytes);
     rt::spawn(async move {
         let stop = async move { wait_for_drain_request(&draining).await };
@@ -470,7 +469,8 @@ async fn wait_for_drain_request(server: &Server) -> Duration {
 /// `deadline`. Clients with requests in flight are disconnected last.
 async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let (clients, sockets) = (&server.hub.clients, &writer.sockets);
+    let clients = &server.hub.clients;
+    let sockets = &writer.sockets;
     log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");
     let force_close_at = deadline
         .checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2))

@@ -86,7 +86,9 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
     let mut due = due.into_iter().filter_map(decode).peekable();
     while due.peek().is_some() {
         writer.input_gate.wait().await;
-        let (mut turn, mut bytes, mut receipts) = (TurnContext::new(Now::read()), 0, Vec::new());
+        let mut turn = TurnContext::new(Now::read());
+        let mut bytes = 0;
+        let mut receipts = Vec::new();
         while let Some((lease, schedule)) =
             due.next_if(|_| bytes <= server.hub.limits.max_queue / 8)
         {
@@ -98,8 +100,9 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
         }
         writer.finish_turn(turn).await;
 
-        let (mut rejected, mut over_capacity, mut storage_failed) =
-            (Vec::new(), Vec::new(), Vec::new());
+        let mut rejected = Vec::new();
+        let mut over_capacity = Vec::new();
+        let mut storage_failed = Vec::new();
         for (lease, schedule, receipt) in receipts {
             let published = match receipt {
                 Ok(receipt) => receipt.await,

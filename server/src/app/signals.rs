@@ -43,7 +43,8 @@ pub(super) async fn watch(
 ) {
     let mut lame_duck = Some(lame_duck);
     let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
-    let (mut is_stopping, mut had_terminal) = (false, has_terminal());
+    let mut is_stopping = false;
+    let mut had_terminal = has_terminal();
     loop {
         let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
             Some(Some(Ok(signal))) => signal,

@@ -37,9 +37,11 @@ pub async fn report_status(hub: Arc<Hub>) {
     }
     let interval = sd_notify::watchdog_enabled()
         .map_or(STATUS_INTERVAL, |limit| STATUS_INTERVAL.min(limit / 3));
-    let (mut last_messages, mut last_report) = (hub.counters.messages_in.get(), Utc::now());
+    let mut last_messages = hub.counters.messages_in.get();
+    let mut last_report = Utc::now();
     loop {
-        let (messages, now) = (hub.counters.messages_in.get(), Utc::now());
+        let messages = hub.counters.messages_in.get();
+        let now = Utc::now();
         let seconds = (now - last_report).num_milliseconds().max(1) as f64 / 1000.0;
         let rate = (messages - last_messages) as f64 / seconds;
         (last_messages, last_report) = (messages, now);

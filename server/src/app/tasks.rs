@@ -55,7 +55,8 @@ pub(super) async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
 pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
     // The first iteration always runs, in case the server crashed between a revocation and its
     // cleanup.
-    let (mut acl_version, mut next_expiry) = (None, None);
+    let mut acl_version = None;
+    let mut next_expiry = None;
     loop {
         let changed = server.access.changed.listen();
         let mut turn = TurnContext::new(Now::read());

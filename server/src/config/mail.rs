@@ -8,7 +8,8 @@ use std::str::FromStr;
 impl Resolver {
     /// Returns the mail relay and the sender's address, if they are configured.
     pub(super) fn mail(&mut self) -> Option<(SmtpUrl, MailFrom)> {
-        let (relay, from) = (self.optional("smtp"), self.optional("smtp-from"));
+        let relay = self.optional("smtp");
+        let from = self.optional("smtp-from");
         if relay.is_some() && !self.is_set("smtp-from") {
             let message = "requires --smtp-from with the sender's address, such as hub@example.org";
             self.reject("smtp", message.to_owned());

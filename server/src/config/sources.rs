@@ -74,7 +74,8 @@ pub(super) fn collect(
     matches: &ArgMatches,
     environment: &[(OsString, OsString)],
 ) -> Result<RawConfig, Vec<String>> {
-    let (mut raw, mut errors) = (RawConfig::default(), Vec::new());
+    let mut raw = RawConfig::default();
+    let mut errors = Vec::new();
     let mut config = None;
     for name in OPTIONS.iter().map(|option| option.name).chain([CONFIG]) {
         let value = match from_flags(matches, name) {
@@ -195,7 +196,8 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
             column,
         }
     };
-    let (mut values, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut values = BTreeMap::new();
+    let mut errors = Vec::new();
     let table = match parse(text) {
         Ok(table) => table,
         Err((byte, error)) => return (values, vec![format!("{}: {error}", source_at(byte))]),

@@ -545,10 +545,8 @@ fn remote_peers_require_postgres_or_secret() {
             "{errors:?}"
         );
         assert!(errors[0].contains("--cluster-secret-file"), "{errors:?}");
-        let (memory, secret) = (
-            ("HUBBUB_STORE", "memory"),
-            ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef"),
-        );
+        let memory = ("HUBBUB_STORE", "memory");
+        let secret = ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef");
         assert!(load_errors(args, &[secret])[0].contains("--store postgres://"));
         assert!(load_errors(args, &[memory])[0].contains("without a secret"));
         for variables in [

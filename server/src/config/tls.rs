@@ -37,10 +37,8 @@ impl Resolver {
         let certificate = self.resolve_path("tls-cert");
         let key = self.resolve_path("tls-key");
         let client_ca = self.resolve_path("tls-client-ca");
-        let (is_self_signed, is_required) = (
-            keywords.contains(&SELF_SIGNED),
-            keywords.contains(&REQUIRED),
-        );
+        let is_self_signed = keywords.contains(&SELF_SIGNED);
+        let is_required = keywords.contains(&REQUIRED);
         let is_nats_first = keywords.contains(&NATS_FIRST);
 
         if is_self_signed && certificate.is_some() {

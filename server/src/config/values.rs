@@ -37,7 +37,8 @@ pub(super) fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResu
 pub(super) fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
         let expected = || {
-            let (min, max) = (format_bytes(bounds.start()), format_bytes(bounds.end()));
+            let min = format_bytes(bounds.start());
+            let max = format_bytes(bounds.end());
             format!(
                 "expected a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB \
                  (64,000 bytes)"
@@ -61,10 +62,8 @@ pub(super) fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> Par
         if bounds.contains(&time) {
             return Ok(time);
         }
-        let (min, max) = (
-            format_duration(bounds.start()),
-            format_duration(bounds.end()),
-        );
+        let min = format_duration(bounds.start());
+        let max = format_duration(bounds.end());
         Err(format!(
             "{} is out of range: expected a duration from {min} to {max}",
             quote(text)

@@ -126,10 +126,8 @@ pub fn rotate_secret(
     )?;
     transaction.commit()?;
 
-    let (switch_after_s, reject_after_s) = (
-        ROTATION_DELAY.as_secs(),
-        (ROTATION_DELAY + ROTATION_OVERLAP).as_secs(),
-    );
+    let switch_after_s = ROTATION_DELAY.as_secs();
+    let reject_after_s = (ROTATION_DELAY + ROTATION_OVERLAP).as_secs();
     writeln!(
         out,
         "servers will switch to the new secret in {switch_after_s} s and reject the old one in \

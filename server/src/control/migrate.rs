@@ -119,7 +119,8 @@ pub fn migrate_from(
 ) -> anyhow::Result<()> {
     let db_dir = target_dir(selector)?;
     let other_dirs = other_directories(selector, &db_dir, store, directories)?;
-    let (path, staging_dir) = (db_dir.join(SQLITE_FILE), db_dir.join("hubbub.db.migrating"));
+    let path = db_dir.join(SQLITE_FILE);
+    let staging_dir = db_dir.join("hubbub.db.migrating");
     let old_sqlite = path.exists().then(|| open_sqlite(&db_dir)).transpose()?;
     let mut postgres = open_postgres(selector, store)?;
     let mut channels = 0;
@@ -287,15 +288,14 @@ fn add_shutdown_hint(error: hubbub_store::Error) -> anyhow::Error {
 /// Copies a database and returns a summary. Reports progress on standard error: a progress bar on a
 /// terminal, or else one line for every 10%.
 fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
-    let (is_terminal, mut last_step) = (io::stderr().is_terminal(), None);
+    let is_terminal = io::stderr().is_terminal();
+    let mut last_step = None;
     let copied = hubbub_store::copy(from, to, &mut |done, total| {
         let percent = (done * 100).checked_div(total).unwrap_or(100) as usize;
         let step = if is_terminal { percent } else { percent / 10 };
         if last_step.replace(step) != Some(step) {
-            let (bar, label) = (
-                "#".repeat(percent * PROGRESS_BAR_WIDTH / 100),
-                format!("{percent:3}%  {done} of {total} messages"),
-            );
+            let bar = "#".repeat(percent * PROGRESS_BAR_WIDTH / 100);
+            let label = format!("{percent:3}%  {done} of {total} messages");
             let line = if is_terminal {
                 format!("\r[{bar:PROGRESS_BAR_WIDTH$}] {label}")
             } else {

@@ -36,7 +36,8 @@ pub fn describe_port_owner(addr: SocketAddr) -> Option<String> {
 
 /// Returns `true` if listeners on the two addresses would conflict.
 fn conflicts(one: SocketAddr, other: SocketAddr) -> bool {
-    let (a, b) = (one.ip().to_canonical(), other.ip().to_canonical());
+    let a = one.ip().to_canonical();
+    let b = other.ip().to_canonical();
     one.port() == other.port() && (a == b || a.is_unspecified() || b.is_unspecified())
 }
 

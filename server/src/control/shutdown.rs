@@ -212,7 +212,9 @@ mod tests {
 
     #[test]
     fn another_users_pid_file_is_not_trusted() {
-        let (root, user, other) = (0, 1000, 1001);
+        let root = 0;
+        let user = 1000;
+        let other = 1001;
         assert!(is_trusted(root, user, Some(user)) && is_trusted(user, user, None));
         assert!(
             is_trusted(user, root, Some(user)),

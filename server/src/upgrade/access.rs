@@ -75,7 +75,8 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         .iter()
         .any(|(_, record)| matches!(record, Record::Rule(..) | Record::Ban(..)))
     {
-        let (has_acl, has_account) = (true, false);
+        let has_acl = true;
+        let has_account = false;
         acl::write_state(sql, has_acl, has_account, None)?;
     }
 
@@ -107,7 +108,8 @@ fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
         pending!(),
         " AND key > $1 ORDER BY key LIMIT $2"
     );
-    let (mut records, mut after) = (Vec::new(), String::new());
+    let mut records = Vec::new();
+    let mut after = String::new();
     loop {
         let rows = sql.query(select, &[&after, &PAGE_ROWS])?;
         let Some(last) = rows.last() else {
@@ -123,11 +125,14 @@ fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
 }
 
 fn decode(row: &Row) -> Result<(i64, Record), Error> {
-    let (key, at_ms, entry): (&str, i64, Option<&str>) = (row.get(0)?, row.get(1)?, row.get(2)?);
+    let key: &str = row.get(0)?;
+    let at_ms: i64 = row.get(1)?;
+    let entry: Option<&str> = row.get(2)?;
     let decode = || {
         let entry = entry.map(serde_json::from_str::<Entry>).transpose().ok()?;
         let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
-        let (name, pair) = (rest.to_owned(), rest.split_once('/'));
+        let name = rest.to_owned();
+        let pair = rest.split_once('/');
         let rule =
             pair.and_then(|(grantee, subject)| Some((grantee.to_owned(), subject.parse().ok()?)));
         let message = |message| {

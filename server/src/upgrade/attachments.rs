@@ -24,7 +24,8 @@ pub(crate) fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyh
         files => files.with_context(|| format!("cannot read {}", directory.display()))?,
     };
 
-    let (mut reader, mut imported) = (database.reader()?, 0);
+    let mut reader = database.reader()?;
+    let mut imported = 0;
     for file in files {
         if !attachment::is_imported(&mut *reader, &file.name)? {
             let path = directory.join(&file.name);
@@ -52,7 +53,8 @@ struct LegacyFile {
 fn scan(directory: &Path) -> io::Result<Vec<LegacyFile>> {
     let is_alphanumeric =
         |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    let (mut files, mut owners) = (Vec::new(), HashMap::new());
+    let mut files = Vec::new();
+    let mut owners = HashMap::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let (Ok(metadata), Ok(name)) = (entry.metadata(), entry.file_name().into_string()) else {

@@ -19,7 +19,9 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         "SELECT id, group_name, pattern, start_ms, seen, server FROM legacy_queue ORDER BY id",
         &[],
     )? {
-        let (id, name, pattern): (i64, &str, &str) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let id: i64 = row.get(0)?;
+        let name: &str = row.get(1)?;
+        let pattern: &str = row.get(2)?;
         let group = match groups::find(sql, name, pattern)? {
             Some(group) => group,
             None => groups::create(sql, name, pattern, None, 0)?,

@@ -33,7 +33,8 @@ impl<T> Charged<T> {
 
 pub(super) fn import_retained(sql: &mut dyn Transaction) -> Result<(), Error> {
     for row in take_rows(sql, "value/mqtt/retained/")? {
-        let (channel, at_ms) = (row.get::<&str>(0)?, row.get(1)?);
+        let channel = row.get::<&str>(0)?;
+        let at_ms = row.get(1)?;
         let message = row
             .get::<Option<&str>>(2)?
             .and_then(parse::<Charged<Message<'_>>>)
@@ -120,7 +121,8 @@ struct QueuedMessage {
 /// imported.
 pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
     for row in take_rows(sql, "value/mqtt/session/")? {
-        let (key, at_ms): (&str, i64) = (row.get(0)?, row.get(1)?);
+        let key: &str = row.get(0)?;
+        let at_ms: i64 = row.get(1)?;
         match (row.get::<Option<&str>>(2)?, sessions::find(sql, key)?) {
             (Some(json), None) => {
                 parse(json).map_or(Ok(()), |session| import_session(sql, key, session))?
@@ -259,10 +261,8 @@ fn import_queued_message(
         "headers": headers,
         "reply": reply,
     });
-    let (metadata, payload) = (
-        metadata.to_string(),
-        message.map(Message::to_bytes).unwrap_or_default(),
-    );
+    let metadata = metadata.to_string();
+    let payload = message.map(Message::to_bytes).unwrap_or_default();
     let job = NewJob {
         key: Some(key),
         channel,

@@ -118,7 +118,8 @@ fn task_publishes_and_reads_history_in_both_directions() {
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
-    let (at_ms, first_hlc) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
+    let at_ms = Now::read().unix_ms;
+    let first_hlc = MessageId::hlc_at(Now::read().unix_ms);
     // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
     // `server`.
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
@@ -127,7 +128,8 @@ fn paging_includes_messages_with_equal_hlc() {
     });
     let import = engine.store.transact(move |transaction| {
         for MessageId { hlc, server } in ids {
-            let (origin, server) = (&format!("server-{server}"), Some(server));
+            let origin = &format!("server-{server}");
+            let server = Some(server);
             history::import(
                 transaction,
                 "ops",

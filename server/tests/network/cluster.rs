@@ -191,7 +191,8 @@ impl SimCluster {
     }
 
     fn apply_effects(&mut self, server: usize) {
-        let (now, time) = (self.start + self.time, self.time);
+        let now = self.start + self.time;
+        let time = self.time;
         let node = &mut self.servers[server];
         let Some(membership) = &mut node.membership else {
             return;

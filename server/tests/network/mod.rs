@@ -54,7 +54,8 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(seed: u64, conditions: Conditions) -> Network {
-        let (cut_paths, in_flight) = (BTreeSet::new(), BinaryHeap::new());
+        let cut_paths = BTreeSet::new();
+        let in_flight = BinaryHeap::new();
         Network {
             conditions,
             rng: fastrand::Rng::with_seed(seed),

@@ -235,11 +235,10 @@ impl World {
         let active = self.active_hosts();
         match self.rng.u32(0..100) {
             0..20 => {
-                let (a, b) = (
-                    self.rng.usize(0..self.hosts.len()),
-                    self.rng.usize(0..self.hosts.len()),
-                );
-                let (a, b) = (self.hosts[a].addr, self.hosts[b].addr);
+                let a = self.rng.usize(0..self.hosts.len());
+                let b = self.rng.usize(0..self.hosts.len());
+                let a = self.hosts[a].addr;
+                let b = self.hosts[b].addr;
                 let both_directions = self.rng.bool();
                 trace!(
                     self,
@@ -264,8 +263,8 @@ impl World {
             }
             52..62 => {
                 let max_delay = Duration::from_millis(self.rng.u64(1..200));
-                let (loss_per_10k, duplicates_per_10k) =
-                    (self.rng.u32(0..3_000), self.rng.u32(0..1_000));
+                let loss_per_10k = self.rng.u32(0..3_000);
+                let duplicates_per_10k = self.rng.u32(0..1_000);
                 let delay = (Duration::from_micros(100), max_delay);
                 self.network.conditions = Conditions {
                     delay,

@@ -64,10 +64,8 @@ impl World {
 
     /// Checks a message that a client received.
     pub(crate) fn check_message(&mut self, client_idx: usize, event: Value) {
-        let (channel, origin) = (
-            string_or_empty(&event["channel"]),
-            string_or_empty(&event["origin"]),
-        );
+        let channel = string_or_empty(&event["channel"]);
+        let origin = string_or_empty(&event["origin"]);
         let seq = event["seq"].as_u64().expect("a sequence number");
         let data = &event["data"];
         self.checks.received_count += 1;
@@ -93,10 +91,8 @@ impl World {
             return self.check_client_event(client_idx, &channel, data);
         }
 
-        let (publisher, n) = (
-            data["p"].as_u64().expect("a publisher"),
-            data["n"].as_u64().expect("a number"),
-        );
+        let publisher = data["p"].as_u64().expect("a publisher");
+        let n = data["n"].as_u64().expect("a number");
         trace!(
             self,
             "client {client_idx} receives seq {seq} from {origin} on {channel}: \

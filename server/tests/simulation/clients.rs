@@ -195,7 +195,8 @@ impl World {
             .process(host)
             .and_then(|process| process.clients.get(&client.key))
             .copied();
-        let (mut bytes, mut written_chunk) = (Vec::new(), Chunk::default());
+        let mut bytes = Vec::new();
+        let mut written_chunk = Chunk::default();
         let closed = loop {
             match client.outbox.next_chunk(written_chunk) {
                 NextWrite::Idle => break false,
@@ -283,7 +284,8 @@ impl World {
         );
         let responds = self.is_healed || self.rng.u32(0..5) > 0;
         if responds {
-            let (id, data) = (&request["request_id"], &request["data"]);
+            let id = &request["request_id"];
+            let data = &request["data"];
             let delay = self.rng.u64(0..300 * MS);
             let line =
                 format!("{{\"op\":\"respond\",\"request_id\":{id},\"data\":{data},\"id\":0}}\n");

@@ -87,7 +87,8 @@ impl World {
         let Some(process) = self.process(host) else {
             return;
         };
-        let (incarnation, me) = (process.incarnation, process.node.me().clone());
+        let incarnation = process.incarnation;
+        let me = process.node.me().clone();
         let attempt = DialAttempt {
             host,
             incarnation,
@@ -150,11 +151,9 @@ impl World {
         let Some(process) = self.process(target) else {
             return;
         };
-        let (member, target_incarnation, leaving) = (
-            process.node.me().clone(),
-            process.incarnation,
-            process.leaving,
-        );
+        let member = process.node.me().clone();
+        let target_incarnation = process.incarnation;
+        let leaving = process.leaving;
         if member.id != to {
             return fail(
                 self,
@@ -211,7 +210,9 @@ impl World {
         else {
             return;
         };
-        let (host, incarnation, id) = (from.host, from.incarnation, to.member.id);
+        let host = from.host;
+        let incarnation = from.incarnation;
+        let id = to.member.id;
         if from.state != State::Open
             || to.state != State::Open
             || self.network.is_cut(to.addr, from.addr)
@@ -232,7 +233,8 @@ impl World {
         let Some(Connection { endpoints }) = self.connections.get(&conn) else {
             return;
         };
-        let (host, member) = (endpoints[side].host, endpoints[1 - side].member.clone());
+        let host = endpoints[side].host;
+        let member = endpoints[1 - side].member.clone();
         let now_ms = self
             .server(host)
             .map_or(0, |server| server.cluster.clock_us(self.now(host)) / 1000);
@@ -284,7 +286,8 @@ impl World {
         else {
             return;
         };
-        let (conn, side) = (*conn, *side);
+        let conn = *conn;
+        let side = *side;
         let mut written_chunk = Chunk::default();
         loop {
             let open = self
@@ -341,11 +344,14 @@ impl World {
         let Some(Connection { endpoints }) = self.connections.get(&conn) else {
             return;
         };
-        let (to, from) = (&endpoints[side], &endpoints[1 - side]);
+        let to = &endpoints[side];
+        let from = &endpoints[1 - side];
         if to.in_flight.front().is_none_or(|(at, _)| *at > self.time) {
             return;
         }
-        let (host, incarnation, state) = (to.host, to.incarnation, to.state);
+        let host = to.host;
+        let incarnation = to.incarnation;
+        let state = to.state;
         let suspended = self
             .process(host)
             .is_some_and(|p| p.incarnation == incarnation && p.suspended);
@@ -414,7 +420,8 @@ impl World {
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
             return;
         };
-        let (host, sender_incarnation) = (endpoints[side].host, endpoints[1 - side].incarnation);
+        let host = endpoints[side].host;
+        let sender_incarnation = endpoints[1 - side].incarnation;
         let Some(peer) = endpoints[side].peer.clone() else {
             return;
         };
@@ -502,7 +509,8 @@ impl World {
         }
         let was_open = endpoint.state == State::Open;
         endpoint.state = State::Closed;
-        let (host, peer) = (endpoint.host, endpoint.peer.clone());
+        let host = endpoint.host;
+        let peer = endpoint.peer.clone();
         if was_open {
             self.send_segment(conn, side, Segment::Fin);
         }

@@ -93,7 +93,8 @@ impl World {
     }
 
     fn connection_to(&self, host: usize, to: usize) -> Option<u64> {
-        let (process, other) = (self.process(host)?, self.process(to)?);
+        let process = self.process(host)?;
+        let other = self.process(to)?;
         let peer = process.server.cluster.peers.get(other.id())?;
         process.links.get(&peer.link_id()).map(|(_, conn, _)| *conn)
     }

@@ -102,13 +102,15 @@ impl World {
     /// `seeds`.
     pub(crate) fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
         self.incarnations += 1;
-        let (incarnation, now) = (self.incarnations, self.now(host));
+        let incarnation = self.incarnations;
+        let now = self.now(host);
         let mut uuid_suffix = [0; 10];
         self.rng.fill(&mut uuid_suffix);
         let id =
             uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix).into_uuid();
         let Host { name, addr, .. } = &self.hosts[host];
-        let (name, addr) = (name.clone(), *addr);
+        let name = name.clone();
+        let addr = *addr;
         trace!(self, "{name} starts as incarnation {incarnation} at {addr}");
 
         let client_addr = SocketAddr::new(addr.ip(), 7411);
@@ -266,7 +268,8 @@ impl World {
             return;
         };
         let server = process.server.clone();
-        let (peers, name) = (&server.cluster.peers, &server.hub.name);
+        let peers = &server.cluster.peers;
+        let name = &server.hub.name;
         let link_of = |link: u64| {
             process
                 .links
@@ -320,7 +323,8 @@ impl World {
                     self,
                     "{name}: member {} is up, incarnation {}", member.name, member.pid
                 );
-                let (name, origin) = (member.name.as_str(), member.origin());
+                let name = member.name.as_str();
+                let origin = member.origin();
                 server.hub.publish_sys_event_for(
                     name,
                     &SysEvent::ServerJoined {
@@ -337,7 +341,8 @@ impl World {
                     member.name,
                     member.pid
                 );
-                let (name, origin) = (member.name.as_str(), member.origin());
+                let name = member.name.as_str();
+                let origin = member.origin();
                 let (event, reason) = if left {
                     (
                         SysEvent::ServerLeft {
@@ -382,7 +387,8 @@ impl World {
     /// Runs the once-per-second tick, which closes timed-out links, sends heartbeats and updates
     /// the load that is reported to peers.
     pub(crate) fn heartbeat(&mut self, host: usize) {
-        let (now, time) = (self.now(host), self.time);
+        let now = self.now(host);
+        let time = self.time;
         let Some(process) = self.process_mut(host) else {
             return;
         };
@@ -451,10 +457,8 @@ impl World {
             return;
         };
         process.suspended = false;
-        let (socket_buffer, deferred) = (
-            std::mem::take(&mut process.socket_buffer),
-            std::mem::take(&mut process.deferred),
-        );
+        let socket_buffer = std::mem::take(&mut process.socket_buffer);
+        let deferred = std::mem::take(&mut process.deferred);
         for event in deferred {
             self.schedule(host, 0, event);
         }

@@ -199,7 +199,8 @@ impl World {
     /// Advances the simulation by `duration`.
     pub(crate) fn run_for(&mut self, duration: Time) {
         let end = self.time + duration;
-        let (mut last, mut steps_at_same_time) = (self.time, 0);
+        let mut last = self.time;
+        let mut steps_at_same_time = 0;
         loop {
             let queued = self.queue.keys().next().map(|(at, _)| *at);
             let packet = self.network.next_arrival().map(|at| self.time_of(at));

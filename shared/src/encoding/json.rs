@@ -260,7 +260,8 @@ impl<'a> BatchPrefixes<'a> {
     #[inline]
     pub(crate) fn push(&mut self, n: usize, out: &mut Vec<u8>) {
         // Only the last digit of `seq` is patched, so each multiple of 10 needs a new template.
-        let (start, seq) = (out.len(), self.first.seq + n as u64);
+        let start = out.len();
+        let seq = self.first.seq + n as u64;
         let Some((template, last_digit)) =
             self.template.as_ref().filter(|_| !seq.is_multiple_of(10))
         else {
@@ -280,7 +281,8 @@ impl<'a> BatchPrefixes<'a> {
         out.extend_from_within(template.clone());
         out[start + (last_digit - template.start)] = b'0' + (seq % 10) as u8;
         if let Some(first) = self.first.id {
-            let (id, end) = (first.offset_by(n).to_text(), out.len() - BEFORE_DATA.len());
+            let id = first.offset_by(n).to_text();
+            let end = out.len() - BEFORE_DATA.len();
             out[end - id.len()..end].copy_from_slice(&id);
         }
     }

@@ -485,8 +485,9 @@ mod tests {
 
     /// Decodes input that arrives in chunks.
     fn decode(chunks: &[&[u8]]) -> Vec<Result<Vec<u8>, Code>> {
-        let (mut decoder, mut input, mut raw_commands) =
-            (Decoder::default(), Vec::new(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut input = Vec::new();
+        let mut raw_commands = Vec::new();
         for chunk in chunks {
             input.extend_from_slice(chunk);
             loop {

@@ -73,7 +73,8 @@ impl PublishPrefix {
     /// text. It is the length of each quote around `name`, and also of the closing brace after
     /// `payload`.
     fn store(&mut self, raw_command: &[u8], quote_len: usize, name: &str, payload: &str) {
-        let (name, payload) = (range_in(raw_command, name), range_in(raw_command, payload));
+        let name = range_in(raw_command, name);
+        let payload = range_in(raw_command, payload);
         // `match_any_name` assumes that every name is followed by the same delimiter as the cached
         // one. If that were a tab, it would read past the end of a name that is followed by a
         // space.
@@ -99,7 +100,8 @@ impl PublishPrefix {
 
     /// Replaces the channel name in the cached prefix.
     pub fn set_name(&mut self, name: &str) {
-        let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
+        let start = usize::from(self.name.0);
+        let end = usize::from(self.name.1);
         match u16::try_from(start + name.len()) {
             Ok(new_end) => {
                 self.bytes.splice(start..end, name.bytes());
@@ -134,8 +136,10 @@ impl PublishPrefix {
         if self.bytes.is_empty() {
             return None;
         }
-        let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
-        let (before, after) = (&self.bytes[..start], &self.bytes[end..]);
+        let start = usize::from(self.name.0);
+        let end = usize::from(self.name.1);
+        let before = &self.bytes[..start];
+        let after = &self.bytes[end..];
         let rest = strip_prefix(raw_command, before)?;
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
         let (name, rest) = rest.split_at_checked(end)?;
@@ -227,7 +231,9 @@ mod tests {
         let json = |channel: &str, data: &str| {
             format!(r#"{{"op":"publish","channel":"{channel}","data":{data}}}"#)
         };
-        let (exact_match, name_differs, no_match) = ((true, true), (false, true), (false, false));
+        let exact_match = (true, true);
+        let name_differs = (false, true);
+        let no_match = (false, false);
         assert_eq!(
             fast_path_matches(Encoding::Text, "publish ops one", "publish ops  two"),
             exact_match

@@ -75,7 +75,8 @@ impl<'a> Headers<'a> {
         reserved: &[&str],
         max: usize,
     ) -> Result<Headers<'a>, ProtocolError> {
-        let (mut is_unique, mut names) = (true, Vec::new());
+        let mut is_unique = true;
+        let mut names = Vec::new();
         let is_valid = scan_strings(json, |name| {
             if names.len() <= max {
                 let name = unescape(name);

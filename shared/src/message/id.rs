@@ -92,11 +92,10 @@ impl MessageId {
         let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
         // Split the 12 digits into two halves of six. The time has seven digits, so its last digit
         // is the first of the low half.
-        let (ms, rest) = (
-            self.hlc >> COUNTER_BITS,
-            counter << 16 | u64::from(self.server),
-        );
-        let (high, low) = (ms / 62, ms % 62 * 62u64.pow(5) + rest);
+        let ms = self.hlc >> COUNTER_BITS;
+        let rest = counter << 16 | u64::from(self.server);
+        let high = ms / 62;
+        let low = ms % 62 * 62u64.pow(5) + rest;
         let pairs = [
             high / PAIR_COUNT.pow(2),
             high / PAIR_COUNT,
@@ -145,10 +144,8 @@ impl FromStr for MessageId {
     fn from_str(text: &str) -> Result<Self, ProtocolError> {
         let parse = || {
             let (time, rest) = text.as_bytes().split_at_checked(TIME_LENGTH)?;
-            let (ms, rest) = (
-                decode_base62(time)?,
-                (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??,
-            );
+            let ms = decode_base62(time)?;
+            let rest = (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??;
             let counter = rest >> 16;
             (counter < 1 << COUNTER_BITS).then_some(MessageId {
                 hlc: ms << COUNTER_BITS | counter,

@@ -147,7 +147,8 @@ impl<'a> Item<'a> {
 
     /// Copies the item into an owned [`Message`].
     pub fn to_message(&self) -> Message<'static> {
-        let (payload, headers) = (self.payload.into(), Headers::trusted(self.headers));
+        let payload = self.payload.into();
+        let headers = Headers::trusted(self.headers);
         Message {
             payload,
             headers,
@@ -202,7 +203,8 @@ impl From<Message<'_>> for Serialized {
             reply,
         }: Message<'_>,
     ) -> Serialized {
-        let (headers, reply) = (headers.as_json().map(Into::into), reply.map(Into::into));
+        let headers = headers.as_json().map(Into::into);
+        let reply = reply.map(Into::into);
         Serialized {
             payload: payload.get().to_text().into(),
             headers,
@@ -219,7 +221,8 @@ impl From<Serialized> for Message<'_> {
             reply,
         }: Serialized,
     ) -> Self {
-        let (headers, reply) = (Headers::trusted(headers), reply.map(Into::into));
+        let headers = Headers::trusted(headers);
+        let reply = reply.map(Into::into);
         Message {
             payload: PayloadBuf::Text(payload.into()),
             headers,

@@ -302,7 +302,8 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
         return None;
     }
 
-    let (mut a, mut b) = (first.split('.'), second.split('.'));
+    let mut a = first.split('.');
+    let mut b = second.split('.');
     let mut covers = true;
     loop {
         match (a.next(), b.next()) {
@@ -421,7 +422,8 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
 
 /// Checks that every token is canonically encoded. Returns the decoded length of the name in bytes.
 fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
-    let (mut decoded_len, mut canonical) = (0, String::new());
+    let mut decoded_len = 0;
+    let mut canonical = String::new();
     for (index, raw) in name.split('.').enumerate() {
         let text = token::decode(raw)
             .ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
@@ -541,7 +543,8 @@ mod tests {
 
     #[test]
     fn channel_name_grammar() {
-        let (long, deep) = ("ü".repeat(512), vec!["t"; 32].join("."));
+        let long = "ü".repeat(512);
+        let deep = vec!["t"; 32].join(".");
         let dotted = "a%2E".repeat(512);
         for valid in [
             "ops",
@@ -558,7 +561,8 @@ mod tests {
             assert!(validate_channel_name(valid).is_ok(), "{valid}");
         }
         assert_eq!(validate_channel_name("#ops"), Ok("ops"));
-        let (long, deep) = (long + "a", deep + ".t");
+        let long = long + "a";
+        let deep = deep + ".t";
         for invalid in [
             "", "#", ".", "a.", ".a", "a..b", "a,b", "a\"b", "a*", "*", ">", "a.>", "$", "##a",
             &long, &deep,

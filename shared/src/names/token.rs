@@ -20,7 +20,8 @@ pub const EMPTY: &str = "%";
 #[inline]
 pub const fn is_plain(byte: u8) -> bool {
     const TABLE: [bool; 256] = {
-        let (mut table, mut byte) = ([false; 256], 0);
+        let mut table = [false; 256];
+        let mut byte = 0;
         while byte < table.len() {
             table[byte] = needs_no_escape(byte as u8);
             byte += 1;
@@ -63,7 +64,8 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
     // The previous character, or `None` if it was escaped.
     let mut previous = None;
     for (at, ch) in text.char_indices() {
-        let (before, after) = (&text[..at], &text[at + ch.len_utf8()..]);
+        let before = &text[..at];
+        let after = &text[at + ch.len_utf8()..];
         let is_literal = match ch {
             ' ' => {
                 !before.is_empty()

@@ -224,7 +224,8 @@ impl Message {
 
         rest = rest.strip_prefix(r#"data":"#)?;
         let mut data = serde_json::Deserializer::from_str(rest).into_iter::<Box<RawValue>>();
-        let (value, end) = (data.next()?.ok()?, data.byte_offset());
+        let value = data.next()?.ok()?;
+        let end = data.byte_offset();
         rest = &rest[end..];
 
         let trailing = match rest.strip_prefix(',') {

@@ -49,11 +49,13 @@ impl History {
         }
         transaction.commit()?;
 
-        let (origin, mut rng) = (database.origin().to_owned(), fastrand::Rng::with_seed(1));
+        let origin = database.origin().to_owned();
+        let mut rng = fastrand::Rng::with_seed(1);
         for first in (0..messages).step_by(MESSAGES_PER_COMMIT) {
             let mut transaction = database.begin(Durability::Sync, &intents)?;
             for n in first..messages.min(first + MESSAGES_PER_COMMIT) {
-                let (id, text) = (history.id(n), history.text(n, &mut rng));
+                let id = history.id(n);
+                let text = history.text(n, &mut rng);
                 let from = match n % 5_000 {
                     1 => QUIET_SENDER.to_owned(),
                     _ => format!("user{}", zipf(50.0, &mut rng)),

@@ -191,9 +191,11 @@ fn measure(
     client: &mut Client,
     mut command: impl FnMut() -> Value,
 ) -> Value {
-    let (mut samples_ms, mut last) = (Vec::new(), Value::Null);
+    let mut samples_ms = Vec::new();
+    let mut last = Value::Null;
     for _ in 0..SAMPLES {
-        let (command, started) = (command(), Instant::now());
+        let command = command();
+        let started = Instant::now();
         let reply = client.call_json(command);
         samples_ms.push(started.elapsed().as_secs_f64() * 1e3);
         last = reply.json().clone();
@@ -236,7 +238,8 @@ fn add_account(hub: &Hub, name: &str, pattern: &str) -> Client {
 
 /// Waits until the messages up to `hlc` are indexed. Fails if the index stops growing.
 fn wait_for_index(storage: &Storage, hlc: u64) -> Result<()> {
-    let (mut indexed, mut advanced_at) = (0, Instant::now());
+    let mut indexed = 0;
+    let mut advanced_at = Instant::now();
     while indexed < hlc {
         std::thread::sleep(Duration::from_millis(500));
         let now = query_number(storage, "SELECT durable_place FROM search_progress")?;

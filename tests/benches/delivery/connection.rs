@@ -58,7 +58,8 @@ impl Connection {
 
     /// Pipelines commands and waits until all have succeeded. Discards events.
     pub(crate) fn call_all(&mut self, commands: impl IntoIterator<Item = Value>) -> Result<()> {
-        let (mut lines, mut pending) = (String::new(), 0);
+        let mut lines = String::new();
+        let mut pending = 0;
         for mut command in commands {
             pending += 1;
             command["id"] = pending.into();

@@ -132,10 +132,12 @@ impl Receiver {
             addr: listener.local_addr()?,
             first_request: Arc::default(),
         };
-        let (arrivals, first_request) = (arrivals.clone(), receiver.first_request.clone());
+        let arrivals = arrivals.clone();
+        let first_request = receiver.first_request.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (arrivals, first_request) = (arrivals.clone(), first_request.clone());
+                let arrivals = arrivals.clone();
+                let first_request = first_request.clone();
                 std::thread::spawn(move || serve(&stream, &arrivals, &first_request));
             }
         });
@@ -174,7 +176,8 @@ fn serve(
 ) -> Result<()> {
     const CONTENT_LENGTH: &[u8] = b"content-length:";
     stream.set_nodelay(true)?;
-    let (mut reader, mut request) = (BufReader::new(stream), Vec::new());
+    let mut reader = BufReader::new(stream);
+    let mut request = Vec::new();
     loop {
         request.clear();
         let mut body_length = 0;

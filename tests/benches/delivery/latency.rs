@@ -42,7 +42,8 @@ fn measure_command(
     // The hanging destinations are sent the measured messages too, ahead of the working one.
     let hanging = Hanging::start(&server.hub)?;
     hanging.add_routes(&mut publisher, CHANNEL)?;
-    let (by_webhook, by_subscription) = (Arc::<Arrivals>::default(), Arc::<Arrivals>::default());
+    let by_webhook = Arc::<Arrivals>::default();
+    let by_subscription = Arc::<Arrivals>::default();
     publisher.add_route(CHANNEL, &Receiver::start(&by_webhook)?.url())?;
 
     let mut subscriber = Connection::open(&server.hub)?;
@@ -57,7 +58,8 @@ fn measure_command(
 
     // Jitter keeps the commands from running in step with the server's timers.
     let mut random = fastrand::Rng::with_seed(1);
-    let (start, mut sent) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut sent = Vec::new();
     for number in 0..duration.div_duration_f64(INTERVAL) as usize {
         sleep_until(start + INTERVAL.mul_f64(number as f64 + random.f64()));
         sent.push(Instant::now());

@@ -19,7 +19,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) fn measure(options: &Options, backend: Backend, report: &mut Report) -> Result<()> {
     let count = options.monitors;
     report.section(backend, &format!("{count} heartbeat monitors"));
-    let (server, baseline) = (Server::start(backend)?, Server::start(backend)?);
+    let server = Server::start(backend)?;
+    let baseline = Server::start(backend)?;
 
     let start = Instant::now();
     add_monitors(&server.hub, count, |index| {
@@ -103,7 +104,8 @@ fn measure_missed_deadline(
     })?;
 
     sleep_until(deadline - Duration::from_millis(500));
-    let (mut subscriber, mut bystander) = (Connection::open(hub)?, Connection::open(hub)?);
+    let mut subscriber = Connection::open(hub)?;
+    let mut bystander = Connection::open(hub)?;
     subscriber.subscribe("jobs.>")?;
     ensure!(
         Instant::now() < deadline,
@@ -112,7 +114,8 @@ fn measure_missed_deadline(
     let watcher = std::thread::spawn(move || wait_for_alerts(subscriber, count));
 
     sleep_until(deadline);
-    let (cpu_before, mut pings) = (hub.process().cpu_time(), Vec::new());
+    let cpu_before = hub.process().cpu_time();
+    let mut pings = Vec::new();
     while !watcher.is_finished() {
         let start = Instant::now();
         bystander.ping()?;

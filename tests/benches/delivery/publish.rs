@@ -118,7 +118,8 @@ impl Variant {
     /// The CPU time counts from the end of the previous turn, to include deferred history writes.
     fn cpu_ns_per_message(&mut self, lines: &str, duration: Duration) -> Result<f64> {
         let mut publisher = Connection::open(&self.server.hub)?;
-        let (start, mut count) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut count = 0;
         while start.elapsed() < duration {
             publisher.send(lines.as_bytes())?;
             publisher.ping()?;

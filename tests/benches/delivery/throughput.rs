@@ -68,7 +68,8 @@ impl<'a> Load<'a> {
             sent: 0,
         };
         for index in 0..routes {
-            let (channel, receiver) = (format!("builds.{index}"), Receiver::start(&load.arrivals)?);
+            let channel = format!("builds.{index}");
+            let receiver = Receiver::start(&load.arrivals)?;
             load.publisher.add_route(&channel, &receiver.url())?;
             load.templates
                 .push(Template::new(publish_line(&channel, TEXT)));
@@ -80,7 +81,9 @@ impl<'a> Load<'a> {
     /// Publishes `rate` messages per second. Delays count from the time at which a message was due,
     /// so that they include backpressure on the publisher.
     fn measure_paced(&mut self, rate: u32, duration: Duration, report: &mut Report) -> Result<()> {
-        let (first, cpu_before, start) = (self.sent, self.hub.process().cpu_time(), Instant::now());
+        let first = self.sent;
+        let cpu_before = self.hub.process().cpu_time();
+        let start = Instant::now();
         let count = rate * duration.as_secs() as u32;
         let due: Vec<_> = (0..count)
             .map(|index| start + duration * index / count)
@@ -102,7 +105,8 @@ impl<'a> Load<'a> {
                 messages.map(|index| index - arrived.partition_point(|at| *at < due[index]));
             quantile(&mut sizes.map(|size| size as f64).collect::<Vec<_>>(), q)
         };
-        let (all, quarter) = (due.len(), due.len() / 4);
+        let all = due.len();
+        let quarter = due.len() / 4;
         let growth = backlog(all - quarter..all, 0.5) - backlog(0..quarter, 0.5);
 
         report.check(
@@ -125,7 +129,9 @@ impl<'a> Load<'a> {
 
     /// Publishes as fast as the hub delivers.
     fn measure_unpaced(&mut self, duration: Duration, report: &Report) -> Result<()> {
-        let (first, cpu_before, start) = (self.sent, self.hub.process().cpu_time(), Instant::now());
+        let first = self.sent;
+        let cpu_before = self.hub.process().cpu_time();
+        let start = Instant::now();
         while start.elapsed() < duration {
             self.publish(BATCH)?;
             self.arrivals
@@ -156,10 +162,8 @@ impl<'a> Load<'a> {
     }
 
     fn report_usage(&self, label: &str, cpu_per_delivery: Duration, report: &Report) {
-        let (cpu_us, rss) = (
-            cpu_per_delivery.as_secs_f64() * 1e6,
-            self.hub.process().peak_rss(),
-        );
+        let cpu_us = cpu_per_delivery.as_secs_f64() * 1e6;
+        let rss = self.hub.process().peak_rss();
         report.add(
             &format!("{label}: server CPU per delivery, with its publish"),
             cpu_us,

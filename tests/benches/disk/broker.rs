@@ -104,7 +104,8 @@ pub(crate) fn is_mosquitto_installed() -> bool {
 }
 
 fn start_mosquitto() -> Result<Broker> {
-    let (dir, addr) = (tempfile::tempdir()?, port::reserve());
+    let dir = tempfile::tempdir()?;
+    let addr = port::reserve();
     let config = format!(
         "user root\nallow_anonymous true\nlog_dest none\npersistence true\n\
          persistence_location {}/\nlistener {} {}\n",

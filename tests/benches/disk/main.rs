@@ -111,7 +111,8 @@ fn main() -> Result<ExitCode> {
 
 fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measurement> {
     let broker = Broker::start(kind)?;
-    let (mut client, mut generator) = (broker.connect(), Generator::new(workload));
+    let mut client = broker.connect();
+    let mut generator = Generator::new(workload);
     if matches!(workload, Workload::Json | Workload::Text) {
         for _ in 0..PREFILL_MESSAGES {
             client.socket.send(generator.next_packet());
@@ -131,7 +132,8 @@ fn measure(workload: Workload, kind: Kind, duration: Duration) -> Result<Measure
         "no writes were counted; set TMPDIR to a directory on disk"
     );
 
-    let (start, seconds) = (Instant::now(), duration.as_secs());
+    let start = Instant::now();
+    let seconds = duration.as_secs();
     let messages = workload.rate() * seconds;
     let mut sent_bytes = 0;
     for n in 0..messages {

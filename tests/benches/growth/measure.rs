@@ -100,7 +100,8 @@ impl Session<'_> {
     fn idle(&mut self) {
         // The server checks the sizes of all channels once, just after it has started.
         wait::until("the server to settle", || {
-            let (before, interval) = (self.meter.read(), Duration::from_millis(300));
+            let before = self.meter.read();
+            let interval = Duration::from_millis(300);
             sleep(interval);
             ((self.meter.read() - before).total() < interval / 20).then_some(())
         });
@@ -182,7 +183,8 @@ impl Session<'_> {
     /// Returns the CPU time per message of a subscription that starts at `since`, in microseconds.
     fn replay(&self, pattern: &str, since: MessageId, expected: usize) -> Result<f64> {
         let command = json!({"op": "subscribe", "channel": pattern, "since": since, "id": 1});
-        let (before, mut total) = (self.meter.read(), 0);
+        let before = self.meter.read();
+        let mut total = 0;
         loop {
             let mut connection = Connection::open(&self.hub)?;
             connection.send(format!("{command}\n").as_bytes())?;
@@ -312,7 +314,8 @@ impl Session<'_> {
     /// server has deleted them.
     fn expire(&mut self, channels: &[String]) -> Result<(CpuTime, Duration)> {
         self.observer.expire(channels)?;
-        let (before, started) = (self.meter.read(), Instant::now());
+        let before = self.meter.read();
+        let started = Instant::now();
         self.trigger_cleanup()?;
         self.observer.wait_until("expiry", |db| {
             Ok(!db.has_expired()? && db.count(channels)? == 0)

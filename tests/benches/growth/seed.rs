@@ -77,9 +77,11 @@ pub(crate) fn grow(
         .max(channels - old_channels)
         .max(MIN_MESSAGES);
 
-    let (single, selective) = (format!("single{step}"), format!("selective{step}"));
+    let single = format!("single{step}");
+    let selective = format!("selective{step}");
     let start = MessageId::durable(seeder.next_hlc());
-    let (mut recent, mut probes) = (start, 0);
+    let mut recent = start;
+    let mut probes = 0;
     for n in 0..count {
         if n == count - RECENT_MESSAGES {
             recent = MessageId::durable(seeder.next_hlc());

@@ -123,7 +123,8 @@ impl Net {
             EventData::new_u64(index as u64),
             INTEREST,
         )?;
-        let (outbox, inbox) = (Vec::new(), Vec::new());
+        let outbox = Vec::new();
+        let inbox = Vec::new();
         self.conns.push(Conn {
             stream,
             tls: None,
@@ -186,7 +187,8 @@ impl Net {
         }
 
         for event in &self.events {
-            let (data, flags) = (event.data.u64(), event.flags);
+            let data = event.data.u64();
+            let flags = event.flags;
             if data == LISTENER_TOKEN {
                 self.acceptable = true;
                 continue;
@@ -277,7 +279,8 @@ impl Conn {
             return Ok(outcome);
         };
 
-        let (mut ciphertext, mut length) = (&ciphertext[..received], 0);
+        let mut ciphertext = &ciphertext[..received];
+        let mut length = 0;
         while !ciphertext.is_empty() {
             tls.read_tls(&mut ciphertext)?;
             tls.process_new_packets().map_err(io::Error::other)?;
@@ -392,10 +395,8 @@ impl Conn {
 
 /// Binds the socket of connection `index` to an additional loopback address, if it needs one.
 fn bind_source(socket: &OwnedFd, index: usize) -> io::Result<()> {
-    let (host, offset) = (
-        index / CONNECTIONS_PER_ADDRESS,
-        index % CONNECTIONS_PER_ADDRESS,
-    );
+    let host = index / CONNECTIONS_PER_ADDRESS;
+    let offset = index % CONNECTIONS_PER_ADDRESS;
     if host == 0 {
         return Ok(());
     }

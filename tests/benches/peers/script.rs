@@ -48,7 +48,8 @@ impl Script {
         let repeats = (LAP_MESSAGES / channels.len())
             .min(LAP_BYTES / payload.len() / channels.len())
             .max(1);
-        let (mut lap, mut offsets) = (Vec::new(), Vec::new());
+        let mut lap = Vec::new();
+        let mut offsets = Vec::new();
         for channel in std::iter::repeat_n(channels, repeats).flatten() {
             let start = lap.len();
             protocol.publish(&channel, &payload, &mut lap);

@@ -36,7 +36,8 @@ fn pub_sub_peers() -> impl Iterator<Item = &'static str> {
 
 /// Encodes a message from publisher `p000` on channel `c000001`, as the server `key` would.
 fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
-    let (text, length) = (String::from_utf8(payload.to_vec()).unwrap(), payload.len());
+    let text = String::from_utf8(payload.to_vec()).unwrap();
+    let length = payload.len();
     let object = format!(
         r#"{{"event":"message","channel":"c000001","from":"p000","seq":{seq},"origin":"a-1","at":"now","data":"{text}"}}"#
     );

@@ -157,7 +157,8 @@ impl Resources {
             storage.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'hubbub'")
         } else {
             let size = |name| std::fs::metadata(storage.path().join(name)).map_or(0, |m| m.len());
-            let (file, log) = (size("hubbub.db"), size("hubbub.db-wal"));
+            let file = size("hubbub.db");
+            let log = size("hubbub.db-wal");
             // The file has its own series, so that a large log cannot hide its growth.
             self.push("database: size".into(), Unit::Bytes, file);
             self.push("database: size with WAL".into(), Unit::Bytes, file + log);

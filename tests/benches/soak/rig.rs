@@ -56,7 +56,8 @@ impl Rig {
             fleet: port::reserve(),
             points: port::reserve(),
         });
-        let (store_args, data_dir) = (storage.store_args(), storage.path().to_owned());
+        let store_args = storage.store_args();
+        let data_dir = storage.path().to_owned();
         let cluster = Cluster::with(SERVERS, move |server, builder| {
             let addrs = addrs[server];
             let builder = builder
@@ -132,7 +133,8 @@ impl Rig {
     /// Prints the first warnings of a stopped server, and fails the run if the server panicked.
     fn check_log(&self, server: usize, run: &Run) {
         const MAX_LINES: usize = 20;
-        let (name, log) = (NAMES[server], self.cluster.hub(server).log());
+        let name = NAMES[server];
+        let log = self.cluster.hub(server).log();
         for line in log.lines().take(MAX_LINES) {
             run.log(format_args!("{name} logged: {line}"));
         }

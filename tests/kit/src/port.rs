@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn bound_ports_are_not_free() {
-        let (tcp, udp) = (reserve(), reserve());
+        let tcp = reserve();
+        let udp = reserve();
         let _sockets = (
             TcpListener::bind(tcp).expect("reserved port is in use"),
             UdpSocket::bind(udp).expect("reserved port is in use"),

@@ -126,7 +126,8 @@ impl Hub {
     /// numbers simulates loss.
     pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
         self.with_turn(|hub, turn| {
-            let (at, items) = (turn.timestamp, [Item::new(Payload::Json(json))]);
+            let at = turn.timestamp;
+            let items = [Item::new(Payload::Json(json))];
             let first_id = MessageId {
                 server: 7,
                 ..hub.channels.history.next_id(turn.now.unix_ms, 1)
@@ -342,7 +343,8 @@ impl Relay {
             is_frozen: Arc::default(),
         };
         relay.set_target(Some(&hub.addr));
-        let (target, is_frozen) = (relay.target.clone(), relay.is_frozen.clone());
+        let target = relay.target.clone();
+        let is_frozen = relay.is_frozen.clone();
         let is_one_shot = relay.is_one_shot.clone();
         task::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -405,15 +407,13 @@ async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBo
 pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
     let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, received) = (
-        listener.local_addr().unwrap().to_string(),
-        Arc::<Mutex<String>>::default(),
-    );
+    let addr = listener.local_addr().unwrap().to_string();
+    let received = Arc::<Mutex<String>>::default();
     let received_log = received.clone();
     task::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let (mut responses, received_log) =
-                (responses.clone().into_iter(), received_log.clone());
+            let mut responses = responses.clone().into_iter();
+            let received_log = received_log.clone();
             task::spawn(async move {
                 let mut buf = vec![0; 64 << 10];
                 while let Ok(count @ 1..) = client.read(&mut buf).await {

@@ -148,7 +148,8 @@ impl Network {
 
     /// Configures `builder` to run in the namespace `index`.
     pub fn attach(&self, index: usize, builder: Builder) -> Builder {
-        let (namespace, addr) = (&self.namespaces[index], &self.addrs[index]);
+        let namespace = &self.namespaces[index];
+        let addr = &self.addrs[index];
         let secret: PathBuf = self.dir.path().join("secret");
         std::fs::write(&secret, SECRET).expect("failed to write the cluster secret");
         std::fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600))

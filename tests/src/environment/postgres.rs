@@ -145,7 +145,8 @@ impl Postgres {
         const SUPERVISOR: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
 
-        let (log, program) = (dir.path().join("log"), command("postgres"));
+        let log = dir.path().join("log");
+        let program = command("postgres");
         let mut shell = Command::new("sh");
         shell
             .args(["-c", SUPERVISOR])

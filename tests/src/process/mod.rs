@@ -125,7 +125,8 @@ impl Process {
     /// Unlike latency, the result excludes time in which the machine ran other programs. The
     /// resolution is one clock tick, usually 10 ms.
     pub fn measure_stall(self, round_trip: impl FnOnce()) -> Duration {
-        let (cpu_before, started) = (self.cpu_time(), Instant::now());
+        let cpu_before = self.cpu_time();
+        let started = Instant::now();
         round_trip();
         started
             .elapsed()

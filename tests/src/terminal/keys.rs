@@ -41,7 +41,9 @@ const SINGLE_BYTE_KEYS: &[(&str, char)] = &[
 /// indistinguishable from `enter`.
 pub(super) fn encode(key: &str) -> Option<String> {
     let mut name = key;
-    let (mut shift, mut alt, mut ctrl) = (false, false, false);
+    let mut shift = false;
+    let mut alt = false;
+    let mut ctrl = false;
     loop {
         let (flag, rest) = match name.split_once('-') {
             Some(("shift", rest)) => (&mut shift, rest),

@@ -90,7 +90,8 @@ impl View {
     }
 
     pub(super) fn modes(&self) -> Modes {
-        let (screen, xterm) = (self.screen(), self.xterm());
+        let screen = self.screen();
+        let xterm = self.xterm();
         Modes {
             alternate_screen: screen.alternate_screen(),
             mouse: screen.mouse_protocol_mode() != vt100::MouseProtocolMode::None,

@@ -50,8 +50,8 @@ fn screen_text(screen: &vt100::Screen) -> String {
 
 /// Renders both screens, marking the lines that differ.
 fn diff(name: &str, expected: &str, actual: &str) -> String {
-    let (expected, actual): (Vec<&str>, Vec<&str>) =
-        (expected.lines().collect(), actual.lines().collect());
+    let expected: Vec<&str> = expected.lines().collect();
+    let actual: Vec<&str> = actual.lines().collect();
     let marked = |lines: &[&str], other_lines: &[&str]| -> String {
         let mark = |row: usize| {
             if lines.get(row) == other_lines.get(row) {

@@ -14,7 +14,8 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
     let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
     cluster.wait_joined();
     let hub = cluster.hub(1);
-    let (mut native, mut nats) = (hub.client(Encoding::Text), Nats::connect(hub, ""));
+    let mut native = hub.client(Encoding::Text);
+    let mut nats = Nats::connect(hub, "");
     native.call("subscribe home.>").ok();
     nats.exchange("SUB home.*.temp 1");
     let mut stream = hub.stream("/home.kitchen.temp/json", &[]);
@@ -35,11 +36,9 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
 #[test]
 fn headers_reply_channels_and_binary_payloads_cross_protocols() {
     let hub = Hub::with(LISTENER_ARGS);
-    let (mut native, mut mqtt, mut nats) = (
-        hub.client(Encoding::Json),
-        Connect::default().connect(&hub),
-        Nats::connect(&hub, ""),
-    );
+    let mut native = hub.client(Encoding::Json);
+    let mut mqtt = Connect::default().connect(&hub);
+    let mut nats = Nats::connect(&hub, "");
     mqtt.subscribe("a", QOS_0);
     nats.exchange("SUB a 1");
     let headers = json!({"title": "two\r\nlines", "no name": "x"});
@@ -89,10 +88,8 @@ fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
     let payload = b"\xff\xfe\0".repeat(20_000);
 
     for channel in ["durable", "live"] {
-        let (mut mqtt, mut nats) = (
-            Connect::default().connect(&hubs[0]),
-            Nats::connect(&hubs[1], ""),
-        );
+        let mut mqtt = Connect::default().connect(&hubs[0]);
+        let mut nats = Nats::connect(&hubs[1], "");
         let mut worker = hubs[1].client(Encoding::Json);
         nats.exchange(&format!("SUB {channel} 1"));
         mqtt.subscribe(channel, QOS_0);
@@ -142,11 +139,9 @@ fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
 #[test]
 fn queue_group_spans_protocols() {
     let hub = Hub::with(LISTENER_ARGS);
-    let (mut native, mut mqtt, mut nats) = (
-        hub.client(Encoding::Json),
-        Connect::default().connect(&hub),
-        Nats::connect(&hub, ""),
-    );
+    let mut native = hub.client(Encoding::Json);
+    let mut mqtt = Connect::default().connect(&hub);
+    let mut nats = Nats::connect(&hub, "");
     native.call("subscribe jobs group=g").ok();
     mqtt.subscribe("$share/g/jobs", QOS_1);
     assert_eq!(

@@ -55,9 +55,12 @@ fn paho_output_matches_mosquitto() {
 #[test]
 fn documented_bridge_copies_all_retained_messages() {
     const COUNT: usize = 3_000;
-    let (hub, addr, dir) = (Hub::start(), port::reserve(), tempfile::tempdir().unwrap());
+    let hub = Hub::start();
+    let addr = port::reserve();
+    let dir = tempfile::tempdir().unwrap();
     let start_mosquitto = |extra_config: &str| {
-        let (mut broker, path) = (program("mosquitto")?, dir.path().join("conf"));
+        let mut broker = program("mosquitto")?;
+        let path = dir.path().join("conf");
         let base_config = format!(
             "user root\nallow_anonymous true\nlog_dest none\npersistence \
              true\npersistence_location {}/\nlistener {} {}\n",

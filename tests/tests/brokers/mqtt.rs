@@ -62,7 +62,8 @@ fn will_precedes_new_messages_after_session_takeover() {
         will: Some(("state", 0)),
         ..Connect::default()
     };
-    let (mut old, mut new) = (sensor.connect(&hub), sensor.connect(&hub));
+    let mut old = sensor.connect(&hub);
+    let mut new = sensor.connect(&hub);
     new.publish("state", "here", NO_RETAIN);
     assert_eq!(old.expect(DISCONNECT)[0], SESSION_TAKEN_OVER);
     assert_eq!(
@@ -73,7 +74,8 @@ fn will_precedes_new_messages_after_session_takeover() {
 
 #[test]
 fn retained_messages_are_delivered_even_beyond_queue_limit() {
-    let (hub, payload) = (Hub::start(), "x".repeat(4_000));
+    let hub = Hub::start();
+    let payload = "x".repeat(4_000);
     let mut writer = Connect::default().connect(&hub);
     for n in 0..3_000 {
         writer.socket.send(packet(
@@ -227,7 +229,8 @@ fn client_subscribes_to_five_thousand_retained_topics() {
 
 #[test]
 fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
-    let (hub, numbers) = (Hub::start(), 1..=200_u8);
+    let hub = Hub::start();
+    let numbers = 1..=200_u8;
     let mut writer = Connect::default().connect(&hub);
     let publish = |n| {
         packet(
@@ -259,7 +262,8 @@ fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
     reader
         .socket
         .send(numbers.clone().flat_map(subscribe).collect::<Vec<u8>>());
-    let (mut acknowledged, mut retained) = (0, 0);
+    let mut acknowledged = 0;
+    let mut retained = 0;
     while retained < *numbers.end() {
         match reader.packet() {
             (SUBACK, body) => {

@@ -10,15 +10,14 @@ use serde_json::json;
 
 #[test]
 fn unicode_name_is_preserved_across_protocols_and_servers() {
-    let (topic, channel) = ("z2m/Датчик в детской", "z2m.Датчик в детской");
+    let topic = "z2m/Датчик в детской";
+    let channel = "z2m.Датчик в детской";
     let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
     cluster.wait_joined();
     let hub = cluster.hub(1);
-    let (mut native, mut mqtt, mut nats) = (
-        hub.client(Encoding::Text),
-        Connect::default().connect(hub),
-        Nats::connect(hub, ""),
-    );
+    let mut native = hub.client(Encoding::Text);
+    let mut mqtt = Connect::default().connect(hub);
+    let mut nats = Nats::connect(hub, "");
     assert!(
         native
             .call(&format!("subscribe \"{channel}\" büro"))
@@ -68,7 +67,8 @@ fn longest_names_cross_servers_unchanged() {
     }
     .connect(cluster.hub(0));
     // These topics reach the limits of 1024 bytes and 32 levels.
-    let (long, deep) = (format!("a/{}", "ü".repeat(511)), ["a"; 32].join("/"));
+    let long = format!("a/{}", "ü".repeat(511));
+    let deep = ["a"; 32].join("/");
     for topic in [
         &long,
         &deep,

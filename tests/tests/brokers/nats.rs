@@ -12,7 +12,8 @@ use serde_json::json;
 #[test]
 fn service_errors_are_translated_in_both_directions() {
     let hub = Hub::with(LISTENER_ARGS);
-    let (mut nats, mut native) = (Nats::connect(&hub, ""), hub.client(Encoding::Json));
+    let mut nats = Nats::connect(&hub, "");
+    let mut native = hub.client(Encoding::Json);
     assert!(
         nats.exchange("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x")
             .contains("|Nats-Service-Error-Code: 400|")
@@ -106,7 +107,8 @@ fn flush_waits_for_durable_commit() {
 #[test]
 fn large_message_carries_sid_of_each_subscription() {
     let hub = Hub::with(LISTENER_ARGS);
-    let (mut subscriber, mut publisher) = (Nats::connect(&hub, ""), Nats::connect(&hub, ""));
+    let mut subscriber = Nats::connect(&hub, "");
+    let mut publisher = Nats::connect(&hub, "");
     // `SUB` takes a subject, an optional queue group and a subscription ID (SID). `UNSUB 10 1` ends
     // subscription 10 after one message.
     subscriber

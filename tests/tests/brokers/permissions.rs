@@ -57,14 +57,12 @@ fn acl_applies_to_mqtt_clients() {
         token: &create_token(&mut admin, "ann"),
         ..Connect::default()
     };
-    let (mut root, mut client) = (
-        Connect {
-            token: &hub.token(),
-            ..ann
-        }
-        .connect(&hub),
-        ann.connect(&hub),
-    );
+    let mut root = Connect {
+        token: &hub.token(),
+        ..ann
+    }
+    .connect(&hub);
+    let mut client = ann.connect(&hub);
     assert_eq!(
         Connect {
             will: Some(("secret", 0)),
@@ -271,7 +269,8 @@ fn wildcard_delivers_only_topics_that_current_acl_permits() {
 #[test]
 fn restricted_member_of_shared_subscription_does_not_starve_others() {
     let cluster = Cluster::joined(2);
-    let (local, remote) = (cluster.hub(0), cluster.hub(1));
+    let local = cluster.hub(0);
+    let remote = cluster.hub(1);
     let mut admin = local.operator();
     admin.call("account add root role=admin").ok();
     // All tokens belong to one account but have different permissions. The server splits the shared

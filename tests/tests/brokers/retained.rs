@@ -17,10 +17,8 @@ const END_SESSION: [u8; 9] = [DISCONNECT, 7, 0, 5, 0x11, 0, 0, 0, 0];
 /// Increments a retained counter on `writer_hub` while clients subscribe to it on `reader_hub`, and
 /// asserts that each subscriber receives consecutive values.
 fn assert_consecutive_values(writer_hub: &Hub, reader_hub: &Hub, expiry_s: u8) {
-    let (mut writer, is_done) = (
-        Connect::default().connect(writer_hub),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let mut writer = Connect::default().connect(writer_hub);
+    let is_done = Arc::new(AtomicBool::new(false));
     writer.publish("counter", "0", RETAIN);
     let is_stopped = is_done.clone();
     let publisher = std::thread::spawn(move || {

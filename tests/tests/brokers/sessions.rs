@@ -28,14 +28,12 @@ on_every_store!(
 
 fn acknowledged_state_survives_crash(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut app, mut sensor) = (
-        APP.connect(&hub),
-        Connect {
-            id: "sensor",
-            ..APP
-        }
-        .connect(&hub),
-    );
+    let mut app = APP.connect(&hub);
+    let mut sensor = Connect {
+        id: "sensor",
+        ..APP
+    }
+    .connect(&hub);
     app.subscribe("a/#", QOS_1);
     app.disconnect();
     for (topic, payload) in [("state/a", "on"), ("state/b", "on"), ("state/b", "")] {
@@ -76,7 +74,8 @@ fn acknowledged_state_survives_crash(storage: &Storage) {
 
 fn durable_message_is_queued_for_session_before_puback(storage: &Storage) {
     let hub = storage.hub().args(["--keep", "a=1d"]).start();
-    let (mut app, mut sensor) = (APP.connect(&hub), Connect::default().connect(&hub));
+    let mut app = APP.connect(&hub);
+    let mut sensor = Connect::default().connect(&hub);
     app.subscribe("a", QOS_1);
     app.disconnect();
     for n in 0..10 {
@@ -95,10 +94,8 @@ fn durable_message_is_queued_for_session_before_puback(storage: &Storage) {
 fn durable_message_commits_with_its_session_copies(storage: &Storage) {
     const NO_LOCAL: u8 = 4;
     let hub = storage.hub().args(["--keep", "a=1d"]).start();
-    let (mut offline, mut online) = (
-        APP.connect(&hub),
-        Connect { id: "here", ..APP }.connect(&hub),
-    );
+    let mut offline = APP.connect(&hub);
+    let mut online = Connect { id: "here", ..APP }.connect(&hub);
     assert_eq!(
         [
             offline.subscribe("a", QOS_1),
@@ -181,7 +178,8 @@ fn in_flight_messages_resume_after_restart(storage: &Storage) {
 #[test]
 fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     let hub = Hub::start();
-    let (mut app, mut reader) = (APP.connect(&hub), Connect::default().connect(&hub));
+    let mut app = APP.connect(&hub);
+    let mut reader = Connect::default().connect(&hub);
     app.subscribe("a", QOS_1);
     app.disconnect();
     reader.subscribe("will/+", QOS_0);
@@ -219,7 +217,8 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
 #[test]
 fn offline_session_queues_only_first_ten_thousand_messages() {
     let hub = Hub::start();
-    let (mut app, mut writer) = (APP.connect(&hub), hub.client(Encoding::Text));
+    let mut app = APP.connect(&hub);
+    let mut writer = hub.client(Encoding::Text);
     app.subscribe("a", QOS_1);
     app.disconnect();
     writer.call("quiet on").ok();
@@ -306,7 +305,8 @@ fn peers_queue_messages_for_session_of_stopped_server() {
 fn shared_subscription_queues_for_last_member_to_disconnect() {
     let cluster = Cluster::joined(2);
     let last = Connect { id: "last", ..APP };
-    let (mut offline, mut worker) = (APP.connect(cluster.hub(0)), last.connect(cluster.hub(0)));
+    let mut offline = APP.connect(cluster.hub(0));
+    let mut worker = last.connect(cluster.hub(0));
     assert_eq!(
         [&mut offline, &mut worker].map(|member| member.subscribe("$share/g/jobs/+", QOS_1)),
         [QOS_1, QOS_1]
@@ -328,10 +328,8 @@ fn shared_subscription_queues_for_last_member_to_disconnect() {
 #[test]
 fn client_switching_between_servers_misses_no_messages() {
     let cluster = Cluster::joined(3);
-    let (mut app, mut writer) = (
-        APP.connect(cluster.hub(0)),
-        cluster.client(2, Encoding::Text),
-    );
+    let mut app = APP.connect(cluster.hub(0));
+    let mut writer = cluster.client(2, Encoding::Text);
     app.subscribe("a", QOS_1);
     cluster.wait_joined();
     let publisher = std::thread::spawn(move || {

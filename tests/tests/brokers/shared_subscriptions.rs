@@ -53,7 +53,8 @@ fn queue_of_ended_session_moves_to_another_member(storage: &Storage) {
         expiry_s: 255,
         ..Connect::default()
     });
-    let (mut member, mut writer) = (first.connect(&hub), Connect::default().connect(&hub));
+    let mut member = first.connect(&hub);
+    let mut writer = Connect::default().connect(&hub);
     assert_eq!(
         [
             member.subscribe(JOBS, QOS_1),
@@ -184,7 +185,8 @@ fn in_flight_message_is_redelivered_after_clean_start_on_peer() {
 #[test]
 fn native_member_receives_redelivery() {
     let hub = Hub::start();
-    let (mut member, mut native) = (Connect::default().connect(&hub), hub.client(Encoding::Json));
+    let mut member = Connect::default().connect(&hub);
+    let mut native = hub.client(Encoding::Json);
     member.subscribe("$share/g/jobs", QOS_1);
     native.call("publish jobs begun").ok();
     member.message();
@@ -201,10 +203,8 @@ fn only_poison_message_is_dropped_after_max_attempts() {
         properties: &[RECEIVE_MAXIMUM, 0, 1],
         ..Connect::default()
     };
-    let (mut member, mut writer) = (
-        join(&hub, one_at_a_time, JOBS),
-        Connect::default().connect(&hub),
-    );
+    let mut member = join(&hub, one_at_a_time, JOBS);
+    let mut writer = Connect::default().connect(&hub);
     writer.publish("jobs/a", "poison", NO_RETAIN);
     writer.publish("jobs/a", "valid", NO_RETAIN);
     for _ in 0..hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS {
@@ -221,7 +221,8 @@ fn only_poison_message_is_dropped_after_max_attempts() {
 }
 
 fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Storage) {
-    let (args, dir) = (storage.store_args(), storage.path().to_owned());
+    let args = storage.store_args();
+    let dir = storage.path().to_owned();
     let mut cluster = Cluster::with(2, move |index, hub| {
         // With SQLite, both servers use the first one's database.
         let hub = if index == 0 { hub.data_dir(&dir) } else { hub };
@@ -235,14 +236,12 @@ fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Sto
         (!view.missing.is_empty() || view.alive.len() == 1).then_some(())
     });
 
-    let (stored, mut writer) = (
-        Connect {
-            id: "stored",
-            expiry_s: 255,
-            ..Connect::default()
-        },
-        Connect::default().connect(hub),
-    );
+    let stored = Connect {
+        id: "stored",
+        expiry_s: 255,
+        ..Connect::default()
+    };
+    let mut writer = Connect::default().connect(hub);
     hub.operator().call("create jobs.deleted").ok();
     join(hub, stored, "$share/g/stored").disconnect();
     let member = join(hub, Connect::default(), JOBS);
@@ -303,14 +302,12 @@ fn redeliveries_over_quota_are_dropped(storage: &Storage) {
 #[test]
 fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
     let storage = Backend::Sqlite.storage().unwrap();
-    let (hub, offline) = (
-        storage.hub().start(),
-        Connect {
-            id: "absent",
-            expiry_s: 255,
-            ..Connect::default()
-        },
-    );
+    let hub = storage.hub().start();
+    let offline = Connect {
+        id: "absent",
+        expiry_s: 255,
+        ..Connect::default()
+    };
     join(&hub, offline, JOBS).disconnect();
     let member = join(&hub, Connect::default(), JOBS);
     Connect::default()

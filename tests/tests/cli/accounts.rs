@@ -53,7 +53,8 @@ fn team_hub() -> Hub {
 
 #[test]
 fn saved_login_is_used_until_logout() {
-    let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
     let rejected = ann(&["pub", "team.x", "hi"], "");
     assert!(
@@ -121,7 +122,8 @@ fn saved_login_is_used_until_logout() {
 
 #[test]
 fn script_token_is_limited_to_account_permissions() {
-    let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
     run_as_operator(
         &hub,
         &[
@@ -197,7 +199,8 @@ fn script_token_is_limited_to_account_permissions() {
 
 #[test]
 fn offline_message_is_not_consumed_by_one_shot_commands() {
-    let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
     run_as_user(home.path(), &hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
     let ann_home = tempfile::tempdir().unwrap();
     run_as_user(
@@ -400,7 +403,8 @@ fn saved_login_takes_precedence_over_operator_token() {
 
 #[test]
 fn account_and_token_lists_respect_permissions() {
-    let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
     let admin = |args: &[&str]| run_as_operator(&hub, args, "");
     admin(&["token", "create", "ann", "--label", "cron"]).ok();
     let token = admin(&["token", "create", "bob", "--label", "phone"])
@@ -500,7 +504,8 @@ fn https_login_sets_default_server_until_logout() {
 
 #[test]
 fn pub_attaches_file_if_channel_is_writable() {
-    let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
+    let hub = team_hub();
+    let home = tempfile::tempdir().unwrap();
     let path = home.path().join("tür & tor.txt");
     std::fs::write(&path, "knock ".repeat(200_000)).unwrap();
     let publish = |channel| ["pub", channel, "--file", path.to_str().unwrap()];

@@ -76,7 +76,8 @@ fn attachment_is_shown_with_name_and_url() {
 #[test]
 fn notification_flags_set_title_priority_tags_and_links() {
     let hub = Hub::start();
-    let (mut reader, mut text_client) = (hub.client(Encoding::Json), hub.client(Encoding::Text));
+    let mut reader = hub.client(Encoding::Json);
+    let mut text_client = hub.client(Encoding::Text);
     reader.call("subscribe ops").ok();
     text_client.call("subscribe ops").ok();
     let style = [

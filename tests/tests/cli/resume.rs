@@ -41,7 +41,8 @@ fn expect_numbers(program: &mut Program, numbers: std::ops::RangeInclusive<u32>)
 #[test]
 fn since_replays_history() {
     let hub = Hub::start();
-    let (state, addr) = (tempfile::tempdir().unwrap(), hub.addr().to_string());
+    let state = tempfile::tempdir().unwrap();
+    let addr = hub.addr().to_string();
     publish(&hub, 1..=3);
     let id = hub.client(Encoding::Json).call("history ops").json()["messages"][1]["id"].clone();
     let mut since_age = start_subscriber(&addr, state.path(), &["--since", "1h"]);
@@ -65,7 +66,8 @@ fn since_replays_history() {
 
 #[test]
 fn resume_continues_after_client_and_server_crashes() {
-    let (data, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let state = tempfile::tempdir().unwrap();
     let hub = hub::builder().name("alpha").data_dir(data.path()).start();
     let addr = hub.addr().to_string();
     publish(&hub, 1..=3);
@@ -131,7 +133,8 @@ fn resume_continues_after_client_and_server_crashes() {
 
 #[test]
 fn subscriber_misses_nothing_across_server_crashes() {
-    let (data, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let state = tempfile::tempdir().unwrap();
     let start = |listen: &str| {
         hub::builder()
             .name("alpha")
@@ -216,7 +219,8 @@ fn cursor_file_is_stored_in_xdg_state_directory() {
         assert!(path(base).join("hubbub/resume").is_dir(), "{variables:?}");
     };
 
-    let (home, relative) = (path("home"), Path::new("relative"));
+    let home = path("home");
+    let relative = Path::new("relative");
     expect_directory(&[("HOME", &home), ("XDG_STATE_HOME", &path("a"))], "a");
     expect_directory(
         &[("HOME", &home), ("XDG_STATE_HOME", relative)],

@@ -318,7 +318,8 @@ fn client_subcommands_ignore_closed_pipe() {
 #[test]
 fn server_subcommands_ignore_closed_pipe() {
     let mut hub = Hub::start();
-    let (dir, data_dir) = (hub.dir().to_owned(), hub.data_dir().to_owned());
+    let dir = hub.dir().to_owned();
+    let data_dir = hub.data_dir().to_owned();
     let run = |args: &str, code| {
         let mut command = Command::new(hubbub_tests::process::binaries::hubbubd());
         command.env("HUBBUB_DATA_DIR", &data_dir).current_dir(&dir);

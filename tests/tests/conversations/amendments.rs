@@ -15,7 +15,8 @@ on_every_store!(
 fn deleted_secret_is_gone_everywhere(storage: &Storage) {
     let mut team = Team::start(storage, 2);
     let mut ann = team.add("ann");
-    let (mut phone, mut watcher) = (team.login("ann", 1), team.login("ann", 1));
+    let mut phone = team.login("ann", 1);
+    let mut watcher = team.login("ann", 1);
     team.run("create kept keep=1d");
     watcher.call("subscribe ops kept *").ok();
     let authorization = format!("Authorization: Bearer {}", team.token("ann"));
@@ -24,7 +25,8 @@ fn deleted_secret_is_gone_everywhere(storage: &Storage) {
         let before = publish(&mut ann, channel, "before");
         let headers = [&*authorization, "Filename: key.txt", "Message: swordfish"];
         let upload = team.servers[0].http(&format!("PUT /{channel}"), &headers, "contents");
-        let (upload, _) = (upload.ok(), publish(&mut ann, channel, "after"));
+        let upload = upload.ok();
+        let _ = publish(&mut ann, channel, "after");
         let url = text(&upload["attachment"]["url"]);
         let download = format!("GET {}", &url[url.find("/file/").unwrap()..]);
         assert_eq!(team.servers[1].http(&download, &[], "").status, 200);
@@ -70,7 +72,8 @@ fn deleted_secret_is_gone_everywhere(storage: &Storage) {
     team.run("account add bob can=read-write=>");
     let sent = ann.call("msg bob swordfish").json().clone();
     let apology = ann.call("msg bob swordfish again").json()["id"].clone();
-    let (channel, id) = (text(&sent["channel"]), text(&sent["id"]));
+    let channel = text(&sent["channel"]);
+    let id = text(&sent["id"]);
     phone.call(&format!("redact {channel} {id}")).ok();
     phone
         .call(&format!("edit {channel} {} sorry", text(&apology)))
@@ -104,7 +107,8 @@ fn deleted_secret_is_gone_everywhere(storage: &Storage) {
 
 fn deletion_reaches_dead_letters_and_mqtt_sessions(storage: &Storage) {
     let mut team = Team::start(storage, 1);
-    let (mut ann, mut worker) = (team.add("ann"), team.login("root", 0));
+    let mut ann = team.add("ann");
+    let mut worker = team.login("root", 0);
     team.run("create kept keep=1d");
     let token = team.token("root");
     let device = Connect {
@@ -190,7 +194,9 @@ fn deletion_reaches_dead_letters_and_mqtt_sessions(storage: &Storage) {
 
 fn only_the_sender_edits_and_admins_also_delete(storage: &Storage) {
     let mut team = Team::start(storage, 1);
-    let (mut ann, mut eve, mut root) = (team.add("ann"), team.add("eve"), team.login("root", 0));
+    let mut ann = team.add("ann");
+    let mut eve = team.add("eve");
+    let mut root = team.login("root", 0);
     let id = publish(&mut ann, "ops", "teh fix");
     eve.call("conversation add ops").ok();
     let revision = |eve: &mut hubbub_tests::Client| {
@@ -198,7 +204,8 @@ fn only_the_sender_edits_and_admins_also_delete(storage: &Storage) {
     };
     let original = revision(&mut eve);
 
-    let (edit, redact) = (format!("edit ops {id} the fix"), format!("redact ops {id}"));
+    let edit = format!("edit ops {id} the fix");
+    let redact = format!("redact ops {id}");
     for command in [&edit, &redact] {
         assert_eq!(eve.call(command).code(), "not-allowed");
     }

@@ -13,7 +13,8 @@ const COMMAND: &str = "rm -rf /var/*/tmp/*.log";
 fn two_browsers_and_a_terminal_show_the_same_conversations() {
     let storage = Backend::Sqlite.storage().unwrap();
     let mut team = Team::start(&storage, 2);
-    let (mut ann, mut bob) = (team.add("ann"), team.add("bob"));
+    let mut ann = team.add("ann");
+    let mut bob = team.add("bob");
     team.run("account add carol can=read-write=> correct-horse");
     publish(&mut bob, "ops", "have a nice weekend");
     ann.call("conversation add general").ok();

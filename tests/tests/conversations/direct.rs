@@ -19,7 +19,8 @@ fn follow_direct(client: &mut Client) {
 
 fn both_directions_reach_every_device(storage: &Storage) {
     let mut team = Team::start(storage, 2);
-    let (mut desktop, mut bob) = (team.add("Ann"), team.add("bob"));
+    let mut desktop = team.add("Ann");
+    let mut bob = team.add("bob");
     let mut phone = team.login("ann", 1);
     follow_direct(&mut phone);
 
@@ -78,8 +79,11 @@ fn both_directions_reach_every_device(storage: &Storage) {
 }
 
 fn only_the_participants_can_read_them(storage: &Storage) {
-    let (mut team, receiver) = (Team::start(storage, 1), Receiver::start());
-    let (mut ann, mut bob, eve) = (team.add("ann"), team.add("bob"), team.add("eve"));
+    let mut team = Team::start(storage, 1);
+    let receiver = Receiver::start();
+    let mut ann = team.add("ann");
+    let mut bob = team.add("bob");
+    let eve = team.add("eve");
     let mut root = team.login("root", 0);
     let route = format!("route add person:ann {}", receiver.url("spy"));
     root.call(&route).ok();
@@ -87,7 +91,8 @@ fn only_the_participants_can_read_them(storage: &Storage) {
     watcher.call("subscribe >").ok();
 
     let sent = bob.call("msg ann the password is swordfish").json().clone();
-    let (channel, id) = (text(&sent["channel"]), text(&sent["id"]));
+    let channel = text(&sent["channel"]);
+    let id = text(&sent["id"]);
     assert_eq!(
         receiver.next("spy").json()["data"],
         "You have a new direct message."

@@ -54,7 +54,8 @@ fn invitation_creates_one_member(storage: &Storage) {
     assert_eq!(team.run("invites")["invites"], json!([]));
     assert_eq!(team.run("people")["people"].as_array().unwrap().len(), 2);
 
-    let (name, member) = (names[usize::from(has_won[1])], &mut guests[0]);
+    let name = names[usize::from(has_won[1])];
+    let member = &mut guests[0];
     member.call(&format!("login {name} horse battery")).ok();
     assert_eq!(member.call("members ops").json()["members"], json!([name]));
     for line in [

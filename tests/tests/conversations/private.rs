@@ -103,7 +103,8 @@ fn only_members_use_private_channel(storage: &Storage) {
 
 #[test]
 fn wildcards_never_match_private_channel() {
-    let (storage, receiver) = (Backend::Sqlite.storage().unwrap(), Receiver::start());
+    let storage = Backend::Sqlite.storage().unwrap();
+    let receiver = Receiver::start();
     let mut team = Team::start(&storage, 2);
     let mut ann = team.add("ann");
     // An admin may read the channel, so only the wildcard rule can hide it.

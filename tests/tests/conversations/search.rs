@@ -15,9 +15,11 @@ on_every_store!(
 
 fn search_finds_what_the_caller_may_read(storage: &Storage) {
     let mut team = Team::start(storage, 2);
-    let (mut ann, _bob) = (team.add("ann"), team.add("bob"));
+    let mut ann = team.add("ann");
+    let _bob = team.add("bob");
     team.run("account add eve can=read=ops");
-    let (mut bob, mut eve) = (team.login("bob", 1), team.login("eve", 1));
+    let mut bob = team.login("bob", 1);
+    let mut eve = team.login("eve", 1);
     let mut root = team.login("root", 1);
     let find = |client: &mut Client, arguments: &str| {
         texts(client.call(&format!("search {arguments}")).json())
@@ -253,7 +255,8 @@ impl Model {
             assert_eq!(found, expected, "{text} {from:?} {channel:?} {readable:?}");
         }
 
-        let (first, middle) = (MessageId::default(), Stored::new(700).id);
+        let first = MessageId::default();
+        let middle = Stored::new(700).id;
         let markers = [
             ("busy", first),
             ("busy", middle),
@@ -279,7 +282,8 @@ impl Model {
         channel: Option<&str>,
         accept: &dyn Fn(&str) -> bool,
     ) -> Vec<MessageId> {
-        let (mut ids, mut next) = (Vec::new(), Some(MessageId::durable(u64::MAX)));
+        let mut ids = Vec::new();
+        let mut next = Some(MessageId::durable(u64::MAX));
         while let Some(before) = next.filter(|_| ids.len() < COMPARED) {
             let query = Query {
                 words: &Words::parse(text).unwrap(),

@@ -31,7 +31,8 @@ fn follow_changes(client: &mut Client) {
 
 fn counts_are_exact_on_every_device(storage: &Storage) {
     let mut team = Team::start(storage, 2);
-    let (mut desktop, bob) = (team.add("ann"), team.add("bob"));
+    let mut desktop = team.add("ann");
+    let bob = team.add("bob");
     let mut phone = team.login("ann", 1);
     let mut writers = [bob, team.login("bob", 1)];
     team.run("create builds.kept keep=1d");
@@ -76,7 +77,8 @@ fn counts_are_exact_on_every_device(storage: &Storage) {
         .ok();
     assert_eq!(counts(&mut desktop, "builds.kept"), (json!(1), json!(0)));
 
-    let (mut pages, mut before) = (Vec::new(), json!("now"));
+    let mut pages = Vec::new();
+    let mut before = json!("now");
     while let Some(cursor) = before.as_str() {
         let page = phone
             .call(&format!("history ops 70 before={cursor}"))
@@ -120,7 +122,8 @@ fn counts_are_exact_on_every_device(storage: &Storage) {
 
 fn devices_without_an_account_get_the_same_counts(storage: &Storage) {
     let hub = storage.hub().args(["--history-messages", "20"]).start();
-    let (mut ann, mut bob) = (hub.named(Encoding::Json, "ann"), hub.client(Encoding::Json));
+    let mut ann = hub.named(Encoding::Json, "ann");
+    let mut bob = hub.client(Encoding::Json);
     assert_eq!(ann.call("conversation add ops").code(), "not-allowed");
 
     let first = publish(&mut bob, "ops", "read");
@@ -147,8 +150,10 @@ fn devices_without_an_account_get_the_same_counts(storage: &Storage) {
 }
 
 fn reading_or_muting_cancels_a_pending_push(storage: &Storage) {
-    let (mut team, receiver) = (Team::start(storage, 1), Receiver::start());
-    let (mut ann, mut bob) = (team.add("ann"), team.add("bob"));
+    let mut team = Team::start(storage, 1);
+    let receiver = Receiver::start();
+    let mut ann = team.add("ann");
+    let mut bob = team.add("bob");
     team.run(&format!("route add person:ann {}", receiver.url("phone")));
     ann.call("conversation add ops").ok();
     ann.call("conversation add noise.* notify=muted").ok();

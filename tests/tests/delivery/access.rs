@@ -25,10 +25,8 @@ fn add_device(client: &mut Client, name: &str) -> u64 {
 
 fn users_manage_only_their_own_routes(storage: &Storage) {
     let mut f = Fixture::with_accounts(storage.hub());
-    let (mut ann, mut bob) = (
-        f.account("ann", "can=read=ops"),
-        f.account("bob", "can=read=ops"),
-    );
+    let mut ann = f.account("ann", "can=read=ops");
+    let mut bob = f.account("bob", "can=read=ops");
     f.run("allow ann person:bob none");
     let public = device("https://push.example.org/1");
 
@@ -143,10 +141,8 @@ fn permissions_are_checked_at_each_send(storage: &Storage) {
 
 fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
     let mut f = Fixture::start(storage.hub());
-    let (mut root, mut ann) = (
-        f.account("root", "role=admin"),
-        f.account("ann", "role=admin"),
-    );
+    let mut root = f.account("root", "role=admin");
+    let mut ann = f.account("ann", "role=admin");
     let shared = add_route(&mut ann, &format!("ops {}", f.receiver.url("chat")));
     let personal = [
         add_route(&mut ann, "logs person:ann"),

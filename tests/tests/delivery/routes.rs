@@ -86,10 +86,8 @@ fn permanent_failures_become_dead_letters(storage: &Storage) {
 
 fn backlog_is_bounded_and_delays_nobody_else(storage: &Storage) {
     let mut f = Fixture::start(storage.hub().args(["--max-job-bytes", "64KiB"]));
-    let (hanging, healthy) = (
-        f.webhook("logs", "hanging", ""),
-        f.webhook("ops", "healthy", ""),
-    );
+    let hanging = f.webhook("logs", "hanging", "");
+    let healthy = f.webhook("ops", "healthy", "");
     let mut dead = f.subscriber(&format!("$dead.route-{}", hanging.id));
     f.respond(&hanging, Response::Hold);
     f.run("publish logs held");
@@ -177,7 +175,8 @@ fn alert_stays_ahead_of_the_backlog_of_a_busy_target() {
 
 fn cache_reads_only_changed_routes_unless_the_log_has_a_gap(storage: &Storage) {
     let mut f = Fixture::start(storage.hub());
-    let (old, wide) = (f.webhook("a.old", "old", ""), f.webhook("b.*", "wide", ""));
+    let old = f.webhook("a.old", "old", "");
+    let wide = f.webhook("b.*", "wide", "");
 
     // This edit bypasses the log, so it takes effect only when all routes are read again.
     storage.sql("UPDATE route SET source = 'a.edited' WHERE source = 'a.old'");

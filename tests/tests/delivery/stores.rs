@@ -50,10 +50,8 @@ fn migration_carries_routes_alerts_and_monitors() {
         return;
     };
     let mut f = Fixture::start(hub::builder().name("alpha").data_dir(target.path()));
-    let (hook, late) = (
-        f.webhook("ops", "hook", ""),
-        f.webhook("ops", "late", "after=1h"),
-    );
+    let hook = f.webhook("ops", "hook", "");
+    let late = f.webhook("ops", "late", "after=1h");
     let backup = f.webhook("backup", "backup", "after=0s");
     f.respond(&hook, Response::RetryAfter(3_600));
     let alert = f.run("alert open ops key=a fire")["alert"]["id"].clone();

@@ -346,7 +346,8 @@ impl Clients {
             Err(e) => !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
         };
 
-        let (conn, mut input) = (connection.conn, std::mem::take(&mut connection.input));
+        let conn = connection.conn;
+        let mut input = std::mem::take(&mut connection.input);
         // A fault is reported before it is injected. Record pending faults first, so that the
         // history lists a fault before any data that it affected.
         self.record_faults(entries);
@@ -447,11 +448,9 @@ impl Clients {
     }
 
     fn connect(&mut self, index: usize) {
-        let (role, server, now) = (
-            self.clients[index].role,
-            self.clients[index].server,
-            self.now(),
-        );
+        let role = self.clients[index].role;
+        let server = self.clients[index].server;
+        let now = self.now();
         self.clients[index].next_action_at = now + RECONNECT_DELAY;
         // This does not block. A dead server refuses the connection immediately, and the kernel
         // accepts it on behalf of a paused server.
@@ -467,7 +466,8 @@ impl Clients {
 
         self.last_conn += 1;
         let conn = self.last_conn;
-        let (input, output) = (Vec::new(), VecDeque::new());
+        let input = Vec::new();
+        let output = VecDeque::new();
         self.clients[index].connection = Some(Connection {
             conn,
             stream,
@@ -507,11 +507,9 @@ impl Clients {
 
     /// Performs a client's next action and schedules the following one.
     fn act(&mut self, index: usize) {
-        let (role, server, now) = (
-            self.clients[index].role,
-            self.clients[index].server,
-            self.now(),
-        );
+        let role = self.clients[index].role;
+        let server = self.clients[index].server;
+        let now = self.now();
         let Some(connection) = self.clients[index].connection.as_mut() else {
             if self.is_active || role != Role::Transient {
                 self.connect(index);
@@ -520,10 +518,8 @@ impl Clients {
         };
 
         connection.steps += 1;
-        let (steps, is_new) = (
-            connection.steps,
-            now < connection.connected_at + Duration::from_secs(1),
-        );
+        let steps = connection.steps;
+        let is_new = now < connection.connected_at + Duration::from_secs(1);
         let delay_ms = match role {
             Role::Publisher if self.is_active => {
                 // Publish more on a new connection, since its server may have just started.

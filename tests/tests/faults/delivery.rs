@@ -133,7 +133,8 @@ impl DeliveryChecker {
             Some("subscribe") => {
                 let inbox = self.inboxes.entry(conn).or_default();
                 let group = command["group"].as_str().map(str::to_owned);
-                let (id, pattern) = (command["id"].clone(), channel());
+                let id = command["id"].clone();
+                let pattern = channel();
                 inbox.subscriptions.push(Subscription {
                     id,
                     requested_at: at,
@@ -203,7 +204,8 @@ impl DeliveryChecker {
 
     fn on_message(&mut self, at: Time, conn: usize, object: &Value, violations: &mut Violations) {
         let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
-        let (channel, seq) = (text("channel"), object["seq"].as_u64().unwrap_or_default());
+        let channel = text("channel");
+        let seq = object["seq"].as_u64().unwrap_or_default();
         let inbox = self.inboxes.entry(conn).or_default();
         let key = (text("origin"), channel.clone());
         let label = format!("client {conn}: {} {channel} {seq}", key.0);
@@ -537,7 +539,8 @@ fn check_groups(
     // Per group: the members that received the message, whether membership was stable, and whether
     // a loss was detectable.
     let mut groups: BTreeMap<&str, (Vec<usize>, bool, bool)> = BTreeMap::new();
-    let (mut min_count, mut max_count) = (0, 0);
+    let mut min_count = 0;
+    let mut max_count = 0;
     // Ignore clients that disconnected before the message was sent.
     for subscriber in subscribers.iter().filter(|subscriber| {
         subscriber

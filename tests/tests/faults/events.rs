@@ -86,7 +86,8 @@ impl EventChecker {
                 let Some(id) = &client.client_id else {
                     continue;
                 };
-                let (client_server, opened) = (client.server, client.opened.as_secs_f64());
+                let client_server = client.server;
+                let opened = client.opened.as_secs_f64();
                 let label = format!(
                     "client {client_conn} of server {client_server}, {id}, \
                      connected at {opened:.3} s"

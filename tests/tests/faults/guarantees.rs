@@ -114,7 +114,8 @@ impl Violations {
             );
             let bursts = violations.chunk_by(|a, b| b.at < a.at + BURST_GAP);
             for burst in bursts.take(MAX_BURSTS) {
-                let (at, details) = (burst[0].at.as_secs_f64(), &burst[0].details);
+                let at = burst[0].at.as_secs_f64();
+                let details = &burst[0].details;
                 out += &format!(
                     "    {} times starting at {at:.3} s: {details}\n",
                     burst.len()

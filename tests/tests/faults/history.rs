@@ -138,7 +138,9 @@ impl History {
                 peers,
             } => {
                 self.converged_at = None;
-                let (fault, server, peers) = (*fault, *server, peers.clone());
+                let fault = *fault;
+                let server = *server;
+                let peers = peers.clone();
                 self.incidents.push(Incident {
                     fault,
                     server,
@@ -168,7 +170,8 @@ impl History {
             }
             Entry::Converged => self.converged_at = Some(at),
             Entry::Opened { conn, server } => {
-                let (server, opened) = (*server, at);
+                let server = *server;
+                let opened = at;
                 let new = Conn {
                     server,
                     opened,

@@ -92,7 +92,9 @@ pub(crate) fn inject(
         // This sleep paces the schedule; it does not wait for a condition.
         std::thread::sleep(at.saturating_sub(started.elapsed()));
         if is_start {
-            let (fault, server, peers) = (step.fault, step.server, step.peers.clone());
+            let fault = step.fault;
+            let server = step.server;
+            let peers = step.peers.clone();
             log.record(Entry::Fault {
                 fault,
                 server,

@@ -269,7 +269,8 @@ impl ReplyChecker {
         violations: &mut Violations,
     ) {
         for ((conn, _), pending) in &self.pending {
-            let (command, sent_at) = (&pending.command, pending.sent_at);
+            let command = &pending.command;
+            let sent_at = pending.sent_at;
             violations.push(
                 ONE_REPLY,
                 at,

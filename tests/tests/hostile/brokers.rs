@@ -146,8 +146,8 @@ fn corrupted_input_does_not_affect_other_clients() {
     ];
     run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
         for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {
-            let (mut bytes, mut socket) =
-                (seed.to_vec(), Socket::connect(hub.protocol_addr(protocol)));
+            let mut bytes = seed.to_vec();
+            let mut socket = Socket::connect(hub.protocol_addr(protocol));
             // Flip two random bits.
             for damage in noise(round, 4).chunks(2) {
                 bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8);
@@ -170,7 +170,8 @@ fn client_that_never_acknowledges_is_disconnected() {
         }
         .connect(hub);
         reader.subscribe("a", 1);
-        let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
+        let mut writer = Connect::default().connect(hub);
+        let payload = "x".repeat(100_000);
         // No Matching Subscribers (0x10) shows that the reader has been disconnected.
         assert!(
             (0..1_000).any(|_| writer.publish("a", &payload, /* retain */ false) == 0x10),
@@ -185,7 +186,8 @@ fn client_that_never_acknowledges_is_disconnected() {
 #[test]
 fn retained_message_quota_is_enforced_and_freed_by_deletion() {
     run_attack(&Hub::with(["--max-memory", "128MiB"]), 128 << 20, |hub| {
-        let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
+        let mut writer = Connect::default().connect(hub);
+        let payload = "x".repeat(100_000);
         // Publish retained messages until the reply is Quota Exceeded (0x97).
         assert!((0..1_000).any(|n| writer.publish(&n.to_string(), &payload, true) == 0x97));
         // An empty retained message deletes the one on topic `0`, which frees space for another.

@@ -63,7 +63,8 @@ fn resources_return_to_baseline_after_churn() {
         churn_once(&hub, n);
     }
     let first = wait_for_stats("the first rounds to finish");
-    let (heap_first, rss_first) = (hub.stat("memory_bytes"), hub.process().rss());
+    let heap_first = hub.stat("memory_bytes");
+    let rss_first = hub.process().rss();
     let threads = hub.process().threads();
 
     for n in 600..1800 {

@@ -51,7 +51,8 @@ fn hoard_patterns(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 }
 
 fn hoard_services(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
-    let (about, mut rejections) = ("x".repeat(1_024), 0);
+    let about = "x".repeat(1_024);
+    let mut rejections = 0;
     let attackers = (0..100).map(|c| {
         let mut client = hub.client(Encoding::Json);
         let service = |n| format!("s{round}.{c}.{n}.{}", "x".repeat(150));
@@ -96,7 +97,8 @@ fn hoard_pending_requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     let mut rejections = 0;
     let mut attackers: Vec<Client> = (0..20).map(|_| hub.client(Encoding::Json)).collect();
-    let (service, payload) = (format!("unresponsive{round}"), "x".repeat(100_000));
+    let service = format!("unresponsive{round}");
+    let payload = "x".repeat(100_000);
     let request =
         json!({"op": "request", "service": service, "data": payload, "timeout_ms": 600_000});
     for attacker in &mut attackers {
@@ -148,17 +150,16 @@ fn memory_stays_below_limit_and_is_released_after_attacks() {
 
     let before = hub.stat("memory_bytes");
     let canary = Canary::start(&hub);
-    let (mut attackers, mut rejections) = (Vec::new(), 0);
+    let mut attackers = Vec::new();
+    let mut rejections = 0;
     // The second round starts with the memory already full.
     for round in 0..2 {
         for (name, attack) in attacks {
             let (clients, rejected) = attack(&hub, round);
             attackers.extend(clients);
             rejections += rejected;
-            let (used, peak) = (
-                hub.stat("memory_bytes") >> 20,
-                hub.process().peak_rss() >> 20,
-            );
+            let used = hub.stat("memory_bytes") >> 20;
+            let peak = hub.process().peak_rss() >> 20;
             println!("{name}: {rejected} rejected, {used} MiB used, peak RSS {peak} MiB");
         }
     }

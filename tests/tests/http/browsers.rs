@@ -218,7 +218,8 @@ fn login_throttling_uses_forwarded_address() {
     let mut admin = hub.operator();
     admin.call("account add ann role=admin battery-staple").ok();
     // The Base64 encodings of `ann:battery-staple` and `ann:wrong`.
-    let (valid, invalid) = ("YW5uOmJhdHRlcnktc3RhcGxl", "YW5uOndyb25n");
+    let valid = "YW5uOmJhdHRlcnktc3RhcGxl";
+    let invalid = "YW5uOndyb25n";
     fastrand::seed(1);
     let publish_from = |ip: &str, credentials: &str| {
         let login = format!("Authorization: Basic {credentials}");

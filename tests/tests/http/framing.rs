@@ -79,7 +79,8 @@ fn read_chunked(socket: &mut Socket) -> String {
 #[test]
 fn polls_and_downloads_keep_connection_alive() {
     let hub = Hub::start();
-    let (text, content) = ("t".repeat(30_000), "c".repeat(600_000));
+    let text = "t".repeat(30_000);
+    let content = "c".repeat(600_000);
     let published = hub.http("PUT /files", &[], &content).ok();
     let name = published["attachment"]["url"]
         .as_str()

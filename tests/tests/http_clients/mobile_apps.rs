@@ -259,10 +259,8 @@ fn auth_status_indicates_whether_login_is_required() {
     // Browsers cannot set headers on a WebSocket, so they pass the `Authorization` value in the
     // query. This is the value of `valid` below, in Base64.
     let auth_in_query = "/ops/auth?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9";
-    let (valid, invalid) = (
-        "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=",
-        "Authorization: Basic YW5uOndyb25n",
-    );
+    let valid = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
+    let invalid = "Authorization: Basic YW5uOndyb25n";
     for (path, headers, status) in [
         ("/ops,alarms/auth", &[][..], 403),
         ("/ops,alarms/auth", &[valid], 200),

@@ -13,7 +13,8 @@ fn hub_differs_from_ntfy_only_as_documented() {
     let Some(mut ntfy) = program("ntfy/bin/ntfy") else {
         return;
     };
-    let (addr, files) = (port::reserve(), tempfile::tempdir().unwrap());
+    let addr = port::reserve();
+    let files = tempfile::tempdir().unwrap();
     ntfy.env("TZ", "UTC")
         .args(["serve", "--config", "/dev/null", "--log-level", "error"])
         .args([
@@ -71,7 +72,8 @@ fn import_recipe_preserves_every_notification_field() {
 
     // The hub `old` plays the role of ntfy. The differential test shows that both return the same
     // responses to `?poll=1`.
-    let (old, new) = (Hub::start(), Hub::start());
+    let old = Hub::start();
+    let new = Hub::start();
     let headers = [
         "Title: db1",
         "Priority: 5",

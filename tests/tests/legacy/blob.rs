@@ -98,7 +98,8 @@ fn large_fibonacci_number_is_exact() {
     assert_eq!(digits.len(), 25_332);
     assert!(digits.bytes().all(|digit| digit.is_ascii_digit()));
     // Verify the last digits by computing the recurrence modulo 10^18.
-    let (mut a, mut b) = (0_u64, 1_u64);
+    let mut a = 0_u64;
+    let mut b = 1_u64;
     for _ in 0..121_212 {
         (a, b) = (b, (a + b) % 1_000_000_000_000_000_000);
     }
@@ -266,7 +267,8 @@ fn oversized_request_is_rejected_before_body_arrives() {
 #[test]
 fn blob_clients_appear_in_client_list() {
     let hub = super::with_legacy("blob");
-    let (mut ann, mut blob) = (hub.client(Encoding::Json), hub.legacy("blob"));
+    let mut ann = hub.client(Encoding::Json);
+    let mut blob = hub.legacy("blob");
     let find_blob_client = |ann: &mut hubbub_tests::Client, state: &str| {
         let reply = ann.call_json(serde_json::json!({"op": "clients", "state": state}));
         let clients = reply.json()["clients"].as_array().unwrap().clone();

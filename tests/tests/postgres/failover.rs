@@ -57,7 +57,8 @@ fn fail_over(messages_before_kill: u64, replica_lags: bool) {
         return;
     };
     primary.enable_synchronous_replication();
-    let (cluster, load) = (start_cluster(&url), &Load::default());
+    let cluster = start_cluster(&url);
+    let load = &Load::default();
     // The level `two-machines` means that replication is synchronous.
     assert_eq!(
         wait_for_durability(cluster.hub(0), "two-machines")["healthy"],
@@ -179,7 +180,8 @@ fn delivery_continues_after_async_failover_loses_message() {
     let hub = with_postgres(&url, hub::builder()).start();
     // This level means that replication is asynchronous.
     wait_for_durability(&hub, "two-machines-soon");
-    let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "logs.shop"));
+    let mut bob = hub.client(Encoding::Json);
+    let mut eve = subscriber(&hub, "logs.shop");
     publish_with_retry(&mut bob, "safe");
     let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
     replica.wait_for(

@@ -17,11 +17,10 @@ use std::thread;
 /// connection's next `COMMIT` and closes the socket to the hub, but keeps the socket to PostgreSQL
 /// open.
 fn start_faulty_proxy(pg: &Postgres, marker: &'static str) -> u16 {
-    let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), pg.port());
-    let (port, marker_seen) = (
-        listener.local_addr().unwrap().port(),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let database_port = pg.port();
+    let port = listener.local_addr().unwrap().port();
+    let marker_seen = Arc::new(AtomicBool::new(false));
     thread::spawn(move || {
         for hub_stream in listener.incoming().flatten() {
             let connection = Arc::new((
@@ -29,7 +28,8 @@ fn start_faulty_proxy(pg: &Postgres, marker: &'static str) -> u16 {
                 TcpStream::connect(("127.0.0.1", database_port)).unwrap(),
                 AtomicBool::new(false),
             ));
-            let (upstream, marker_seen) = (connection.clone(), marker_seen.clone());
+            let upstream = connection.clone();
+            let marker_seen = marker_seen.clone();
             thread::spawn(move || {
                 let (hub_stream, database_stream, is_marked) = &*upstream;
                 forward(hub_stream, database_stream, marker, || {
@@ -144,10 +144,8 @@ fn slow_database_blocks_only_durable_channels() {
         "WHILE NOT EXISTS (SELECT FROM pg_tables WHERE tablename = 'go') LOOP PERFORM \
          pg_sleep(0.1); END LOOP",
     );
-    let (mut bob, mut eve) = (
-        hub.client(Encoding::Json),
-        subscriber(&hub, "chat logs.shop"),
-    );
+    let mut bob = hub.client(Encoding::Json);
+    let mut eve = subscriber(&hub, "chat logs.shop");
     thread::scope(|scope| {
         scope.spawn(|| {
             assert!(

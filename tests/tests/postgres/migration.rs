@@ -47,8 +47,10 @@ fn migration_round_trip_preserves_all_data() {
     let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, dir) = (pg.create_database(), tempfile::tempdir().unwrap());
-    let (path, group) = (dir.path().to_str().unwrap(), "jobs group=workers ack=on");
+    let url = pg.create_database();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_str().unwrap();
+    let group = "jobs group=workers ack=on";
     let alpha = || hub::builder().name("alpha").data_dir(dir.path());
     let migrate = |direction| {
         hubbubd([
@@ -202,7 +204,8 @@ fn migration_preserves_sequence_numbers_and_gaps_without_messages() {
     let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, sqlite) = (pg.create_database(), Backend::Sqlite.storage().unwrap());
+    let url = pg.create_database();
+    let sqlite = Backend::Sqlite.storage().unwrap();
     let path = sqlite.path().to_str().unwrap();
     let alpha = || sqlite.hub();
     let migrate = |direction| {
@@ -275,7 +278,8 @@ fn migration_waits_for_lingering_session() {
     let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, dir) = (pg.create_database(), tempfile::tempdir().unwrap());
+    let url = pg.create_database();
+    let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
     assert!(migrate().failed(2).contains("contains no Hubbub data"));
@@ -304,8 +308,10 @@ fn local_servers_share_sqlite_file_after_migration_from_postgres() {
     let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, home) = (pg.create_database(), tempfile::tempdir().unwrap());
-    let (run_dir, custom_dir) = (home.path().join("run"), home.path().join("elsewhere"));
+    let url = pg.create_database();
+    let home = tempfile::tempdir().unwrap();
+    let run_dir = home.path().join("run");
+    let custom_dir = home.path().join("elsewhere");
     let with_default_dir = || {
         hub::builder()
             .default_data_dir(home.path())

@@ -115,14 +115,16 @@ fn resuming_on_another_server_causes_no_gaps_or_duplicates() {
     let Some(pg) = postgres::shared() else {
         return;
     };
-    let (cluster, load) = (start_cluster(&pg.create_database()), &Load::default());
+    let cluster = start_cluster(&pg.create_database());
+    let load = &Load::default();
     thread::scope(|scope| {
         let guard = LoadGuard(load);
         for n in 0..6 {
             let mut client = cluster.client(n % 3, Encoding::Json);
             scope.spawn(move || load.publish(n, |text| publish_with_retry(&mut client, text)));
         }
-        let (mut since, mut seq) = (json!("1h"), 0);
+        let mut since = json!("1h");
+        let mut seq = 0;
         for round in 0..30 {
             let mut reader = cluster.client(round % 3, Encoding::Json);
             reader.call_json(json!({"op": "hello", "ids": true})).ok();
@@ -152,7 +154,8 @@ fn disabling_echo_also_suppresses_messages_read_from_database() {
     let cluster = start_cluster(&pg.create_database());
     thread::scope(|scope| {
         for n in 0..6 {
-            let (mut client, name) = (cluster.client(n % 3, Encoding::Json), format!("p{n}"));
+            let mut client = cluster.client(n % 3, Encoding::Json);
+            let name = format!("p{n}");
             client
                 .call_json(json!({"op": "hello", "name": name, "echo": false}))
                 .ok();

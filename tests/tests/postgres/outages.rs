@@ -107,10 +107,8 @@ fn outage_delays_only_durable_messages() {
     };
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
-    let (mut bob, reader) = (
-        hub.client(Encoding::Json),
-        library_client(&hub.addr().to_string(), "reader"),
-    );
+    let mut bob = hub.client(Encoding::Json);
+    let reader = library_client(&hub.addr().to_string(), "reader");
     let cursor = block_on(reader.client.subscribe(["other"]))
         .unwrap()
         .start_cursor()
@@ -146,7 +144,8 @@ fn message_reusing_sequence_number_is_delivered_after_restore() {
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     let reader = library_client(&hub.addr().to_string(), "reader");
-    let (mut bob, subscription) = (hub.client(Encoding::Json), reader.subscribe("logs.>"));
+    let mut bob = hub.client(Encoding::Json);
+    let subscription = reader.subscribe("logs.>");
     assert_eq!(
         [
             publish_with_retry(&mut bob, "saved"),

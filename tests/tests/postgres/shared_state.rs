@@ -77,7 +77,8 @@ fn job_outlives_its_server() {
     let Some(pg) = postgres::shared() else {
         return;
     };
-    let (url, group) = (pg.create_database(), "logs.shop group=workers ack=on");
+    let url = pg.create_database();
+    let group = "logs.shop group=workers ack=on";
     let first = fresh_server(&url, "alpha");
     drop(subscriber(&first, group));
     publish_with_retry(&mut first.client(Encoding::Json), "resize");
@@ -166,7 +167,8 @@ fn channel_eviction_causes_no_duplicate_deliveries() {
     let beta = with_postgres(&url, hub::builder().name("beta"))
         .args(["--max-channels", "20"])
         .start();
-    let (mut writer, mut reader) = (alpha.client(Encoding::Json), subscriber(&beta, "logs.>"));
+    let mut writer = alpha.client(Encoding::Json);
+    let mut reader = subscriber(&beta, "logs.>");
     for n in 0..40 {
         writer.call(&format!("publish logs.{n} x"));
     }

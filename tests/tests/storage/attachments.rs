@@ -90,7 +90,8 @@ fn send_http_chunk(socket: &mut Socket, bytes: &[u8]) {
 
 fn upload_fails_if_database_loses_chunk(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut socket, content) = (hub.socket(), content(600_000));
+    let mut socket = hub.socket();
+    let content = content(600_000);
     socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 600000\r\n\r\n");
     socket.send(&content[..300_000]);
     wait::until("the first chunk", || {
@@ -256,7 +257,8 @@ fn every_server_serves_attachments() {
 
 #[test]
 fn backup_contains_attachments() {
-    let (hub, restored) = (Hub::start(), tempfile::tempdir().unwrap());
+    let hub = Hub::start();
+    let restored = tempfile::tempdir().unwrap();
     let name = upload(&hub, "ops", &content(300_000));
     let mut backup = Command::new(binaries::hubbubd());
     backup

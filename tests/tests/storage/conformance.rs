@@ -228,7 +228,8 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
     });
     let mut transaction = database.begin(Durability::Relaxed, &intents).unwrap();
     let run = |sql: &mut dyn Transaction| -> Result<(), Error> {
-        let (timers, mut opened) = (queue::open(sql, schedule::QUEUE)?, Vec::new());
+        let timers = queue::open(sql, schedule::QUEUE)?;
+        let mut opened = Vec::new();
         let timer = |channel, tenant| NewJob {
             key: Some(channel),
             owner: Some(tenant),

@@ -117,7 +117,8 @@ fn expired_retained_messages_free_quota(storage: &Storage) {
         .hub()
         .args(["--max-memory", "64MiB", "--history-bytes", "256KiB"])
         .start();
-    let (mut sensor, payload) = (client(&hub), "x".repeat(500_000));
+    let mut sensor = client(&hub);
+    let payload = "x".repeat(500_000);
     for n in 0..16 {
         // Packet ID 1, and a Message Expiry Interval of one second.
         let id_and_expiry = [0, 1, 5, 0x02, 0, 0, 0, 1];
@@ -177,7 +178,8 @@ fn queued_messages_survive_crash_of_server_holding_session(storage: &Storage) {
 
 fn takeover_resends_only_unacknowledged_messages(storage: &Storage) {
     let cluster = start_pair(storage);
-    let (mut first, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
+    let mut first = APP.connect(cluster.hub(0));
+    let mut sensor = client(cluster.hub(1));
     first.subscribe("a", 1);
     assert_eq!(["1", "2"].map(|n| sensor.publish("a", n, false)), [0; 2]);
     assert_eq!(first.receive_and_ack(), "a 1");
@@ -241,7 +243,9 @@ fn wildcards_find_retained_messages_of_all_servers(storage: &Storage) {
 
 fn shared_subscription_queues_only_when_all_members_are_offline(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut offline, mut online, mut sender) = (APP.connect(&hub), client(&hub), client(&hub));
+    let mut offline = APP.connect(&hub);
+    let mut online = client(&hub);
+    let mut sender = client(&hub);
     assert_eq!(
         [&mut offline, &mut online].map(|member| member.subscribe("$share/g/jobs", 1)),
         [1, 1]
@@ -259,7 +263,8 @@ fn shared_subscription_queues_only_when_all_members_are_offline(storage: &Storag
 
 fn servers_reload_only_changed_subscriptions(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut app, mut sender) = (APP.connect(&hub), client(&hub));
+    let mut app = APP.connect(&hub);
+    let mut sender = client(&hub);
     assert_eq!(
         ["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)),
         [1; 3]
@@ -325,7 +330,8 @@ fn large_qos0_retained_messages_are_saved_lazily() {
         "CREATE TRIGGER log BEFORE INSERT ON mqtt_retained
         BEGIN INSERT INTO saved VALUES (NEW.channel); END",
     );
-    let (mut camera, image) = (client(&hub), |n: usize| format!("{n:02}").repeat(25_000));
+    let mut camera = client(&hub);
+    let image = |n: usize| format!("{n:02}").repeat(25_000);
     for n in 0..20 {
         let body = [&text("image")[..], &[0], image(n).as_bytes()].concat();
         camera.socket.send(packet(PUBLISH | RETAIN, &[&body]));
@@ -353,13 +359,11 @@ fn will_is_published_if_session_cannot_resume() {
     for delay_s in [0, 1] {
         let storage = Backend::Sqlite.storage().unwrap();
         let hub = storage.hub().start();
-        let (mut watcher, device) = (
-            client(&hub),
-            Connect {
-                will: Some(("state", delay_s)),
-                ..APP
-            },
-        );
+        let mut watcher = client(&hub);
+        let device = Connect {
+            will: Some(("state", delay_s)),
+            ..APP
+        };
         watcher.subscribe("state", 0);
         let _old = device.connect(&hub);
 
@@ -496,10 +500,8 @@ fn queued_message_and_packet_id_are_stored_atomically() {
 fn packet_id_is_not_stored_if_queueing_for_session_fails() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
-    let (mut offline, mut online) = (
-        OFFLINE.connect(&hub),
-        Connect { id: "here", ..APP }.connect(&hub),
-    );
+    let mut offline = OFFLINE.connect(&hub);
+    let mut online = Connect { id: "here", ..APP }.connect(&hub);
     assert_eq!(
         [&mut offline, &mut online].map(|reader| reader.subscribe("live", 1)),
         [1, 1]
@@ -564,7 +566,8 @@ fn peer_publishes_delayed_will_and_expires_session(storage: &Storage) {
 
 fn admins_list_and_discard_sessions(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut app, mut operator) = (APP.connect(&hub), hub.operator());
+    let mut app = APP.connect(&hub);
+    let mut operator = hub.operator();
     app.subscribe("a/#", 1);
     assert_eq!(
         ["a/1", "a/2"].map(|topic| client(&hub).publish(topic, "x", false)),
@@ -598,7 +601,8 @@ fn admins_list_and_discard_sessions(storage: &Storage) {
 
 fn durable_message_reaches_subscription_missing_from_index(storage: &Storage) {
     let hub = storage.hub().args(["--keep", "log=1d"]).start();
-    let (mut app, mut sensor) = (APP.connect(&hub), client(&hub));
+    let mut app = APP.connect(&hub);
+    let mut sensor = client(&hub);
     app.subscribe("log", 0);
 
     // Simulate a `SUBSCRIBE` on another server. Renaming this table keeps this server from
@@ -615,7 +619,8 @@ fn durable_message_reaches_subscription_missing_from_index(storage: &Storage) {
 fn stalled_server_serves_subscriptions_made_during_stall() {
     let storage = Backend::Sqlite.storage().unwrap();
     let cluster = start_pair(&storage);
-    let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
+    let mut app = APP.connect(cluster.hub(0));
+    let mut sensor = client(cluster.hub(1));
     let mut events = cluster.hub(0).operator();
     events.call("subscribe $sys.server.down").ok();
     cluster.pause(1);
@@ -667,7 +672,8 @@ fn full_disk_yields_error_puback_but_message_is_delivered() {
         .args(["--keep", "log=1d"])
         .data_dir(dir.path())
         .start();
-    let (mut sensor, mut app) = (client(&hub), client(&hub));
+    let mut sensor = client(&hub);
+    let mut app = client(&hub);
     app.subscribe("state", 1);
 
     let filler_file = tmpfs.fill();
@@ -713,7 +719,8 @@ fn start_with_outage(
         configure(builder).args(["--store", &url])
     });
     cluster.wait_joined();
-    let (mut app, mut offline) = (APP.connect(cluster.hub(0)), OFFLINE.connect(cluster.hub(0)));
+    let mut app = APP.connect(cluster.hub(0));
+    let mut offline = OFFLINE.connect(cluster.hub(0));
     assert_eq!([app.subscribe("a", 1), offline.subscribe("b", 1)], [1, 1]);
     offline.disconnect();
     // This write also commits the disconnect of `offline`, and makes both servers refresh their
@@ -806,7 +813,8 @@ fn delivery_continues_after_database_loses_commits() {
         return;
     };
     let cluster = start_pair(&storage);
-    let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
+    let mut app = APP.connect(cluster.hub(0));
+    let mut sensor = client(cluster.hub(1));
     app.subscribe("a", 1);
     assert_eq!(sensor.publish("a", "before", false), 0);
     assert_eq!(app.receive_and_ack(), "a before");
@@ -825,7 +833,8 @@ fn delivery_continues_after_database_loses_commits() {
 fn session_queues_remote_messages_without_shared_database() {
     let cluster = Cluster::with(2, |_, builder| builder.in_memory());
     cluster.wait_joined();
-    let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
+    let mut app = APP.connect(cluster.hub(0));
+    let mut sensor = client(cluster.hub(1));
     app.subscribe("a", 1);
     sensor.publish("a", "live", false);
     assert_eq!(app.receive_and_ack(), "a live");

@@ -80,7 +80,8 @@ fn hubbubd(args: &[&str], home: &Path) -> Finished {
 fn transient_message_is_delivered_live_but_never_stored() {
     let cluster = Cluster::with(2, |_, hub| hub.args(["--keep", "kept=1d"]));
     cluster.wait_joined();
-    let (local, remote) = (cluster.hub(0), cluster.hub(1));
+    let local = cluster.hub(0);
+    let remote = cluster.hub(1);
     for channel in ["chat", "kept"] {
         let mut worker = local.operator();
         worker
@@ -106,7 +107,8 @@ fn transient_message_is_delivered_live_but_never_stored() {
             subscriber.call(&format!("subscribe {channel}")).ok();
         }
 
-        let (mut ids, mut seqs) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut seqs = Vec::new();
         for (text, cache) in [
             ("one", "Cache: yes"),
             ("live", "Cache: no"),
@@ -378,7 +380,8 @@ fn eviction_spares_channel_with_remote_subscribers() {
             .map(|row| row.get(0).unwrap())
             .collect::<Vec<String>>()
     };
-    let (mut publisher, mut subscriber) = (cluster.hub(0).operator(), cluster.hub(1).operator());
+    let mut publisher = cluster.hub(0).operator();
+    let mut subscriber = cluster.hub(1).operator();
     subscriber.call("subscribe watched").ok();
     for channel in ["watched", "unused"] {
         publisher.call(&format!("publish {channel} old")).ok();
@@ -423,7 +426,8 @@ fn data_directory_records_path_of_shared_database() {
 
 #[test]
 fn local_server_with_different_database_fails_to_start() {
-    let (cluster, storage) = (Cluster::joined(1), Backend::Sqlite.storage().unwrap());
+    let cluster = Cluster::joined(1);
+    let storage = Backend::Sqlite.storage().unwrap();
     stop(&mut storage.hub().start());
 
     let log = cluster
@@ -471,7 +475,8 @@ fn default_database_path_depends_only_on_cluster_name() {
 #[test]
 fn backup_finds_database_or_explains_why_none_exists() {
     let home = tempfile::tempdir().unwrap();
-    let (run_dir, copy) = (home.path().join("run"), home.path().join("copy.db"));
+    let run_dir = home.path().join("run");
+    let copy = home.path().join("copy.db");
     let unnamed = || {
         hub::builder()
             .default_data_dir(home.path())
@@ -519,7 +524,8 @@ fn backup_finds_database_or_explains_why_none_exists() {
 
 #[test]
 fn default_directory_points_to_merged_database() {
-    let (home, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let default = || {
         hub::builder()
             .name("a")
@@ -528,7 +534,8 @@ fn default_directory_points_to_merged_database() {
     };
     stop(&mut default());
     stop(&mut hub::builder().data_dir(other.path()).start());
-    let (target, source) = (other.path().to_str().unwrap(), home.path().join("hubbub"));
+    let target = other.path().to_str().unwrap();
+    let source = home.path().join("hubbub");
     hubbubd(
         &["migrate", "--data-dir", target, source.to_str().unwrap()],
         home.path(),
@@ -542,7 +549,8 @@ fn default_directory_points_to_merged_database() {
 #[test]
 fn server_with_restored_or_different_database_cannot_join() {
     let cluster = Cluster::joined(2);
-    let (alpha, copy) = (cluster.hub(0), tempfile::tempdir().unwrap());
+    let alpha = cluster.hub(0);
+    let copy = tempfile::tempdir().unwrap();
     let file = copy.path().join("hubbub.db");
     hubbubd(
         &[

@@ -54,7 +54,8 @@ fn users_and_script_chat_in_channel() {
 #[test]
 fn direct_messages_open_conversations() {
     let hub = Hub::with(["--name", "alpha"]);
-    let (ann, bob) = (start_user(&hub, "ann"), start_user(&hub, "bob"));
+    let ann = start_user(&hub, "ann");
+    let bob = start_user(&hub, "bob");
     let mut build = text_client(&hub, "build");
     build.call("msg bob disk is full").ok();
     // The third sidebar entry shows one unread message. The `!` marks it as needing attention.
@@ -100,7 +101,8 @@ fn direct_messages_open_conversations() {
 #[test]
 fn name_and_topic_changes_reach_other_users() {
     let hub = Hub::with(["--name", "alpha"]);
-    let (ann, bob) = (start_user(&hub, "ann"), start_user(&hub, "bob"));
+    let ann = start_user(&hub, "ann");
+    let bob = start_user(&hub, "bob");
     wait_for_status(&bob, " bob@alpha · ");
     bob.type_line("/nick robert");
     wait_for_status(&bob, " robert@alpha · ");

@@ -111,7 +111,8 @@ fn assert_ui_never_started(terminal: &Terminal) {
 
 #[test]
 fn previous_session_is_restored() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = start_with_home(&hub, &home);
     wait_for_conversation(&bob, "(hub)");
     bob.type_line("/join web ops noise");
@@ -145,7 +146,8 @@ fn previous_session_is_restored() {
 
 #[test]
 fn anonymous_direct_messages_appear_in_next_session() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = start_with_home(&hub, &home);
     wait_for_conversation(&bob, "(hub)");
     for n in 1..=3 {
@@ -170,7 +172,8 @@ fn anonymous_direct_messages_appear_in_next_session() {
 
 #[test]
 fn rejoin_can_be_disabled_and_corrupt_state_is_ignored() {
-    let (hub, home) = (Hub::start(), home_with_config("rejoin = false"));
+    let hub = Hub::start();
+    let home = home_with_config("rejoin = false");
     let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);

@@ -64,7 +64,8 @@ fn quit(terminal: &Terminal) {
 
 #[test]
 fn device_keeps_exact_counts_and_pages_through_history() {
-    let (hub, home) = (Hub::start(), home_with_config("scrollback = 100"));
+    let hub = Hub::start();
+    let home = home_with_config("scrollback = 100");
     let start = || ops_terminal(&hub, "bob").home(home.path());
     let mut eve = hub.named(Encoding::Json, "eve");
     let bob = start().start_in_ops();
@@ -122,7 +123,8 @@ fn pattern_replays_its_unread_messages_and_stays_subscribed() {
 
 #[test]
 fn account_shares_list_markers_and_levels_with_other_devices() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let anonymous = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     anonymous.type_line("/notify all");
     wait_for_status(&anonymous, "ops notifies you of all messages");

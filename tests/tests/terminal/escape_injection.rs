@@ -190,7 +190,8 @@ const NO_SIDEBARS: Layout = Layout {
 
 #[test]
 fn attacks_do_not_affect_full_screen() {
-    let (hub, home) = (Hub::start(), home_with_config("bell = 'never'"));
+    let hub = Hub::start();
+    let home = home_with_config("bell = 'never'");
     let terminal = ops_terminal(&hub, "bob")
         .home(home.path())
         .size(50, 100)
@@ -200,7 +201,8 @@ fn attacks_do_not_affect_full_screen() {
 
 #[test]
 fn attacks_do_not_affect_narrow_screen() {
-    let (hub, home) = (Hub::start(), home_with_config("bell = 'never'"));
+    let hub = Hub::start();
+    let home = home_with_config("bell = 'never'");
     let terminal = ops_terminal(&hub, "bob")
         .home(home.path())
         .size(50, 40)

@@ -75,7 +75,8 @@ fn tab_completes_commands_channels_names_and_services() {
 
 #[test]
 fn input_history_persists_without_secrets() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     bob.type_line("the first line");
     bob.wait_for_text("bob │ the first line");

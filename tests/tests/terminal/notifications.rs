@@ -43,7 +43,8 @@ fn wait_for_title(terminal: &Terminal, title: &str) {
 
 #[test]
 fn mentions_ring_bell_and_update_title() {
-    let (hub, home) = (Hub::start(), home_with_config("highlight = ['outage']"));
+    let hub = Hub::start();
+    let home = home_with_config("highlight = ['outage']");
     let bob = start_bob(&hub, &home);
     let mut eve = text_client(&hub, "eve");
     wait_for_title(&bob, "ops · hubbub");
@@ -69,10 +70,8 @@ fn mentions_ring_bell_and_update_title() {
 #[test]
 fn bell_settings_all_and_never_are_honored() {
     let hub = Hub::start();
-    let (loud_home, silent_home) = (
-        home_with_config("bell = 'all'"),
-        home_with_config("bell = 'never'\ntitle = false"),
-    );
+    let loud_home = home_with_config("bell = 'all'");
+    let silent_home = home_with_config("bell = 'never'\ntitle = false");
     let loud = ops_terminal(&hub, "loud")
         .args(["--join", "dev"])
         .home(loud_home.path())
@@ -97,7 +96,8 @@ fn bell_settings_all_and_never_are_honored() {
 
 #[test]
 fn bell_rings_when_unfocused_but_not_when_muted() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = start_bob(&hub, &home);
     let mut eve = text_client(&hub, "eve");
     assert!(bob.modes().focus);
@@ -139,7 +139,8 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
 
 #[test]
 fn high_priority_notification_rings_and_shows_details() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = start_bob(&hub, &home);
     let publish = |priority, text| {
         let flags = [
@@ -171,7 +172,8 @@ fn high_priority_notification_rings_and_shows_details() {
 
 #[test]
 fn away_status_lasts_until_next_key() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = start_bob(&hub, &home);
     let mut eve = text_client(&hub, "eve");
     // `/away` temporarily replaces the welcome text, which is the profile text that `whois` shows.
@@ -200,7 +202,8 @@ fn away_status_lasts_until_next_key() {
 
 #[test]
 fn only_a_new_alert_rings_and_ack_applies_to_current_channel() {
-    let (hub, home) = (Hub::start(), home_with_config(""));
+    let hub = Hub::start();
+    let home = home_with_config("");
     let bob = start_bob(&hub, &home);
     let mut eve = text_client(&hub, "eve");
     eve.call("alert open dev key=db1 priority=3 disk full").ok();

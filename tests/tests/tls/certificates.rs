@@ -76,10 +76,8 @@ fn pinned_fingerprint_survives_reissue_but_not_key_change() {
 #[test]
 fn changed_certificate_is_used_for_new_connections() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, two) = (
-        Authority::new(dir.path(), "one"),
-        Authority::new(dir.path(), "two"),
-    );
+    let one = Authority::new(dir.path(), "one");
+    let two = Authority::new(dir.path(), "two");
     let (certificate, key) = one.issue("server", &["localhost"]);
     let hub = hub::builder()
         .args(certificate_args(&certificate, &key))
@@ -127,10 +125,8 @@ fn mismatched_key_fails_startup_but_expired_certificate_does_not() {
 #[test]
 fn client_certificate_is_optional_but_verified() {
     let dir = tempfile::tempdir().unwrap();
-    let (trusted_ca, unknown_ca) = (
-        Authority::new(dir.path(), "ours"),
-        Authority::new(dir.path(), "theirs"),
-    );
+    let trusted_ca = Authority::new(dir.path(), "ours");
+    let unknown_ca = Authority::new(dir.path(), "theirs");
     let roots = dir.path().join("ours.pem");
     let hub = self_signed_hub(["--tls-client-ca", roots.to_str().unwrap()]);
     let server_certificate = crate::self_signed_certificate(&hub);

@@ -93,7 +93,8 @@ fn slow_but_progressing_reader_stays_connected() {
     let reader = std::thread::spawn(move || {
         // Reading 4 MB takes about 5 s, which exceeds the stall timeout. Each pause is far shorter
         // than the timeout.
-        let (mut buffer, mut bytes_read) = (vec![0; 40_000], 0);
+        let mut buffer = vec![0; 40_000];
+        let mut bytes_read = 0;
         while bytes_read < MESSAGES * 50_000 {
             bytes_read += slow.read(&mut buffer).unwrap();
             std::thread::sleep(Duration::from_millis(20));

@@ -88,9 +88,11 @@ pub(crate) async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failur
 /// Formats the minimum, median and maximum of `times`, which must not be empty.
 fn summary(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
-    let (min, max) = (times[0], times[times.len() - 1]);
+    let min = times[0];
+    let max = times[times.len() - 1];
     // For an even count, the median is the mean of the two middle values.
-    let (below, above) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
+    let below = times[(times.len() - 1) / 2];
+    let above = times[times.len() / 2];
     let median = below + (above - below) / 2;
     format!(
         "{} round trips: min {}, median {}, max {}",

@@ -72,7 +72,8 @@ fn clients_are_listed_with_their_servers() {
 #[test]
 fn pub_command_follows_redirects_but_servers_command_does_not() {
     run(async {
-        let (alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
+        let alpha = Hub::start("alpha");
+        let beta = Hub::start("beta");
         // Beta has capacity for 100 clients, so alpha redirects clients to it.
         alpha.set_peers(&[beta.addr()], 100);
         assert!(
@@ -103,7 +104,8 @@ fn pub_command_follows_redirects_but_servers_command_does_not() {
 #[test]
 fn subscriber_reports_failover_and_gaps() {
     run(async {
-        let (mut alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
+        let mut alpha = Hub::start("alpha");
+        let beta = Hub::start("beta");
         // Beta advertises no capacity, so alpha does not redirect the client to it.
         alpha.set_peers(&[beta.addr()], 0);
         let mut sub = hubbub(alpha.addr(), "--name bob --timeout 20s sub ops --count 2")

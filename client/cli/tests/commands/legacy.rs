@@ -65,7 +65,8 @@ fn framed(json: &str) -> Vec<u8> {
 static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
     // Numbers are stored as digits ("limbs") in this base, least significant first.
     const LIMB: u64 = 1_000_000_000_000_000_000;
-    let (mut current, mut next) = (vec![0_u64], vec![1_u64]);
+    let mut current = vec![0_u64];
+    let mut next = vec![1_u64];
     for _ in 0..121_212 {
         let mut carry = 0;
         current.resize(next.len(), 0);

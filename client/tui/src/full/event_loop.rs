@@ -297,7 +297,9 @@ impl EventLoop {
     /// Starts joining the startup `channels`. This runs like an exclusive input line with empty
     /// text.
     fn join(&mut self, channels: Vec<Pattern>) {
-        let (line, target, source) = (String::new(), None, ConversationKind::Hub);
+        let line = String::new();
+        let target = None;
+        let source = ConversationKind::Hub;
         self.exclusive_running = true;
         let names: Vec<String> = channels
             .iter()

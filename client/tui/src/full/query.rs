@@ -220,7 +220,8 @@ async fn history_page(
     client: &Client,
     request: &PageRequest,
 ) -> Result<(Vec<Message>, PageBounds), Error> {
-    let (channel, limit) = (request.channel.as_str(), request.limit);
+    let channel = request.channel.as_str();
+    let limit = request.limit;
     let before = |id: Option<_>, limit| client.history_before(channel, id.map(Since::from), limit);
     let (older, newer) = match request.page {
         Page::Latest => match before(None, limit).await {

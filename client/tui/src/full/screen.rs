@@ -232,7 +232,8 @@ mod tests {
         drop(pair.slave);
 
         let mut output = pair.master.try_clone_reader().unwrap();
-        let (mut written, mut chunk) = (Vec::new(), [0; 4096]);
+        let mut written = Vec::new();
+        let mut chunk = [0; 4096];
         // On Linux, reading from a closed pseudo-terminal fails instead of returning end of file.
         while let Ok(n @ 1..) = output.read(&mut chunk) {
             written.extend_from_slice(&chunk[..n]);
@@ -246,7 +247,8 @@ mod tests {
                 .unwrap_or_else(|| panic!("no {part:?} in {written:?}"))
         };
         // These sequences enter and leave the alternate screen.
-        let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));
+        let entered = offset_of("\x1b[?1049h");
+        let restored = offset_of("\x1b[?1049l");
         let reported = offset_of("intentional panic");
         assert!(
             entered < restored && restored < reported,

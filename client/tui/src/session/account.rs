@@ -19,16 +19,16 @@ impl Session {
     /// Logs in, then retries the subscriptions that were denied.
     pub(super) fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
         // If a password is given, the `token` argument holds the account name.
-        let (token, password) = (
-            command.text("token").to_owned(),
-            command.text("password").to_owned(),
-        );
+        let token = command.text("token").to_owned();
+        let password = command.text("password").to_owned();
         if token.is_empty() {
             return rejected(ProtocolError::bad_argument(
                 "usage: /login NAME (you will be prompted for the password)",
             ));
         }
-        let (client, format, denied) = (self.client.clone(), self.format, self.denied.clone());
+        let client = self.client.clone();
+        let format = self.format;
+        let denied = self.denied.clone();
         let resubscribe = if denied.is_empty() {
             None
         } else {
@@ -79,7 +79,8 @@ impl Session {
     /// an account, or if the hub cannot list its conversations. The full-screen interface does this
     /// itself, and scripts do not need it.
     pub(crate) fn open_account(&self) -> LocalBoxFuture<'static, Outcome> {
-        let (client, style) = (self.client.clone(), self.style);
+        let client = self.client.clone();
+        let style = self.style;
         let is_line_mode = self.mode == InputMode::Interactive
             && self.format == OutputFormat::Human
             && !self.full_screen;

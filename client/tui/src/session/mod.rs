@@ -306,7 +306,8 @@ impl Session {
                 .boxed_local()
             }
             Action::Upload { target, path, text } => {
-                let (client, format) = (self.client.clone(), self.format);
+                let client = self.client.clone();
+                let format = self.format;
                 let full_screen = self.full_screen;
                 let sent = async move {
                     let file = LocalFile::read(&path)?;
@@ -342,8 +343,9 @@ impl Session {
     }
 
     fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
-        let (client, confirm, format) =
-            (self.client.clone(), self.confirms_publishes(), self.format);
+        let client = self.client.clone();
+        let confirm = self.confirms_publishes();
+        let format = self.format;
         catch_errors(async move {
             let reply = client.publish(&channel, text).await?;
             let mut lines = Vec::new();
@@ -375,7 +377,8 @@ impl Session {
             .filter(|p| !self.inbox.is_joined(p.as_str()))
             .cloned()
             .collect();
-        let (client, format) = (self.client.clone(), self.format);
+        let client = self.client.clone();
+        let format = self.format;
         async move {
             let mut outcome = Outcome::default();
             let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
@@ -418,7 +421,8 @@ impl Session {
     }
 
     fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> LocalBoxFuture<'static, Outcome> {
-        let (mut removed, mut failures) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut failures = Vec::new();
         for pattern in patterns {
             match self.inbox.leave(&pattern) {
                 Some(subscription) => removed.push((pattern, subscription)),
@@ -585,7 +589,8 @@ impl Session {
     }
 
     fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Vec<u8>> {
-        let (mut out, mut closed) = (Vec::new(), false);
+        let mut out = Vec::new();
+        let mut closed = false;
         let identity = (self.mode == InputMode::Interactive).then(|| self.client.server_info());
         while out.len() < MAX_BATCH_BYTES {
             let Poll::Ready(incoming) = self.inbox.poll(cx) else {

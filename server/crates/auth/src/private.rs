@@ -31,7 +31,8 @@ impl AccessControl {
 
     /// Returns `true` if the rules let an account read a channel, whether or not it is private.
     pub fn rules_allow_reading(&self, account: &Account, channel: &str) -> bool {
-        let (cache, login) = (self.cache(), self.login(account.password_principal()));
+        let cache = self.cache();
+        let login = self.login(account.password_principal());
         account.role == Role::Admin
             || Subject::new(SubjectKind::Channel, channel).is_ok_and(|subject| {
                 let rules = self.effective_rules(&cache, Some(&login));

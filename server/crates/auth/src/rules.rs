@@ -89,7 +89,8 @@ pub(crate) fn evaluate<'a>(
 ) -> Result<&'a Rule, Option<&'a Rule>> {
     // A rule that denies part of `subject` has no effect if an earlier rule has allowed that part.
     // Track the allowed subjects in a set, and the allowed wildcards in a list that can be scanned.
-    let (mut allowed, mut wildcards) = (HashSet::new(), Vec::new());
+    let mut allowed = HashSet::new();
+    let mut wildcards = Vec::new();
     // As a request, `>` stands for all channels, so rules for services and people are irrelevant.
     let is_relevant = |rule: &&Rule| {
         if rule.subject.kind == subject.kind {

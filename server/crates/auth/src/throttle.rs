@@ -289,7 +289,8 @@ mod tests {
         password: &str,
         now: Instant,
     ) -> Option<bool> {
-        let (attempt, is_correct) = (attempt(ip, name, password), password == "right");
+        let attempt = attempt(ip, name, password);
+        let is_correct = password == "right";
         let cached = throttle.begin(&attempt, now).ok()?;
         cached.or_else(|| {
             throttle
@@ -301,7 +302,8 @@ mod tests {
 
     #[test]
     fn backoff_doubles_despite_successful_logins() {
-        let (throttle, mut now) = (&mut Throttle::default(), Instant::now());
+        let throttle = &mut Throttle::default();
+        let mut now = Instant::now();
         let waits = (0..13).map(|n| {
             let before = now;
             assert_eq!(login(throttle, 1, "eve", "right", now), Some(true));
@@ -319,7 +321,8 @@ mod tests {
 
     #[test]
     fn abandoned_attempts_cannot_probe_cache() {
-        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        let throttle = &mut Throttle::default();
+        let now = Instant::now();
         login(throttle, 1, "ann", "right", now);
         let changed = Attempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
         assert_eq!(throttle.begin(&changed, now).ok(), Some(None));
@@ -336,7 +339,8 @@ mod tests {
 
     #[test]
     fn parallel_attempts_do_not_bypass_throttle() {
-        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        let throttle = &mut Throttle::default();
+        let now = Instant::now();
         let attempts: Vec<_> = (0..99).map(|n| attempt(1, "ann", &n.to_string())).collect();
         assert!(
             attempts
@@ -354,7 +358,8 @@ mod tests {
 
     #[test]
     fn spraying_is_throttled_without_blocking_known_logins() {
-        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        let throttle = &mut Throttle::default();
+        let now = Instant::now();
         login(throttle, 1, "ann", "right", now);
         assert_eq!(
             (0..99)
@@ -367,7 +372,8 @@ mod tests {
 
     #[test]
     fn distributed_attack_neither_evicts_buckets_nor_locks_account() {
-        let (throttle, now) = (&mut Throttle::default(), Instant::now());
+        let throttle = &mut Throttle::default();
+        let now = Instant::now();
         let guesses = |throttle: &mut Throttle, host| {
             (0..9)
                 .map_while(|n| login(throttle, host, "ann", &n.to_string(), now))

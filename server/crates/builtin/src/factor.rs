@@ -48,7 +48,8 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
 /// Returns the prime factors of `n` in ascending order, with multiplicity. The result is empty for
 /// 0 and 1.
 pub fn factorize(n: u64) -> Vec<u64> {
-    let (mut factors, mut rest) = (Vec::new(), n.max(1));
+    let mut factors = Vec::new();
+    let mut rest = n.max(1);
     for d in std::iter::once(2).chain((3..TRIAL_DIVISION_LIMIT).step_by(2)) {
         while rest.is_multiple_of(d) {
             rest /= d;
@@ -81,7 +82,9 @@ pub fn is_prime(n: u64) -> bool {
     let mul = |a: u64, b: u64| (u128::from(a) * u128::from(b) % u128::from(n)) as u64;
     let twos = (n - 1).trailing_zeros();
     BASES.iter().all(|base| {
-        let (mut x, mut square, mut exponent) = (1, *base, (n - 1) >> twos);
+        let mut x = 1;
+        let mut square = *base;
+        let mut exponent = (n - 1) >> twos;
         while exponent > 0 {
             if exponent % 2 == 1 {
                 x = mul(x, square);
@@ -122,7 +125,8 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
     let mul = |a: u64, b: u64| {
         let product = u128::from(a) * u128::from(b);
         let multiple = u128::from((product as u64).wrapping_mul(inverse)) * u128::from(n);
-        let (product_high, multiple_high) = ((product >> 64) as u64, (multiple >> 64) as u64);
+        let product_high = (product >> 64) as u64;
+        let multiple_high = (multiple >> 64) as u64;
         if product_high >= multiple_high {
             product_high - multiple_high
         } else {
@@ -139,11 +143,13 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
         }
     };
 
-    let (mut x, mut length) = (2, 1);
+    let mut x = 2;
+    let mut length = 1;
     loop {
         let fixed = x;
         for start in (0..length).step_by(STEPS_PER_GCD) {
-            let (checkpoint, mut product) = (x, 1);
+            let checkpoint = x;
+            let mut product = 1;
             for _ in start..length.min(start + STEPS_PER_GCD) {
                 x = step(x);
                 product = mul(product, x.abs_diff(fixed));
@@ -198,7 +204,8 @@ mod tests {
             TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT
                 ..TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT + 10_000,
         ) {
-            let (mut rest, mut expected) = (n, Vec::new());
+            let mut rest = n;
+            let mut expected = Vec::new();
             let mut d = 2;
             while rest > 1 {
                 while rest % d == 0 {

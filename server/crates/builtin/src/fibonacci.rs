@@ -40,11 +40,13 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
 ///
 /// Fails if canceled. Formatting the result takes longer than computing it, and cannot be canceled.
 pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, ProtocolError> {
-    let (mut f, mut l) = (BigUint::ZERO, BigUint::from(2_u8));
+    let mut f = BigUint::ZERO;
+    let mut l = BigUint::from(2_u8);
     let bits = u64::BITS - n.leading_zeros();
     for bit in (0..bits).rev() {
         cancellation.check()?;
-        let (is_last, is_odd) = (bit == 0, n >> bit & 1 == 1);
+        let is_last = bit == 0;
+        let is_odd = n >> bit & 1 == 1;
         let f_2k = &f * &l;
         if is_last && !is_odd {
             return Ok(f_2k);
@@ -86,7 +88,8 @@ mod tests {
 
     #[test]
     fn satisfies_recurrence() {
-        let (mut a, mut b) = (BigUint::ZERO, BigUint::from(1_u8));
+        let mut a = BigUint::ZERO;
+        let mut b = BigUint::from(1_u8);
         for n in 0..2_000 {
             assert_eq!(
                 fibonacci(n, &CancellationFlag::new()).as_ref(),

@@ -96,7 +96,8 @@ pub struct KeyRing {
 
 impl fmt::Debug for KeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (cluster, keys) = (&self.cluster, self.keys.read().len());
+        let cluster = &self.cluster;
+        let keys = self.keys.read().len();
         f.debug_struct("KeyRing")
             .field("cluster", cluster)
             .field("keys", &keys)
@@ -253,7 +254,8 @@ impl PacketHeader {
         let (run_id, rest) = plaintext.split_first_chunk::<16>()?;
         let (seconds, rest) = rest.split_first_chunk::<4>()?;
         let (sequence, _) = rest.split_first_chunk::<8>()?;
-        let (seconds, sequence) = (u32::from_be_bytes(*seconds), u64::from_be_bytes(*sequence));
+        let seconds = u32::from_be_bytes(*seconds);
+        let sequence = u64::from_be_bytes(*sequence);
         Some(PacketHeader {
             run_id: Uuid::from_bytes(*run_id),
             seconds,
@@ -281,7 +283,8 @@ impl ReplayWindow {
     /// Sets or clears the bit for `sequence` and returns its previous value.
     fn set(&mut self, sequence: u64, value: bool) -> bool {
         let bit = sequence % WINDOW_SIZE;
-        let (word, mask) = (&mut self.seen[bit as usize / 64], 1 << (bit % 64));
+        let word = &mut self.seen[bit as usize / 64];
+        let mask = 1 << (bit % 64);
         let was_set = *word & mask != 0;
         *word = if value { *word | mask } else { *word & !mask };
         was_set

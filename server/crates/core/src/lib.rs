@@ -230,7 +230,8 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
         command,
         ..
     } = call;
-    let (access, login) = (&server.access, caller.login.as_deref());
+    let access = &server.access;
+    let login = caller.login.as_deref();
     let (permission, kind) = match command.spec.required_access {
         RequiredAccess::Public => return Ok(()),
         RequiredAccess::Admin => return access.require_admin(login, command.spec.name),

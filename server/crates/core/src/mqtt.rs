@@ -25,8 +25,10 @@ const PAGE_ROWS: usize = 1_000;
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
     let pattern = Pattern::parse(call.command.text("match")?.as_deref().unwrap_or(">"))?;
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let (store, tenant) = (store(call.server)?, call.server.tenant_of(call.caller).id);
-    let (store, limit) = (store.clone(), max_rows(&call)?);
+    let store = store(call.server)?;
+    let tenant = call.server.tenant_of(call.caller).id;
+    let store = store.clone();
+    let limit = max_rows(&call)?;
     let index = index(call.server)?;
 
     let list = async move {
@@ -94,7 +96,8 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let not_found = ProtocolError::bad_argument(format!(
         "{channel} has no retained message; use retained to list them"
     ));
-    let (store, index) = (store(call.server)?.clone(), index(call.server)?);
+    let store = store(call.server)?.clone();
+    let index = index(call.server)?;
     let audit = audit_deletion(&call, format!("retained/{channel}"));
     let deleted = async move {
         index.flush_all_servers().await;
@@ -114,10 +117,8 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
-    let (name, limit) = (
-        call.command.text("name")?.map(|name| name.into_owned()),
-        max_rows(&call)?,
-    );
+    let name = call.command.text("name")?.map(|name| name.into_owned());
+    let limit = max_rows(&call)?;
     let tenant = call.server.tenant_of(call.caller).id;
     let rows = store(call.server)?.query(tenant, move |sql| {
         let info = |row: sessions::Session| SessionInfo {

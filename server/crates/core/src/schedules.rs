@@ -60,7 +60,8 @@ fn store_schedule(
         command,
         turn,
     } = call;
-    let (client, now_ms) = (caller.client()?, turn.now.unix_ms);
+    let client = caller.client()?;
+    let now_ms = turn.now.unix_ms;
     let name = command.required("channel")?;
     let channel = validate_channel_name(&name)?;
     if is_inbox(channel) {
@@ -108,11 +109,9 @@ fn store_schedule(
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
-    let (schedules, access, tenant) = (
-        server.schedules()?.clone(),
-        server.access.clone(),
-        client.tenant(),
-    );
+    let schedules = server.schedules()?.clone();
+    let access = server.access.clone();
+    let tenant = client.tenant();
     let commit = async move {
         let stored = schedules.put(schedule, delay, tenant).await?;
         // The sender may have been revoked during the commit. The cleanup after that revocation
@@ -264,11 +263,9 @@ pub async fn list_scheduled(
     let Ok(schedules) = server.schedules() else {
         return Ok(SchedulesReply::default());
     };
-    let (client, access, login) = (
-        caller.client()?,
-        server.access.clone(),
-        caller.login.clone(),
-    );
+    let client = caller.client()?;
+    let access = server.access.clone();
+    let login = caller.login.clone();
     let filter = move |channel: &str| {
         let is_match = |pattern| access.private.matches(pattern, channel);
         patterns.iter().any(is_match)
@@ -303,7 +300,8 @@ async fn list(
 ) -> Result<SchedulesReply> {
     /// The page size in bytes. Converting a page to rows takes a millisecond or two.
     const PAGE_BYTES: usize = 256 << 10;
-    let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
+    let mut list = SchedulesReply::default();
+    let mut cursor = Some((i64::MIN, 0));
     while let Some(after) = cursor.filter(|_| !list.truncated) {
         let (page, next) = schedules
             .page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant)
@@ -434,10 +432,8 @@ pub fn cancel_notification(
         return finish(ctx, false);
     }
 
-    let (key, id) = (
-        scoped_key(&server.key_scope(caller), channel, sequence),
-        sequence.parse().ok(),
-    );
+    let key = scoped_key(&server.key_scope(caller), channel, sequence);
+    let id = sequence.parse().ok();
     let cancellation =
         CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
     spawn_then(ctx, cancellation, move |ctx, canceled| {
@@ -521,7 +517,8 @@ impl CancelRequest {
     /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write
     /// to its channel.
     fn authorize(&self, schedule: &Schedule) -> Result<()> {
-        let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
+        let access = &self.access;
+        let Envelope { sender, from, .. } = &schedule.value;
         let login = access.login(self.principal.clone());
         access.authorize(
             Some(&login),
@@ -565,7 +562,8 @@ impl Server {
         lease: Lease,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture> {
-        let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
+        let access = &self.access;
+        let Envelope { sender, from, .. } = &schedule.value;
         check_not_revoked(sender, access)?;
         let login = access.login(sender_principal(sender, access));
         let caller = Caller::deferred(

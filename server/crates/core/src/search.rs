@@ -26,7 +26,8 @@ use std::sync::Arc;
 const DEFAULT_LIMIT: usize = 20;
 
 pub(super) fn search(call: Call<'_>) -> Result<Outcome> {
-    let (server, caller) = (call.server, &*call.caller);
+    let server = call.server;
+    let caller = &*call.caller;
     let request = Request::parse(call.command, call.turn.now.unix_ms)?;
     if let Some(channel) = request.channel() {
         caller.authorize(

@@ -151,7 +151,8 @@ impl AclSync {
     /// Must be called before the first peer connects and before the first [`AclSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         rt::spawn(self.clone().keep_gate_open(engine.clone(), writer.clone()));
-        let (this, engine) = (self.clone(), engine.clone());
+        let this = self.clone();
+        let engine = engine.clone();
         let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
         self.barrier
             .get_or_init(|| Barrier::start_for_cache("acl", &self.cluster, writer, refresh));
@@ -174,7 +175,8 @@ impl AclSync {
 
     /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
     pub fn save_token_uses(&self, engine: &Engine) {
-        let (mut uses, now_ms) = (self.token_uses.lock(), Now::read().unix_ms);
+        let mut uses = self.token_uses.lock();
+        let now_ms = Now::read().unix_ms;
         uses.recent
             .retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);

@@ -346,10 +346,8 @@ impl Upload {
             in_flight_bytes,
             ..
         } = &*self.attachments;
-        let (mut in_flight_bytes, capacity) = (
-            in_flight_bytes.lock(),
-            MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget),
-        );
+        let mut in_flight_bytes = in_flight_bytes.lock();
+        let capacity = MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget);
         let used: usize = in_flight_bytes.values().sum();
         let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
         // Exclude the tenant's own usage, so that a single file can use its entire quota.
@@ -453,7 +451,8 @@ impl Usage {
 
     /// Returns `true` if an attachment of `size` bytes fits after `freed` bytes are evicted.
     fn fits(self, size: usize, freed: usize) -> bool {
-        let (bytes, used) = (self.charge(size), self.total_bytes.saturating_sub(freed));
+        let bytes = self.charge(size);
+        let used = self.total_bytes.saturating_sub(freed);
         used + bytes <= self.budget
             && self.tenant.may_hold(
                 self.tenant_bytes.saturating_sub(freed) + bytes,
@@ -486,9 +485,11 @@ fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option
         return Ok(None);
     }
 
-    let (tenant, owner) = (usage.tenant, owner(usage.tenant));
+    let tenant = usage.tenant;
+    let owner = owner(usage.tenant);
     let fits = |freed| usage.fits(size, freed);
-    let (mut victims, mut freed) = (Vec::new(), 0);
+    let mut victims = Vec::new();
+    let mut freed = 0;
     let page_queries = [
         attachment::oldest_by_owner,
         attachment::oldest_by_other_owners,

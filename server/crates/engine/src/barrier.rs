@@ -91,7 +91,9 @@ impl Rpc {
             .peers
             .on_protocol_message(name, move |from, message, turn| match message {
                 RpcMessage::Request(id, request) => {
-                    let (this, from, reply) = (this.clone(), from.clone(), handler(request, turn));
+                    let this = this.clone();
+                    let from = from.clone();
+                    let reply = handler(request, turn);
                     rt::spawn(async move {
                         this.send(&from, &RpcMessage::<()>::Reply(id, reply.await))
                     });

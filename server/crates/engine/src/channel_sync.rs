@@ -249,7 +249,8 @@ impl ChannelSync {
     }
 
     fn update(self: &Arc<Self>, sql: &mut dyn Reader) -> Result<(), Error> {
-        let (cache, mut cached_cursor) = (&self.hub.channels, self.cursor.lock());
+        let cache = &self.hub.channels;
+        let mut cached_cursor = self.cursor.lock();
         // Read the cursor before the rows. Any newer rows are simply applied again on the next
         // update.
         let cursor = channels::cursor(sql)?;

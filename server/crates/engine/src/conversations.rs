@@ -160,7 +160,8 @@ impl Conversations {
 
     async fn apply(&self, message: &Message, writer: &Writer) {
         writer.input_gate.wait().await;
-        let (hub, name) = (&self.hub, &message.channel);
+        let hub = &self.hub;
+        let name = &message.channel;
         // Only the server that accepted a message caches it.
         if message.origin == hub.origin
             && let Some(channel) = hub.channels.find(name)
@@ -176,7 +177,8 @@ impl Conversations {
         let mut seen = HashSet::new();
         clients.retain(|client| seen.insert(client.key));
 
-        let (access, mut turn) = (&self.cluster.access, TurnContext::new(Now::read()));
+        let access = &self.cluster.access;
+        let mut turn = TurnContext::new(Now::read());
         for client in clients {
             writer.yield_if_needed(&mut turn).await;
             let login = client.login();

@@ -171,7 +171,8 @@ async fn claim(
     account: &AccountId,
     client: &Client,
 ) -> Result<ClaimOutcome, ProtocolError> {
-    let (name, serial) = (fold_case(&account.name), account.serial);
+    let name = fold_case(&account.name);
+    let serial = account.serial;
     // JSON escaping can turn one byte into six.
     let claim = ClaimLimits {
         max_jobs: MAX_CLAIM,
@@ -196,7 +197,8 @@ async fn send(
     client: Arc<Client>,
     jobs: Vec<Job>,
 ) {
-    let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
+    let hub = &writer.hub;
+    let mut turn = TurnContext::new(Now::read());
     let is_queued = can_receive(&client, account)
         && jobs.iter().all(|job| match envelope::decode(job) {
             Ok((
@@ -207,7 +209,8 @@ async fn send(
                 },
                 message,
             )) => {
-                let (at, payload) = (Timestamp::from_unix_ms(at_ms), message.payload.get());
+                let at = Timestamp::from_unix_ms(at_ms);
+                let payload = message.payload.get();
                 let direct = DirectRef {
                     from: &from,
                     origin: &hub.origin,

@@ -92,7 +92,8 @@ impl Schedule {
 
     /// Writes the schedule without checking quotas, replacing any with the same key.
     pub fn write(&self, sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
-        let (id, sender) = (self.value.id.to_string(), self.value.sender.to_json());
+        let id = self.value.id.to_string();
+        let sender = self.value.sender.to_json();
         self.with_job(|job| schedule::put(sql, queue, &id, &sender, job))
     }
 
@@ -155,7 +156,8 @@ impl Schedules {
 
             let owner = new_schedule.owner.as_deref();
             let used = usage::get(sql, Resource::Schedules, owner.unwrap_or_default())?;
-            let (mut total_bytes, mut tenant_bytes) = (used.total, owner.map_or(0, |_| used.own));
+            let mut total_bytes = used.total;
+            let mut tenant_bytes = owner.map_or(0, |_| used.own);
             if let Some(old) = queue::get(sql, queue, &new_schedule.key)?
                 .map(Schedule::from_job)
                 .transpose()?
@@ -230,7 +232,8 @@ impl Schedules {
         let read = move |sql: &mut dyn Sql, queue| {
             let summaries = schedule::summaries(sql, queue, cursor, PAGE_SIZE)?;
             let mut next = summaries.get(PAGE_SIZE - 1).map(|last| last.cursor);
-            let (mut ids, mut bytes) = (Vec::new(), 0);
+            let mut ids = Vec::new();
+            let mut bytes = 0;
             for summary in summaries.iter().filter(|summary| filter(&summary.channel)) {
                 ids.push(summary.cursor.1);
                 bytes += summary.bytes;
@@ -306,7 +309,8 @@ mod tests {
 
     #[test]
     fn anonymous_tenants_cannot_exhaust_account_quota() {
-        let (bytes, mut total) = (1 << 20, 0);
+        let bytes = 1 << 20;
+        let mut total = 0;
         for id in 1..100 {
             let mut tenant_bytes = 0;
             while check_quota(

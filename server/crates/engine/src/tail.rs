@@ -94,7 +94,8 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 /// position in the database.
 async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
     writer.input_gate.wait().await;
-    let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
+    let hub = &writer.hub;
+    let mut turn = TurnContext::new(Now::read());
     let tail = &hub.channels.tail;
     let Some(origin) = tail.origin() else {
         return;

@@ -95,7 +95,8 @@ impl Protocol for HttpConnection {
             .max_header_size(MAX_HEAD)
             .max_buf_size(MAX_BUFFER)
             .serve_connection(transport, service);
-        let (writer, client) = (writer.clone(), client.clone());
+        let writer = writer.clone();
+        let client = client.clone();
         let driver = Box::new(Driver {
             http,
             result: None,
@@ -136,7 +137,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
         let pipeline_index = activity.requests_since_read;
         activity.requests_since_read += 1;
 
-        let (session, completion_slot) = (self.session.clone(), self.completion.clone());
+        let session = self.session.clone();
+        let completion_slot = self.completion.clone();
         Box::pin(async move {
             let is_batched = !pipeline_index.is_multiple_of(PIPELINE_BATCH);
             if pipeline_index > 0 {

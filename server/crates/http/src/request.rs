@@ -271,7 +271,9 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
 /// encoded length.
 fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let mut parts = text[2..].splitn(3, '?');
-    let (charset, coding, rest) = (parts.next()?, parts.next()?, parts.next()?);
+    let charset = parts.next()?;
+    let coding = parts.next()?;
+    let rest = parts.next()?;
     let (encoded, _) = rest
         .split_once('?')
         .filter(|(_, after)| after.starts_with('='))?;

@@ -142,11 +142,9 @@ fn with_status_and_headers(
 /// the reply is incomplete.
 pub(super) fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
     let mut reply_header = bytes.get(..REPLY_HEADER_LEN)?;
-    let (status, retry_after_s, length) = (
-        reply_header.get_u16(),
-        reply_header.get_u64(),
-        reply_header.get_u64() as usize,
-    );
+    let status = reply_header.get_u16();
+    let retry_after_s = reply_header.get_u64();
+    let length = reply_header.get_u64() as usize;
     let body = REPLY_HEADER_LEN..REPLY_HEADER_LEN + length;
     if bytes.len() < body.end {
         return None;
@@ -187,7 +185,9 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
         }
         Outgoing::Ok(None, reply) => push_json(reply, out),
         Outgoing::Published(None, _, published) => {
-            let (origin, seq, id) = (published.origin.to_owned(), published.seq, published.id);
+            let origin = published.origin.to_owned();
+            let seq = published.seq;
+            let id = published.id;
             push_json(
                 &PublishedReply {
                     origin,

@@ -290,7 +290,8 @@ fn escape_target(bytes: &[u8]) -> Option<Vec<u8>> {
     if !line.iter().any(needs_escaping) {
         return None;
     }
-    let (start, end) = (memchr::memchr(b' ', line)?, memchr::memrchr(b' ', line)?);
+    let start = memchr::memchr(b' ', line)?;
+    let end = memchr::memrchr(b' ', line)?;
     if !line[..start].iter().all(u8::is_ascii_uppercase) || !line[end..].starts_with(b" HTTP/1.") {
         return None;
     }

@@ -401,7 +401,8 @@ impl Hub {
         if publisher.scope == DeliveryScope::Cluster
             && let Some(hook) = self.publish_hook.get()
         {
-            let (channel, first_id) = (&*channel.name, published.first_id);
+            let channel = &*channel.name;
+            let first_id = published.first_id;
             let batch = AcceptedBatch {
                 channel,
                 first_id,
@@ -518,7 +519,8 @@ impl Hub {
         turn: &mut TurnContext,
     ) -> Result<Vec<String>, ProtocolError> {
         let keys = key.map(|key| IdempotencyKeys::split(key.into(), 0));
-        let (keys, now) = (keys.as_slice(), turn.now.instant);
+        let keys = keys.as_slice();
+        let now = turn.now.instant;
         let mut dedup = (!keys.is_empty()).then(|| self.dedup.lock());
         if let Some(dedup) = &mut dedup
             && is_duplicate_direct(dedup, keys, now)
@@ -527,7 +529,8 @@ impl Hub {
             return Ok(accepting.map(|client| client.id.to_string()).collect());
         }
 
-        let (mut delivered, mut last_error) = (Vec::new(), None);
+        let mut delivered = Vec::new();
+        let mut last_error = None;
         for client in recipients {
             match self.send_direct(client, direct, turn) {
                 Ok(()) => delivered.push(client.id.to_string()),
@@ -555,7 +558,8 @@ impl Hub {
 
     /// Records the idempotency key of a direct message that was stored for later delivery.
     pub fn record_direct_key(&self, key: &str, now: Instant) {
-        let (mut dedup, keys) = (self.dedup.lock(), [IdempotencyKeys::split(key.into(), 0)]);
+        let mut dedup = self.dedup.lock();
+        let keys = [IdempotencyKeys::split(key.into(), 0)];
         if !is_duplicate_direct(&mut dedup, &keys, now) {
             record_direct(&mut dedup, &keys, now);
         }
@@ -660,10 +664,8 @@ mod tests {
     #[test]
     fn direct_message_fails_only_if_no_connection_accepts_it() {
         static REPLIES_ONLY: Format = Format::replies_only("old", |_, _| {});
-        let (hub, mut turn) = (
-            Hub::new("alpha", "a", Limits::default(), vec![]),
-            TurnContext::new(Now::read()),
-        );
+        let hub = Hub::new("alpha", "a", Limits::default(), vec![]);
+        let mut turn = TurnContext::new(Now::read());
         let turn = &mut turn;
         let [legacy, native] = [&REPLIES_ONLY, &outbox::format::TEXT].map(|format| {
             let client = hub.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, format, turn);

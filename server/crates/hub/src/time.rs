@@ -60,7 +60,8 @@ thread_local! {
 
 impl Timestamp {
     pub fn from_unix_ms(unix_ms: i64) -> Timestamp {
-        let (second, ms) = (unix_ms.div_euclid(1000), unix_ms.rem_euclid(1000));
+        let second = unix_ms.div_euclid(1000);
+        let ms = unix_ms.rem_euclid(1000);
         let (cached_second, mut text) = CACHED_SECOND.get();
         if cached_second != second {
             let datetime = chrono::DateTime::from_timestamp(second, 0).unwrap_or_default();

@@ -115,11 +115,10 @@ impl PersistentConnection {
     }
 
     fn handle_message(&mut self, message: &Message<'_>, turn: &mut TurnContext) {
-        let (request_name, response_type) = (message.request_name(), message.response_type_name());
-        let (request_name, response_type) = (
-            request_name.as_deref().unwrap_or_default(),
-            response_type.as_deref().unwrap_or_default(),
-        );
+        let request_name = message.request_name();
+        let response_type = message.response_type_name();
+        let request_name = request_name.as_deref().unwrap_or_default();
+        let response_type = response_type.as_deref().unwrap_or_default();
         if self.state == State::AwaitingOpen && request_name != OPEN {
             let description = match (self.dialect, request_name) {
                 (Dialect::Plain, _) | (Dialect::Pickle, "") => truncate_name(&message.type_name),
@@ -269,7 +268,8 @@ impl PersistentConnection {
 
 impl Protocol for PersistentConnection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let (unread, server) = (input.unread(), self.server.clone());
+        let unread = input.unread();
+        let server = self.server.clone();
         self.last_activity = turn.now.instant;
         let mut used = 0;
         while self.state != State::Closed && !turn.should_yield() {

@@ -505,10 +505,8 @@ impl Session {
     ) -> Option<QueueEntry> {
         // Allow twice `max_queue`, because a resumed session may start with a full backlog and
         // still needs space for new messages.
-        let (bytes, max) = (
-            outbound.queue.bytes() + outbound.queue.deferred_bytes(),
-            self.server.hub.limits.max_queue,
-        );
+        let bytes = outbound.queue.bytes() + outbound.queue.deferred_bytes();
+        let max = self.server.hub.limits.max_queue;
         if bytes > 2 * max || !memory::may_hold(bytes) {
             // If this session's own limit was exceeded, rather than the server's memory, let the
             // publish succeed anyway. Otherwise, any slow subscriber could make publishes fail.

@@ -154,11 +154,9 @@ impl Session {
     fn greet(&mut self, server: &Server, turn: &mut TurnContext) {
         if self.needs_greeting() {
             self.is_greeted = true;
-            let (hub, version, name) = (
-                &server.hub.name,
-                env!("CARGO_PKG_VERSION"),
-                &self.caller.name,
-            );
+            let hub = &server.hub.name;
+            let version = env!("CARGO_PKG_VERSION");
+            let name = &self.caller.name;
             let line = format!(
                 "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the \
                  commands"
@@ -254,7 +252,8 @@ impl Session {
         server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Action, ProtocolError> {
-        let (hub, cluster) = (&server.hub, &server.cluster);
+        let hub = &server.hub;
+        let cluster = &server.cluster;
         let name = command
             .text("name")?
             .map(|n| ClientName::parse(&n))
@@ -285,7 +284,8 @@ impl Session {
             .then(|| cluster.redirect_targets(hub.clients.count()))
             .flatten()
         {
-            let (hub, alternatives) = (&hub.name, targets.join(" or "));
+            let hub = &hub.name;
+            let alternatives = targets.join(" or ");
             let message = format!(
                 "{hub} has more than its share of the clients; reconnect to {alternatives}"
             );
@@ -621,10 +621,8 @@ impl Session {
     ) {
         match receipt {
             Ok(PublishReceipt { origin, published }) => {
-                let (encoding, origin) = (
-                    self.encoding(),
-                    origin.as_deref().unwrap_or(&server.hub.origin),
-                );
+                let encoding = self.encoding();
+                let origin = origin.as_deref().unwrap_or(&server.hub.origin);
                 let reply = |id, n: usize, out: &mut Vec<u8>| {
                     let published = PublishedRef {
                         origin,
@@ -707,7 +705,8 @@ impl Session {
 impl Protocol for Session {
     /// Stops early if the turn's budget is exhausted or the client is not reading its replies.
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let (unread, server) = (input.unread(), self.server.clone());
+        let unread = input.unread();
+        let server = self.server.clone();
         if self.received_command {
             self.last_activity = turn.now.instant;
         }
@@ -721,7 +720,8 @@ impl Protocol for Session {
             receive_buffer: input.receive_buffer(),
             ..PendingBatch::default()
         };
-        let (mut limits, mut utf8) = (server.limits_for(&self.caller), Utf8Window::new(unread));
+        let mut limits = server.limits_for(&self.caller);
+        let mut utf8 = Utf8Window::new(unread);
         while self.close_reason.is_none()
             && !turn.should_yield()
             && !self.is_blocked()

@@ -39,7 +39,8 @@ impl Fixture {
         let server = Arc::new(Server::new(Arc::new(hub), services, cluster, None));
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
         let open = |format| server.hub.clients.open(addr, None, format, now);
-        let (subscriber, client) = (open(&format::TEXT), open(&format::BEFORE_HANDSHAKE));
+        let subscriber = open(&format::TEXT);
+        let client = open(&format::BEFORE_HANDSHAKE);
         for pattern in [">", "$inbox.>"] {
             let subscription = Subscription::new(Pattern::parse(pattern).expect("valid pattern"));
             server

@@ -99,7 +99,8 @@ fn decode_simple_pub(bytes: &[u8], max_payload: usize) -> Option<(Op<'_>, usize)
             .position(|byte| *byte <= b' ')
             .filter(|at| (1..MAX_LINE_BYTES / 2).contains(at))?,
     );
-    let (mut rest, mut length) = (rest.strip_prefix(b" ")?, 0);
+    let mut rest = rest.strip_prefix(b" ")?;
+    let mut length = 0;
     while let [digit @ b'0'..=b'9', after @ ..] = rest {
         length = Some(10 * length + usize::from(digit - b'0'))
             .filter(|length| (1..=max_payload).contains(length))?;
@@ -224,7 +225,8 @@ fn decode_publish<'a>(
     };
     let mut words = arguments.split(BLANKS).filter(|word| !word.is_empty());
     let mut size = || words.next_back().and_then(parse_number).ok_or_else(usage);
-    let (total, header_len) = (size()?, if has_headers { size()? } else { 0 });
+    let total = size()?;
+    let header_len = if has_headers { size()? } else { 0 };
     let (Some(subject), reply, None, true) = (
         words.next(),
         words.next(),
@@ -306,7 +308,8 @@ pub(super) fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> 
         .and_then(|text| text.strip_prefix("NATS/1.0"))
         .ok_or_else(malformed)?;
 
-    let (mut lines, mut builder) = (text.lines(), HeadersBuilder::default());
+    let mut lines = text.lines();
+    let mut builder = HeadersBuilder::default();
     if let Some(status) = lines
         .next()
         .map(str::trim)

@@ -25,7 +25,8 @@ pub(super) fn push_message(
         return out.extend_from_slice(b"\r\n");
     }
 
-    let (mut status, mut lines) = (String::new(), String::new());
+    let mut status = String::new();
+    let mut lines = String::new();
     let payload = unpack(
         message.payload,
         message.headers,

@@ -82,7 +82,8 @@ impl Nats {
         let cluster = &self.server.cluster;
         loop {
             let changed = cluster.peers.changed.listen();
-            let (serving_names, peers) = (cluster.serving_peer_names(), cluster.peers.all());
+            let serving_names = cluster.serving_peer_names();
+            let peers = cluster.peers.all();
             let serving_peers = peers
                 .iter()
                 .filter(|peer| serving_names.contains(&peer.name));

@@ -257,10 +257,8 @@ impl Connection {
         if self.subscriptions.contains_key(sid) {
             return Ok(());
         }
-        let (pattern, max) = (
-            SUBJECTS.pattern(subject)?,
-            server.hub.limits.max_subscriptions,
-        );
+        let pattern = SUBJECTS.pattern(subject)?;
+        let max = server.hub.limits.max_subscriptions;
         if self.subscriptions.len() >= max || sid.len() > MAX_ID_BYTES {
             let message = format!(
                 "a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} \
@@ -286,7 +284,8 @@ impl Connection {
             max_messages: AtomicU64::new(u64::MAX),
             exhausted_flag: self.has_exhausted_subscriptions.clone(),
         });
-        let (group, number) = (group.map(translate::group_name), sub.number);
+        let group = group.map(translate::group_name);
+        let number = sub.number;
         let subscription = Subscription {
             group,
             number,

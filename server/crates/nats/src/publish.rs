@@ -160,7 +160,8 @@ impl Connection {
         let Some(reply) = &message.reply else {
             return false;
         };
-        let (service, is_jetstream) = (SUBJECTS.channel(subject), subject.starts_with("$JS."));
+        let service = SUBJECTS.channel(subject);
+        let is_jetstream = subject.starts_with("$JS.");
         if !is_jetstream && !server.is_for_service(&service, SERVICE_DESCRIPTION) {
             return false;
         }

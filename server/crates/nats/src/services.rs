@@ -89,7 +89,8 @@ impl ReplyTarget {
     /// Appends one reply to `$SRV.VERB[.NAME[.ID]]` for each matching service.
     pub(super) fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
-        let (verb, start_len) = (tokens.next().unwrap_or_default(), out.len());
+        let verb = tokens.next().unwrap_or_default();
+        let start_len = out.len();
         // Many callers read only the first reply, and are probably looking for their own services.
         // If a subscriber may also reply, hide the built-in services unless the request names one.
         let is_hidden = |service: &ServiceInfo| {

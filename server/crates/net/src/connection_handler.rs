@@ -576,7 +576,8 @@ impl ConnectionHandler {
                 .await;
             let client = self.client.clone();
             let nothing_pending = || !client.is_waiting();
-            let (eof_at, timeout) = (Instant::now(), self.protocol.half_close_timeout());
+            let eof_at = Instant::now();
+            let timeout = self.protocol.half_close_timeout();
             while client.outbox.is_open() && !nothing_pending() && eof_at.elapsed() < timeout {
                 let next_keepalive = Instant::now() + HALF_CLOSE_KEEPALIVE.min(timeout);
                 if rt::timeout_at(next_keepalive, wait_until(&client, nothing_pending))
@@ -704,7 +705,8 @@ mod tests {
         fn future_size<F: std::future::Future, A, B>(_: fn(A, B) -> F) -> usize {
             size_of::<F>()
         }
-        let (task, client) = (future_size(ConnectionHandler::serve), size_of::<Client>());
+        let task = future_size(ConnectionHandler::serve);
+        let client = size_of::<Client>();
         assert!(
             task <= 240 && client <= 472,
             "the task is {task} bytes and the client is {client} bytes"

@@ -97,7 +97,8 @@ impl Listener {
         socket.listen(BACKLOG)?;
 
         let acceptor = Acceptor::new(socket.into())?;
-        let (lingering, log_limit) = (Arc::default(), LogLimit::default());
+        let lingering = Arc::default();
+        let log_limit = LogLimit::default();
         Ok(Listener {
             acceptor,
             spare_fd: open_spare_fd(),
@@ -202,7 +203,8 @@ impl Listener {
         writer: Arc<Writer>,
     ) {
         let guard = writer.sockets.register();
-        let (proxy_protocol, tls) = (self.proxy_protocol.clone(), self.tls.clone());
+        let proxy_protocol = self.proxy_protocol.clone();
+        let tls = self.tls.clone();
         rt::spawn(async move {
             // A drain that began during the wait may have disconnected its last client already.
             if let Some(addr) = proxy_protocol.accept(&socket, proxy).await

@@ -215,7 +215,8 @@ mod tests {
         let ipv6 = "2001:db8::1".parse::<Ipv6Addr>().unwrap().octets();
         let tcp6 = [&ipv6[..], &[0; 16], &[1, 2, 1, 187]].concat();
         let with_extension = [&tcp4[..], &[4, 0, 1, 0]].concat();
-        let (from_v4, from_v6) = (Some("192.0.2.1:258"), Some("[2001:db8::1]:258"));
+        let from_v4 = Some("192.0.2.1:258");
+        let from_v6 = Some("[2001:db8::1]:258");
 
         for (header, source) in [
             ("PROXY TCP4 192.0.2.1 10.0.0.1 258 443\r\n".into(), from_v4),

@@ -295,7 +295,8 @@ impl Decoder {
         mut partial: PartialMessage,
         bytes: &[u8],
     ) -> Result<(Decoded, usize), Close> {
-        let (start, consumed) = (partial.payload.len(), partial.remaining.min(bytes.len()));
+        let start = partial.payload.len();
+        let consumed = partial.remaining.min(bytes.len());
         partial.payload.extend_from_slice(&bytes[..consumed]);
         unmask(&mut partial.payload[start..], partial.mask);
         partial.mask.rotate_left(consumed % 4);
@@ -381,7 +382,9 @@ mod tests {
 
     /// Decodes `bytes` as if they arrived in reads of `read_size`.
     fn decode(bytes: &[u8], read_size: usize) -> Vec<Decoded> {
-        let (mut decoder, mut unread, mut events) = (Decoder::default(), Vec::new(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut unread = Vec::new();
+        let mut events = Vec::new();
         for read in bytes.chunks(read_size) {
             unread.extend_from_slice(read);
             while let Some((decoded, consumed)) = decoder.next(&unread, 1000) {
@@ -502,7 +505,8 @@ mod tests {
             (65_535, &[0x81, 126, 255, 255]),
             (65_536, &[0x81, 127, 0, 0, 0, 0, 0, 1, 0, 0]),
         ] {
-            let (mut out, payload) = (vec![1], vec![b'x'; length]);
+            let mut out = vec![1];
+            let payload = vec![b'x'; length];
             push_text(&mut out, |out| out.extend_from_slice(&payload));
             assert!(out == [&[1], header, &payload].concat(), "{length}");
         }

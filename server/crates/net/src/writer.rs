@@ -154,7 +154,9 @@ impl Writer {
         }
         self.cycle_work.fetch_add(turn.work(), Ordering::Relaxed);
 
-        let (bytes, congested, started) = (turn.bytes_queued, turn.congested, turn.now.instant);
+        let bytes = turn.bytes_queued;
+        let congested = turn.congested;
+        let started = turn.now.instant;
         let dirty = turn.into_dirty();
         if dirty.is_empty() {
             return PendingFlush {
@@ -220,7 +222,8 @@ impl Writer {
                 self.flush(peer);
             }
 
-            let (mut recipients, mut bytes) = (0, 0);
+            let mut recipients = 0;
+            let mut bytes = 0;
             for client in &clients {
                 if recipients >= RECIPIENTS_PER_YIELD || bytes >= BYTES_PER_YIELD {
                     (recipients, bytes) = (0, 0);
@@ -397,7 +400,8 @@ impl Writer {
     ///
     /// Must be called by the task whose push returned [`hubbub_hub::outbox::PushResult::Flush`].
     pub fn flush(self: &Arc<Self>, recipient: &impl Recipient) -> usize {
-        let (mut completed, mut bytes) = (Chunk::default(), 0);
+        let mut completed = Chunk::default();
+        let mut bytes = 0;
         loop {
             match recipient.outbox().next_chunk(completed) {
                 NextWrite::Idle => break,

@@ -27,10 +27,8 @@ impl Endpoint {
             return Err(Invalid::new("the URL must start with https:// or http://"));
         }
 
-        let (user, password) = (
-            percent_decode(url.username()),
-            url.password().map(percent_decode),
-        );
+        let user = percent_decode(url.username());
+        let password = url.password().map(percent_decode);
         url.set_fragment(None);
         let is_usable = url.set_username("").is_ok()
             && url.set_password(None).is_ok()
@@ -117,7 +115,8 @@ pub(crate) fn percent_decode(text: &str) -> String {
 
 /// Returns the path, the query, and their longer parts.
 fn url_secrets(url: &Url) -> Vec<String> {
-    let (path, query) = (url.path(), url.query().unwrap_or_default());
+    let path = url.path();
+    let query = url.query().unwrap_or_default();
     let values = query
         .split('&')
         .map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));

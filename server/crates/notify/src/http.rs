@@ -278,7 +278,8 @@ impl PolicyResolver {
             return Ok(vec![SocketAddr::new(address, port)]);
         }
 
-        let (key, now) = ((host.to_owned(), port), Instant::now());
+        let key = (host.to_owned(), port);
+        let now = Instant::now();
         if let Some((expiry, addresses)) = self.cache.lock().get(&key)
             && now < *expiry
         {

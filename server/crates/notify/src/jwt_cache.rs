@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn jwts_are_reused_renewed_and_evicted() -> Result<(), Invalid> {
-        let (key, cache) = (VapidKey::parse(&VapidKey::generate())?, JwtCache::default());
+        let key = VapidKey::parse(&VapidKey::generate())?;
+        let cache = JwtCache::default();
         let get =
             |audience: &str, now| cache.get(&key, audience.into(), "mailto:a@b.org".into(), now);
 

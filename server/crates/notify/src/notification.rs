@@ -171,7 +171,9 @@ impl Notification {
     /// Returns the title, the body and the link as one text. The body is truncated to fit into
     /// `max_bytes`.
     pub(crate) fn chat_text(&self, hub_url: &str, max_bytes: usize) -> String {
-        let (title, link, mut body) = (self.title(), self.link(hub_url), self.body());
+        let title = self.title();
+        let link = self.link(hub_url);
+        let mut body = self.body();
         // The title of an untitled alert already contains a short text.
         if self.alert().is_some() && self.header("title").is_none() && title.contains(&body.text) {
             body.text.clear();

@@ -87,7 +87,8 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
-    let (had_acl, had_account): (bool, bool) = (flag(0)?, flag(1)?);
+    let had_acl: bool = flag(0)?;
+    let had_account: bool = flag(1)?;
     if had_account && rows.names.is_empty() {
         return Err(Error::new(
             ErrorKind::Corrupt,
@@ -282,7 +283,8 @@ fn reload(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
 }
 
 fn catch_up(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
-    let (cached, latest) = (access.cache().version(), version(sql)?);
+    let cached = access.cache().version();
+    let latest = version(sql)?;
     if cached == latest {
         return Ok(());
     }
@@ -500,7 +502,8 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
         queue::delete_by_owner(sql, &account.password_principal().namespace())?;
         inbox::delete(sql, key)?;
         repository::conversations::expire_abandoned(sql, key)?;
-        let (owner, operator) = (stored_owner(account), Principal::Operator.to_json());
+        let owner = stored_owner(account);
+        let operator = Principal::Operator.to_json();
         let is_banned = cache
             .check_not_banned(key, repository::now_ms(sql)?)
             .is_err();

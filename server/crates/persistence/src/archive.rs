@@ -36,8 +36,9 @@ pub struct DatabaseArchive {
 
 impl Archive for DatabaseArchive {
     fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup) {
-        let (services, server, is_failing) =
-            (self.services.clone(), self.server, self.is_failing.clone());
+        let services = self.services.clone();
+        let server = self.server;
+        let is_failing = self.is_failing.clone();
         self.store.read_for(tenant, move |reader| -> Callback {
             if !services.is_waiting_for_archive(query_id) {
                 return Box::new(|_, _| {});
@@ -78,10 +79,8 @@ pub fn import(
     messages: &[Message],
     hub: &Hub,
 ) -> Result<u64, Error> {
-    let (cache_limits, server) = (
-        hub.channels.history.limits,
-        hub.channels.history.id(0).server,
-    );
+    let cache_limits = hub.channels.history.limits;
+    let server = hub.channels.history.id(0).server;
     let limits = |channel: &str| {
         hub.channels
             .retention(channel)
@@ -270,10 +269,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let evicted = if *include_evicted {
                 // Call `possible_evictions` last, so that it accounts for channel rows that are
                 // deleted while the other queries run.
-                let (recorded, patterns) = (
-                    history::evictions(reader, &query)?,
-                    patterns.iter().map(|pattern| pattern.as_str()),
-                );
+                let recorded = history::evictions(reader, &query)?;
+                let patterns = patterns.iter().map(|pattern| pattern.as_str());
                 [
                     page.expired,
                     recorded,

@@ -184,7 +184,8 @@ impl HistoryWriter {
 
         let result = self.flush_until(started + TIME_SLICE);
         self.flush_pacer.pause(started, &self.hub);
-        let (now, next_check) = (Instant::now(), self.flush_pacer.next_check());
+        let now = Instant::now();
+        let next_check = self.flush_pacer.next_check();
         self.next_flush = match result {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => {
@@ -342,7 +343,8 @@ impl HistoryWriter {
         source: &mut dyn Iterator<Item = Arc<Channel>>,
         may_stage: bool,
     ) -> Result<usize, Error> {
-        let (mut channels, mut messages) = (Vec::new(), 0);
+        let mut channels = Vec::new();
+        let mut messages = 0;
         while messages < MAX_MESSAGES
             && let Some(channel) = source.next()
         {
@@ -442,7 +444,8 @@ impl HistoryWriter {
         intents: &[WriteIntent],
         mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut attempts, started) = (0, Instant::now());
+        let mut attempts = 0;
+        let started = Instant::now();
         let result = loop {
             let result = self
                 .database
@@ -597,7 +600,8 @@ fn write_channel(
     may_stage: bool,
     hub: &Hub,
 ) -> Result<(), Error> {
-    let (name, cache_limits) = (&*channel.name, hub.channels.history.limits);
+    let name = &*channel.name;
+    let cache_limits = hub.channels.history.limits;
     let new = unsaved
         .records
         .iter()

@@ -112,11 +112,13 @@ pub fn restore(
     policy: &RetentionPolicy,
     hub: &Hub,
 ) -> Result<(), Error> {
-    let (mut reader, last_hlc) = (database.reader()?, database.last_hlc());
+    let mut reader = database.reader()?;
+    let last_hlc = database.last_hlc();
     let server = database.server();
     hub.channels.history.resume(server, last_hlc);
 
-    let (mut skipped, mut new_retention) = (0, Vec::new());
+    let mut skipped = 0;
+    let mut new_retention = Vec::new();
     let metadata_version = channels::cursor(&mut *reader)?.version;
     hub.channels.set_metadata_version(metadata_version);
     reader.for_each_channel(&mut |row| {
@@ -214,7 +216,8 @@ impl Store {
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
         let (read_signal, pending_reads) = async_channel::unbounded();
-        let (mut reader, server) = (database.reader()?, database.server());
+        let mut reader = database.reader()?;
+        let server = database.server();
 
         let notifier = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
@@ -231,7 +234,8 @@ impl Store {
             callbacks: callbacks.clone(),
         };
 
-        let (reader_shared, reader_hub) = (shared.clone(), hub.clone());
+        let reader_shared = shared.clone();
+        let reader_hub = hub.clone();
         let run_reader = move || {
             while pending_reads.recv_blocking().is_ok() {
                 let Some((_, read)) = reader_shared.reads.lock().pop() else {

@@ -156,10 +156,8 @@ impl Dispatcher {
         };
         match provider {
             Provider::Client(client, alias) => {
-                let (id, service) = (
-                    format!("{id:x}"),
-                    alias.as_ref().unwrap_or(&request.service),
-                );
+                let id = format!("{id:x}");
+                let service = alias.as_ref().unwrap_or(&request.service);
                 let request =
                     Outgoing::Request(&id, service, request.from.as_str(), request.payload.get());
                 hub.send(&client, &request, 1, turn);
@@ -190,7 +188,8 @@ impl Dispatcher {
             return;
         };
         request.tried.push(POOL_KEY);
-        let (payload, limits) = (request.payload.clone(), hub.limits.clone());
+        let payload = request.payload.clone();
+        let limits = hub.limits.clone();
         let work = move |cancelled: &CancellationFlag| {
             (builtin.handler)(&Task {
                 payload: payload.get(),
@@ -297,7 +296,8 @@ pub(super) fn reply(
         },
         PendingKind::ScatterGather(gather) => {
             let outcome = result.map_err(Clone::clone).and_then(|_| {
-                let (responses, mut missing) = (gather.responses, gather.missing);
+                let responses = gather.responses;
+                let mut missing = gather.missing;
                 missing.sort();
                 (gather.on_complete)(GatheredResponses {
                     hub,

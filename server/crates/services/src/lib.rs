@@ -330,10 +330,8 @@ impl Services {
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let (memory_charge, tenant) = (
-            caller.lease_memory(charged_bytes as usize)?,
-            caller.tenant(),
-        );
+        let memory_charge = caller.lease_memory(charged_bytes as usize)?;
+        let tenant = caller.tenant();
         let from = caller.name();
         let mut dispatcher = self.dispatcher.lock();
         if !caller.outbox.is_open() {

@@ -143,7 +143,8 @@ impl WorkerPool {
             ));
         }
 
-        let (key, cancelled) = ((flow, request_id), Arc::<CancellationFlag>::default());
+        let key = (flow, request_id);
+        let cancelled = Arc::<CancellationFlag>::default();
         queue.waiting.insert(
             key,
             Job {

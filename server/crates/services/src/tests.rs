@@ -307,7 +307,8 @@ fn panic_returns_error_and_worker_survives() {
 #[test]
 fn timeout_cancels_work_and_frees_worker() {
     let fixture = Fixture::new();
-    let (client, other) = (fixture.client(), fixture.client());
+    let client = fixture.client();
+    let other = fixture.client();
     fixture
         .request(&client, "test.endless", "x")
         .expect("request is accepted");
@@ -347,7 +348,8 @@ fn timeout_cancels_work_and_frees_worker() {
 #[test]
 fn caller_disconnect_cancels_work() {
     let fixture = Fixture::new();
-    let (client, other) = (fixture.client(), fixture.client());
+    let client = fixture.client();
+    let other = fixture.client();
     for _ in 0..10 {
         fixture
             .request(&client, "test.endless", "x")
@@ -365,7 +367,8 @@ fn caller_disconnect_cancels_work() {
 #[test]
 fn full_pool_rejects_only_greedy_caller() {
     let fixture = Fixture::new();
-    let (greedy, modest) = (fixture.client(), fixture.client());
+    let greedy = fixture.client();
+    let modest = fixture.client();
     let rejected = (0..20_000)
         .filter(|_| {
             fixture
@@ -435,7 +438,8 @@ fn idempotent_request_stays_pending_after_caller_disconnects() {
 #[test]
 fn client_provider_replaces_builtin_while_connected() {
     let fixture = Fixture::new();
-    let (client, provider) = (fixture.client(), fixture.client());
+    let client = fixture.client();
+    let provider = fixture.client();
     let send = |text: &str| {
         fixture
             .request(&client, "test.replaceable", text)

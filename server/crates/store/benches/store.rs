@@ -119,7 +119,8 @@ fn measure<T>(
 
     let cpu = (cpu_time() - cpu).as_secs_f64() / (rounds * messages) as f64;
     times.sort();
-    let (median, slowest) = (times[rounds / 2], times[rounds - 1]);
+    let median = times[rounds / 2];
+    let slowest = times[rounds - 1];
     let rate = messages as f64 / median.as_secs_f64();
     println!(
         "{name:<44} {median:>10.2?} {slowest:>10.2?} {rate:>10.0}/s {:>10.2} µs",
@@ -217,10 +218,8 @@ fn main() {
         max_messages,
         max_bytes: 1 << 20,
     };
-    let (all_channels, one_channel) = (
-        query(&|_| true, 1000),
-        query(&|name| name == "builds.7", 100),
-    );
+    let all_channels = query(&|_| true, 1000);
+    let one_channel = query(&|name| name == "builds.7", 100);
     measure(
         "read the newest 100 messages of a channel",
         100,

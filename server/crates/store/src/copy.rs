@@ -45,7 +45,8 @@ pub fn copy(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<CopyStats, Error> {
     // One reader iterates over the channels while the other reads their messages.
-    let (mut channel_reader, mut reader) = (source.reader()?, source.reader()?);
+    let mut channel_reader = source.reader()?;
+    let mut reader = source.reader()?;
     transact(target, Durability::Sync, |sql| {
         prepare_target(sql, source.origin())
     })?;
@@ -147,7 +148,8 @@ fn copy_channel(
     let name = channel.name;
     let mut next_page_after = Some(0);
     while let Some(after) = next_page_after {
-        let (names, accept) = (Some(&[name][..]), &|channel: &str| channel == name);
+        let names = Some(&[name][..]);
+        let accept = &|channel: &str| channel == name;
         let query = Query {
             after: Some(after),
             position: after,
@@ -225,7 +227,8 @@ impl TableCopier {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        let (columns, key) = (names.join(", "), names[..key_columns].join(", "));
+        let columns = names.join(", ");
+        let key = names[..key_columns].join(", ");
         let page = |filter: &str| {
             leak_statement(format!(
                 "SELECT {columns} FROM {table} {filter} ORDER BY {key} LIMIT {PAGE_ROWS}"
@@ -244,7 +247,8 @@ impl TableCopier {
 
     /// Copies all rows and returns their count.
     fn copy(&self, source: &mut dyn Sql, target: &mut dyn Database) -> Result<u64, Error> {
-        let (mut page, mut copied) = (source.query(self.first_page, &[])?, 0);
+        let mut page = source.query(self.first_page, &[])?;
+        let mut copied = 0;
         while let Some(last) = page.last() {
             let rows: Vec<_> = page
                 .iter()

@@ -95,7 +95,8 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
     for batch in rows.chunks(BATCH_SIZE) {
         let mut changes = Vec::new();
         for row in batch {
-            let (scope, old) = (&row.0[0], row.get::<&str>(1)?);
+            let scope = &row.0[0];
+            let old = row.get::<&str>(1)?;
             let Some(mut new) = (column.convert)(old).filter(|new| new != old) else {
                 continue;
             };

@@ -144,7 +144,8 @@ fn child_with_a_failing_disk() {
         return;
     };
     let mut database = open(Path::new(&dir));
-    let (mut committed, mut failures) = (Vec::new(), 0);
+    let mut committed = Vec::new();
+    let mut failures = 0;
     while committed.len() < 100 {
         match append(&mut database, Durability::Sync, "hello") {
             Ok(message) => committed.push(message),
@@ -214,7 +215,8 @@ fn child_that_syncs() {
 
 #[test]
 fn database_behind_a_symbolic_link_is_synced() {
-    let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     let file = create_database(target.path(), 1, 10);
     std::os::unix::fs::symlink(file, dir.path().join("hubbub.db")).unwrap();
     let mut database = open(dir.path());

@@ -362,7 +362,8 @@ impl Model {
             );
         }
         expected.sort_by_key(|(_, message)| message.hlc);
-        let (mut actual, mut after) = (Vec::new(), Some(0));
+        let mut actual = Vec::new();
+        let mut after = Some(0);
         while after.is_some() {
             let accept = &|name: &str| name != CHANNELS[1];
             let page = history::read(

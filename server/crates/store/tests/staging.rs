@@ -19,7 +19,8 @@ const TEXT: &str = "01234567890123456789012345678901234567890123456789\
 /// Returns the `n`th message across all channels, with sequence number `seq`.
 fn record(n: u64, seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + 100 * n as i64;
-    let (hlc, payload) = (MessageId::hlc_at(at_ms), Payload::Text(TEXT));
+    let hlc = MessageId::hlc_at(at_ms);
+    let payload = Payload::Text(TEXT);
     Record {
         hlc,
         seq,
@@ -72,7 +73,8 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     };
     commit(&mut database, |transaction| {
         for n in 0..12 {
-            let (channel, record) = (["a", "b"][n as usize % 2], record(n, n / 2 + 1));
+            let channel = ["a", "b"][n as usize % 2];
+            let record = record(n, n / 2 + 1);
             // Store one message directly, so that staged and merged messages are interleaved. The
             // first message of each channel is never staged.
             if n == 6 {
@@ -88,7 +90,8 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
         (None, &[1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6][..]),
         (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6]),
     ] {
-        let (mut actual, mut after) = (Vec::new(), Some(0));
+        let mut actual = Vec::new();
+        let mut after = Some(0);
         while after.is_some() {
             let query = Query {
                 after,
@@ -276,7 +279,8 @@ fn staged_durable_messages_are_read_in_order_and_counted() {
             vec![7, 107, 207, 249, 250],
         ),
     ] {
-        let (mut actual, mut cursor) = (Vec::new(), Some(0));
+        let mut actual = Vec::new();
+        let mut cursor = Some(0);
         while let Some(position) = cursor {
             let query = Query {
                 after: after.and(cursor),
@@ -296,7 +300,8 @@ fn staged_durable_messages_are_read_in_order_and_counted() {
 
     let newest = history::newest(&mut *reader, "d.7", HlcRange::ALL, 10, 1 << 20).unwrap();
     assert_eq!(seqs(&newest), [1, 2, 3]);
-    let (names, marker) = (["d.7".to_owned()], MessageId::default());
+    let names = ["d.7".to_owned()];
+    let marker = MessageId::default();
     let mut count = unread::count(&mut *reader, &names, marker).unwrap();
     let staged = unread::Staged::load(&mut *reader, &names).unwrap();
     staged.add_to(&mut count, &names, marker);

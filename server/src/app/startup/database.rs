@@ -230,7 +230,8 @@ fn ignored_sqlite_file(
         _ => data_dir.to_owned(),
     };
     let db_dir = hubbub_runtime::files::data_dir::resolve(&db_dir)?;
-    let (marker, file) = (Marker::new(&db_dir), db_dir.join(SQLITE_FILE));
+    let marker = Marker::new(&db_dir);
+    let file = db_dir.join(SQLITE_FILE);
     if let Some(Location::Postgres(_)) = marker.location()? {
         return Ok(None);
     }
@@ -283,8 +284,10 @@ pub(crate) fn with_recovery_hint(
     data_dir: &Path,
     postgres: Option<&PostgresUrl>,
 ) -> anyhow::Error {
-    let (marker, file) = (Marker::new(data_dir), data_dir.join(SQLITE_FILE));
-    let (marker, file) = (marker.path().display(), file.display());
+    let marker = Marker::new(data_dir);
+    let file = data_dir.join(SQLITE_FILE);
+    let marker = marker.path().display();
+    let file = file.display();
     match (postgres, error.kind) {
         (Some(postgres), ErrorKind::Corrupt) => anyhow!(
             "cannot open {postgres}: {error}. Check --store, or restore a pg_dump backup into an \
@@ -304,7 +307,8 @@ pub(crate) fn with_recovery_hint(
 
 /// Calls `open` until it succeeds, fails permanently, or [`OPEN_TIMEOUT`] elapses.
 fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    let (deadline, mut has_warned) = (Instant::now() + OPEN_TIMEOUT, false);
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    let mut has_warned = false;
     loop {
         match open() {
             Err(error)

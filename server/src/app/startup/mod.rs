@@ -125,7 +125,8 @@ pub(crate) fn start(
         )?),
     };
 
-    let (mut extra_listeners, mut ports) = (Vec::new(), BTreeMap::new());
+    let mut extra_listeners = Vec::new();
+    let mut ports = BTreeMap::new();
     for &(protocol, addr) in &config.ports {
         let mut extra = listen(addr)
             .with_context(|| format!("cannot listen for {} on {addr}", protocol.to_uppercase()))?;

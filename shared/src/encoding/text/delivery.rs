@@ -28,7 +28,8 @@ pub fn format_conditions(conditions: &RouteConditions) -> String {
 
 /// Formats a number of seconds exactly, in a form that commands accept, such as `1d12h`.
 pub fn format_seconds(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400, Duration::from_secs(seconds % 86_400));
+    let days = seconds / 86_400;
+    let rest = Duration::from_secs(seconds % 86_400);
     let rest = humantime::format_duration(rest)
         .to_string()
         .replace(' ', "");

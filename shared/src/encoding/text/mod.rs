@@ -770,7 +770,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
 /// split.
 pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
     let mut lines = Vec::new();
-    let (mut start, mut end, mut line_width) = (0, 0, 0);
+    let mut start = 0;
+    let mut end = 0;
+    let mut line_width = 0;
     for word in text.split_inclusive(' ') {
         let length = word.trim_end().chars().count();
         if line_width > 0 && line_width + length > width {

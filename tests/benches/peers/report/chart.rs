@@ -69,7 +69,8 @@ fn draw(
     height: i32,
     (low, high): (i32, i32),
 ) -> Result<()> {
-    let (top, bottom) = (HEADER_HEIGHT, height - FOOTER_HEIGHT);
+    let top = HEADER_HEIGHT;
+    let bottom = height - FOOTER_HEIGHT;
     let range = 2_f64.powi(low)..2_f64.powi(high);
     let axis = LogCoord::from(range.clone().log_scale());
     let x = |ratio: f64| {
@@ -145,7 +146,8 @@ fn draw(
             continue;
         };
         let color = color_of(worst);
-        let (a, b) = (x(1.0), x(worst.ratio));
+        let a = x(1.0);
+        let b = x(worst.ratio);
         let corners = [(a.min(b), y - 5), (a.max(b), y + 5)];
         area.draw(&Rectangle::new(corners, color.mix(0.45).filled()))?;
         for verdict in &verdicts {

@@ -59,7 +59,8 @@ fn ratios_compare_with_best_competitor_and_kernel() {
             .map(|roles| row.ratio(&row.results[0], metric, roles).unwrap().0)
     };
 
-    let (rate, time) = (&report.rows[0], &report.rows[1]);
+    let rate = &report.rows[0];
+    let time = &report.rows[1];
     assert_eq!(ratios(rate, Metric::Value), [2.0, 0.5]);
     assert_eq!(ratios(rate, Metric::Cpu), [4.0, 0.5]);
     assert_eq!(ratios(time, Metric::Value), [1.0 / 3.0, 2.0]);

@@ -79,7 +79,8 @@ impl Bench<'_> {
                     .min(dialed + CONNECT_CONCURRENCY);
                 while dialed < limit {
                     let index = net.dial(addr)?;
-                    let (mut handshake, mut setup) = (Vec::new(), Vec::new());
+                    let mut handshake = Vec::new();
+                    let mut setup = Vec::new();
                     protocol.handshake(&name(dialed), &mut handshake);
                     protocol.hello(&name(dialed), &mut setup);
                     encode_setup(dialed, &mut setup);
@@ -157,7 +158,8 @@ impl Measurement {
     /// Returns the elapsed seconds, and a sample whose `value` the caller must set.
     pub(super) fn finish(self, deployment: &Deployment, operations: u64) -> Result<(f64, Sample)> {
         let wall = self.started.elapsed().as_secs_f64();
-        let (now, load) = (deployment.cpu()?, cpu_seconds("self")? - self.load_cpu);
+        let now = deployment.cpu()?;
+        let load = cpu_seconds("self")? - self.load_cpu;
         let cpu_per_server = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
         let server = cpu_per_server[0] + cpu_per_server[1];
         let cpu_us = Some(server * 1e6 / operations as f64);

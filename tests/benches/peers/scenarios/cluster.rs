@@ -23,7 +23,8 @@ impl Bench<'_> {
         if !self.deployment.is_cluster() {
             return Ok(());
         }
-        let (publisher_addr, subscriber_addr) = (self.publisher_addr(), self.subscriber_addr());
+        let publisher_addr = self.publisher_addr();
+        let subscriber_addr = self.subscriber_addr();
         self.probe_link(PROBE_CHANNELS[0], publisher_addr, subscriber_addr)?;
         if bidirectional {
             self.probe_link(PROBE_CHANNELS[1], subscriber_addr, publisher_addr)?;

@@ -81,10 +81,8 @@ impl Bench<'_> {
         } = progress;
         let (_, sample) = measurement.finish(self.deployment, latencies_us.len() as u64)?;
 
-        let (bytes, min_bytes) = (
-            self.deployment.first().bytes_on_disk()?,
-            (sent * PAYLOAD_LEN) as u64,
-        );
+        let bytes = self.deployment.first().bytes_on_disk()?;
+        let min_bytes = (sent * PAYLOAD_LEN) as u64;
         ensure!(
             bytes >= min_bytes,
             "{sent} messages were acknowledged, but only {bytes} bytes are on disk"

@@ -39,7 +39,8 @@ struct Progress {
 
 impl Bench<'_> {
     pub(super) fn qos(mut self, config: &Qos) -> Result<Sample> {
-        let (addr, publishers) = (self.publisher_addr(), config.publishers);
+        let addr = self.publisher_addr();
+        let publishers = config.publishers;
         self.connect(addr, publishers, publishers, publisher_name, |_, _| {})?;
         let name = if config.is_persistent {
             mqtt::PERSISTENT_CLIENT
@@ -122,7 +123,8 @@ impl Bench<'_> {
 
         let mut filters: Vec<_> = (0..filters).map(|n| format!("+/+/ble/{n}")).collect();
         filters.push(topic(1));
-        let (mut subscribe, mut unsubscribe) = (Vec::new(), Vec::new());
+        let mut subscribe = Vec::new();
+        let mut unsubscribe = Vec::new();
         mqtt::subscribe(&filters, 0, &mut subscribe);
         mqtt::unsubscribe(&filters, &mut unsubscribe);
 

@@ -38,7 +38,8 @@ impl Bench<'_> {
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
         let mut idle: Vec<usize> = (0..clients).collect();
         let mut publish = Vec::new();
-        let (mut sent, mut completed) = (0, 0);
+        let mut sent = 0;
+        let mut completed = 0;
         let start = Instant::now();
 
         loop {

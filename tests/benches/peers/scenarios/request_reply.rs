@@ -65,7 +65,8 @@ impl Bench<'_> {
         let protocol = self.protocol;
         let filler = filler(PAYLOAD_LEN);
         let mut payload = [&[0; STAMP_LEN][..], &filler].concat();
-        let (mut requests, mut responses) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut responses = Vec::new();
         let mut unexpected = String::new();
 
         let start = Instant::now();

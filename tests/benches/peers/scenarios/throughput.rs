@@ -69,10 +69,8 @@ impl Throughput {
             return (k, 0);
         }
         let per_subscriber = self.channels_per_subscriber();
-        let (group, rest) = (
-            k / (GROUP_SIZE * per_subscriber),
-            k % (GROUP_SIZE * per_subscriber),
-        );
+        let group = k / (GROUP_SIZE * per_subscriber);
+        let rest = k % (GROUP_SIZE * per_subscriber);
         let subscriber = group * GROUP_SIZE + rest % GROUP_SIZE;
         (subscriber * per_subscriber + rest / GROUP_SIZE, subscriber)
     }
@@ -91,7 +89,8 @@ impl Bench<'_> {
             if config.channels > 1 { lap } else { 0 },
         )?;
 
-        let (received_before, issued_before) = (state.received, state.issued());
+        let received_before = state.received;
+        let issued_before = state.issued();
         let measurement = Measurement::start(self.deployment)?;
         self.publish_and_receive(config, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
         let operations = match state.fan_out {

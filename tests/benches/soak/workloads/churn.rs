@@ -31,10 +31,8 @@ fn connection(worker: &mut Worker, tokens: &Tokens) {
         1 => socket.send("POST /unfinished HTTP/1.1\r\nHost: loc"),
         2 => socket.send([0x16, 3, 1]),
         _ => {
-            let (mut client, name) = (
-                Client::from_socket(socket, Encoding::Text),
-                new_name(worker),
-            );
+            let mut client = Client::from_socket(socket, Encoding::Text);
+            let name = new_name(worker);
             client.call(&format!("login {}", tokens.visitor)).ok();
             let subscribe = format!("subscribe rooms.{name} rooms.{name}.*");
             client.call(&subscribe).ok();

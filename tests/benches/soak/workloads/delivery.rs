@@ -97,7 +97,8 @@ fn receive(worker: &mut Worker, receiver: &Receiver, elapsed_s: u64) {
 }
 
 fn record(worker: &Worker, path: &str, request: &Request) {
-    let (ledger, body) = (worker.ledger(), request.json());
+    let ledger = worker.ledger();
+    let body = request.json();
     let (text, promise) = match (path, string(&body["type"])) {
         ("ordinary" | "durable", "message") => (&body["data"], Promise::Webhook),
         ("pages", "alert.opened") => (&body["alert"]["key"], Promise::AlertPage),
@@ -137,7 +138,8 @@ fn open_alerts(worker: &mut Worker, tokens: &Tokens) {
 fn respond(worker: &mut Worker, tokens: &Tokens) {
     let mut client = worker.client(Encoding::Json, &tokens.ann);
     while worker.pause(1_500) {
-        let (ledger, reply) = (worker.ledger(), client.call(&format!("alerts {ALERTS}")));
+        let ledger = worker.ledger();
+        let reply = client.call(&format!("alerts {ALERTS}"));
         for alert in array(&reply.json()["alerts"]) {
             let key = string(&alert["key"]);
             let id = find_tag(key).expect("keys are tags");

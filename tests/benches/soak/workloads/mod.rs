@@ -109,7 +109,8 @@ impl Worker {
 
     /// Returns a payload of about 100 bytes with the tag of `id`. Some words recur, some are new.
     fn payload(&mut self, id: u64) -> String {
-        let (build, commit) = (self.rng.u32(..100), self.rng.u64(..));
+        let build = self.rng.u32(..100);
+        let commit = self.rng.u64(..);
         format!(
             "{} reports that build {build} of commit {commit:x} passed all tests on the main branch",
             tag(id)

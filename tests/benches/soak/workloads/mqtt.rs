@@ -36,7 +36,8 @@ enum InFlight {
 }
 
 pub(super) fn start(spawner: &mut Spawner<'_>) {
-    let (addr, token) = (spawner.run.addrs[STEADY].client, &spawner.tokens.ann);
+    let addr = spawner.run.addrs[STEADY].client;
+    let token = &spawner.tokens.ann;
     let mut device = connect_persistent(addr, DEVICE, token);
     assert_eq!(device.subscribe("commands/#", 2), 2);
     device.disconnect();
@@ -138,7 +139,8 @@ fn publish_qos_2(worker: &mut Worker, tokens: &Tokens, in_flight: &mut Option<In
         let flags = if in_flight.is_some() { DUP } else { 0 };
         let begin = || InFlight::Publish(worker.ledger().begin(&[Promise::MqttQos2], None));
         if let InFlight::Publish(id) = *in_flight.get_or_insert_with(begin) {
-            let (topic, payload) = (text("commands/meter"), tag(id));
+            let topic = text("commands/meter");
+            let payload = tag(id);
             let parts: [&[u8]; 4] = [&topic, &PACKET_ID, &[0], payload.as_bytes()];
             client.socket.send(packet(PUBLISH | QOS_2 | flags, &parts));
             let code = client.expect(PUBREC).get(2).copied().unwrap_or(0);

@@ -176,7 +176,8 @@ fn schedule(worker: &mut Worker, tokens: &Tokens) {
     let mut client = worker.client(Encoding::Json, &tokens.ann);
     while worker.pause(1_000) {
         let id = worker.ledger().begin(&[Promise::Schedule], None);
-        let (delay_s, payload) = (worker.rng.u32(1..30), worker.payload(id));
+        let delay_s = worker.rng.u32(1..30);
+        let payload = worker.payload(id);
         let command = format!("schedule {SCHEDULED_CHANNEL} {delay_s}s {payload}");
         let reply = client.call(&command);
         worker.ledger().acknowledge(id, string(&reply.json()["at"]));

@@ -83,7 +83,8 @@ fn connect(worker: &Worker, protocol: Protocol, token: &str) -> Publish {
             })
         }
         Protocol::Http => {
-            let (mut socket, token) = (Socket::connect(worker.addrs().client), token.to_owned());
+            let mut socket = Socket::connect(worker.addrs().client);
+            let token = token.to_owned();
             Box::new(move |channel, payload| {
                 let request = format!("POST /{channel}?title=Build&tags=ci");
                 http::request(&mut socket, &request, &token, payload).ok();

@@ -196,10 +196,8 @@ fn server_start_status_and_shutdown() {
     binaries::hubbubd();
     let started = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
     let server = ServerGuard::from_output(&started);
-    let (pid, addr) = (
-        server.0.0,
-        started.json()[0]["address"].as_str().unwrap().to_owned(),
-    );
+    let pid = server.0.0;
+    let addr = started.json()[0]["address"].as_str().unwrap().to_owned();
     // The server must be a session leader, detached from the terminal. The session ID is the sixth
     // field of `stat`.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
@@ -443,7 +441,8 @@ fn shutdown_does_not_stop_hub_that_also_serves_blob() {
         .args(args)
         .run_dir(&dir.path().join("run"))
         .start();
-    let (pid, addr) = (hub.process().0, hub.legacy_addr("blob"));
+    let pid = hub.process().0;
+    let addr = hub.legacy_addr("blob");
     let status = blob_in(dir.path(), &["status"]);
     assert!(
         status.ok().starts_with(&format!(

@@ -21,7 +21,8 @@ fn points(hub: &Hub, args: &[&str]) -> Finished {
 #[test]
 fn prints_two_random_points() {
     let hub = start_hub();
-    let (first, second) = (points(&hub, &[]), points(&hub, &[]));
+    let first = points(&hub, &[]);
+    let second = points(&hub, &[]);
     assert_ne!(first.ok(), second.ok());
     let lines: Vec<&str> = first.ok().lines().collect();
     assert_eq!(lines.len(), 2);

@@ -148,7 +148,8 @@ fn check_partition(partition: impl Fn(&Network)) {
             .filter(|event| event.starts_with(prefix))
             .count()
     };
-    let (down, joined) = (count("$sys.server.down"), count("$sys.server.joined"));
+    let down = count("$sys.server.down");
+    let joined = count("$sys.server.joined");
     assert!(down == joined && down <= 2, "{:?}", events[2]);
 }
 

@@ -208,10 +208,13 @@ fn rolling_restart_causes_no_unreported_loss() {
         .iter()
         .map(|subscriber| subscriber.subscribe("flow"))
         .collect();
-    let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let stop = AtomicBool::new(false);
+    let count = AtomicUsize::new(0);
     let acked: AckTimes = std::thread::scope(|scope| {
         let start = |publisher: &LibraryClient| {
-            let (client, stop, count) = (publisher.client.clone(), &stop, &count);
+            let client = publisher.client.clone();
+            let stop = &stop;
+            let count = &count;
             scope.spawn(move || publish(&client, stop, count))
         };
         let threads: Vec<_> = publishers.iter().map(start).collect();

@@ -31,7 +31,8 @@ fn only_servers_with_correct_secret_join() {
         write_secrets(&path, &[secret]);
         path
     };
-    let (right, wrong) = (file("right", OLD), file("wrong", NEW));
+    let right = file("right", OLD);
+    let wrong = file("wrong", NEW);
     let alpha = with_secret(hub::builder().name("alpha"), &right).start();
     let join = ["--join".to_owned(), alpha.peer_addr().to_string()];
     let builder = |name: &str| hub::builder().name(name).args(join.clone());

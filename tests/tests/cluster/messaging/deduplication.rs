@@ -23,7 +23,9 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
     let mut program = Program::start(command);
     let mut stdin = program.stdin();
 
-    let (stop, written, read) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let written = AtomicU64::new(0);
+    let read = AtomicU64::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for number in 1.. {

@@ -37,7 +37,8 @@ fn subscribe(client: &mut Client, since: Value) {
 fn subscriber_moving_between_servers_misses_nothing() {
     let cluster = Cluster::joined(3);
     let stop = AtomicBool::new(false);
-    let (mut received, mut cursor) = (BTreeMap::<String, Value>::new(), json!("1h"));
+    let mut received = BTreeMap::<String, Value>::new();
+    let mut cursor = json!("1h");
     let mut collect = |client: &mut Client, cursor: &mut Value| {
         for event in client
             .drain_events()
@@ -56,7 +57,8 @@ fn subscriber_moving_between_servers_misses_nothing() {
         let publishers: Vec<_> = (0..3)
             .map(|index| {
                 scope.spawn({
-                    let (cluster, stop) = (&cluster, &stop);
+                    let cluster = &cluster;
+                    let stop = &stop;
                     move || publish(cluster, index, stop)
                 })
             })

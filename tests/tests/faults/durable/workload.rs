@@ -86,15 +86,13 @@ impl<'a> Workload<'a> {
                 consumers: Vec::new(),
             };
             for slot in 0..SERVERS {
-                let (worker, config) = (
-                    self.client(slot),
-                    ConsumerConfig {
-                        max_in_flight: 8,
-                        ack_timeout: ACK_TIMEOUT,
-                        max_attempts: 1_000,
-                        since: None,
-                    },
-                );
+                let worker = self.client(slot);
+                let config = ConsumerConfig {
+                    max_in_flight: 8,
+                    ack_timeout: ACK_TIMEOUT,
+                    max_attempts: 1_000,
+                    since: None,
+                };
                 guard.consumers.push(worker.clone());
                 let jobs = wait::until("the worker to join its group", || {
                     block_on(worker.subscribe_jobs("workers", ["jobs.>"], config.clone())).ok()
@@ -106,7 +104,8 @@ impl<'a> Workload<'a> {
                     block_on(subscriber.subscribe([FEED])).ok()
                 });
                 if slot == ROAMING_SUBSCRIBER {
-                    let (start, rng) = (feed.start_cursor().unwrap(), rng.fork());
+                    let start = feed.start_cursor().unwrap();
+                    let rng = rng.fork();
                     scope.spawn(move || self.run_roaming_subscriber(start, rng));
                 } else {
                     guard.consumers.push(subscriber);
@@ -222,7 +221,8 @@ impl<'a> Workload<'a> {
     ) {
         let mut sent = Vec::new();
         for _ in 0..rng.u32(1..8) {
-            let (id, channel) = (self.next_id(), channels[rng.usize(..channels.len())]);
+            let id = self.next_id();
+            let channel = channels[rng.usize(..channels.len())];
             self.recorder.log(format_args!(
                 "publishing {id} to {channel} through {}",
                 client.server_info().server
@@ -296,10 +296,8 @@ impl<'a> Workload<'a> {
             let Delivery::Message(job) = delivery else {
                 continue;
             };
-            let ((id, _), attempt) = (
-                serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(),
-                job.attempt,
-            );
+            let (id, _) = serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap();
+            let attempt = job.attempt;
             self.recorder
                 .record(Observation::JobDelivered { id, attempt });
             // Abandon the first attempt of some jobs, so that the hub has to redeliver them after
@@ -324,14 +322,12 @@ impl<'a> Workload<'a> {
             .checker()
             .acknowledged_count(Kind::Cancellation)
             == 0;
-        let (id, delay_ms) = (
-            self.next_id(),
-            if needs_first_cancellation {
-                20_000
-            } else {
-                rng.u64(100..2_000)
-            },
-        );
+        let id = self.next_id();
+        let delay_ms = if needs_first_cancellation {
+            20_000
+        } else {
+            rng.u64(100..2_000)
+        };
         let schedule =
             json!({"channel": SCHEDULED_CHANNEL, "at": format!("{delay_ms}ms"), "data": id});
         let scheduled: ScheduleReply = block_on(
@@ -396,7 +392,8 @@ impl<'a> Workload<'a> {
     }
 
     fn upload(&self, rng: &mut Rng) {
-        let (id, addr) = (self.next_id(), self.addrs[rng.usize(..SERVERS)]);
+        let id = self.next_id();
+        let addr = self.addrs[rng.usize(..SERVERS)];
         if let Ok((200, body)) = raw_clients::http(
             addr,
             "PUT /photos?filename=a.bin",
@@ -462,19 +459,15 @@ impl<'a> Workload<'a> {
     pub(super) fn audit(&self) -> Result<bool, Error> {
         let admin = self.connect_once(0, &self.token)?;
         let command = |op, args| block_on(admin.command::<Value>(op, args));
-        let (schedules, groups) = (
-            command("schedules", json!({}))?,
-            command("groups", json!({}))?,
-        );
+        let schedules = command("schedules", json!({}))?;
+        let groups = command("groups", json!({}))?;
         let history = command(
             "history",
             json!({"channel": SCHEDULED_CHANNEL, "limit": 1_000}),
         )?;
         for message in history["messages"].as_array().unwrap() {
-            let (id, seq) = (
-                message["data"].as_u64().unwrap(),
-                message["seq"].as_u64().unwrap(),
-            );
+            let id = message["data"].as_u64().unwrap();
+            let seq = message["seq"].as_u64().unwrap();
             self.recorder.record(Observation::Fired { id, seq });
         }
 

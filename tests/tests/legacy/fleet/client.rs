@@ -114,7 +114,8 @@ fn writer_of(client: Process) -> Process {
 
 #[test]
 fn client_writes_files_and_passes() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, scratch.run_time_s(6));
     program.wait_for_stderr("started: writing to");
@@ -228,7 +229,8 @@ impl FakeCoordinator {
 
 #[test]
 fn client_is_compatible_with_original_coordinator() {
-    let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let scratch = ScratchDir::new();
     let mut program = Program::start(client_command(
         listener.local_addr().unwrap(),
         scratch.path(),
@@ -314,7 +316,8 @@ fn invalid_options_are_rejected_before_connecting() {
 
 #[test]
 fn unreachable_coordinator_leaves_no_files() {
-    let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
+    let closed_port = ClosedPort::reserve();
+    let scratch = ScratchDir::new();
     let finished = Program::start(client_command(closed_port.addr(), scratch.path(), 60)).finish();
     assert!(
         finished
@@ -327,7 +330,8 @@ fn unreachable_coordinator_leaves_no_files() {
 
 #[test]
 fn at_option_applies_only_to_client_subcommand() {
-    let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
+    let closed_port = ClosedPort::reserve();
+    let scratch = ScratchDir::new();
     let addr = closed_port.addr().to_string();
     let run = |args: &[&str]| {
         let mut command = hubbub_command();
@@ -363,7 +367,8 @@ fn at_option_applies_only_to_client_subcommand() {
 
 #[test]
 fn killed_client_is_aborted_and_writer_cleans_up() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, 60);
     program.wait_for_stderr("file 1 is full");
@@ -376,7 +381,8 @@ fn killed_client_is_aborted_and_writer_cleans_up() {
 
 #[test]
 fn client_cleans_up_on_sigterm_and_sigint() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     for (signal, code) in [(Signal::TERM, EXIT_SIGTERM), (Signal::INT, EXIT_SIGINT)] {
         let mut program = start_client(&hub, &scratch, 60);
@@ -396,7 +402,8 @@ fn client_cleans_up_on_sigterm_and_sigint() {
 
 #[test]
 fn client_stops_writing_when_coordinator_is_killed() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut program = start_client(&hub, &scratch, 60);
     program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
@@ -414,7 +421,8 @@ fn client_stops_writing_when_coordinator_is_killed() {
 
 #[test]
 fn writer_pauses_and_resumes_with_client() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, scratch.run_time_s(6));
     program.wait_for_stderr("file 1 is full");
@@ -446,7 +454,8 @@ fn writer_pauses_and_resumes_with_client() {
 
 #[test]
 fn client_reports_all_writes_after_being_suspended_past_deadline() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     let seconds = scratch.run_time_s(4);
     let mut command = client_command(hub.legacy_addr("fleet"), scratch.path(), seconds);
@@ -502,7 +511,8 @@ fn client_reports_all_writes_after_being_suspended_past_deadline() {
 
 #[test]
 fn hung_writer_fails_run_and_is_cleaned_up() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, scratch.run_time_s(4));
     program.wait_for_stderr("file 1 is full");
@@ -521,7 +531,8 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
 
 #[test]
 fn short_final_interval_produces_no_stats_sample() {
-    let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let scratch = ScratchDir::new();
     let program = Program::start(client_command(
         listener.local_addr().unwrap(),
         scratch.path(),
@@ -558,7 +569,8 @@ fn short_final_interval_produces_no_stats_sample() {
 
 #[test]
 fn failures_before_first_write_are_reported_accurately() {
-    let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let scratch = ScratchDir::new();
     let start = || {
         Program::start(client_command(
             listener.local_addr().unwrap(),
@@ -605,7 +617,8 @@ fn failures_before_first_write_are_reported_accurately() {
 
 #[test]
 fn client_fails_when_writer_is_killed() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, 60);
     program.wait_for_stderr("started");
@@ -623,7 +636,8 @@ fn client_fails_when_writer_is_killed() {
 
 #[test]
 fn full_disk_error_reports_free_and_needed_space() {
-    let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
+    let hub = with_legacy("fleet");
+    let scratch = ScratchDir::new();
     let Some(_disk) = Tmpfs::mount(scratch.path(), 50 << 20) else {
         return;
     };

@@ -228,7 +228,8 @@ fn client_disconnecting_without_done_is_aborted() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
     let mut finished = join(&hub, 100);
-    let (mut crashing, mut unfinished) = (join(&hub, 101), join(&hub, 102));
+    let mut crashing = join(&hub, 101);
+    let mut unfinished = join(&hub, 102);
     crashing.send("ready\nstart\nsend_stats:5:1\n");
     assert_eq!(crashing.expect_line(), "run_tests");
     watcher.wait_for("stats");
@@ -346,7 +347,8 @@ fn invalid_lines_neither_flood_log_nor_block_other_clients() {
 fn oversized_line_disconnects_only_its_sender() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
-    let (mut good, mut bad) = (join(&hub, 100), join(&hub, 101));
+    let mut good = join(&hub, 100);
+    let mut bad = join(&hub, 101);
     let long = vec![b'x'; 70 << 10];
     // The hub may close the connection before the write completes.
     let _ = bad.try_send(&long);
@@ -373,7 +375,8 @@ fn oversized_line_disconnects_only_its_sender() {
 fn idle_client_is_disconnected() {
     let hub = with_legacy_options("fleet", &["--idle-timeout", "1s"]);
     let mut watcher = Watcher::new(&hub);
-    let (mut silent, mut partial) = (hub.legacy("fleet"), hub.legacy("fleet"));
+    let mut silent = hub.legacy("fleet");
+    let mut partial = hub.legacy("fleet");
     let started = Instant::now();
     let mut joined = join(&hub, 100);
     partial.send("get");
@@ -460,7 +463,8 @@ fn report_is_published_when_directory_is_unwritable() {
 fn report_is_written_before_shutdown() {
     let mut hub = with_legacy_options("fleet", &["--drain-deadline", "60s"]);
     let mut done = join(&hub, 100);
-    let (mut running, mut unregistered) = (join(&hub, 101), hub.legacy("fleet"));
+    let mut running = join(&hub, 101);
+    let mut unregistered = hub.legacy("fleet");
     running.send("ready\nstart\n");
     assert_eq!(running.expect_line(), "run_tests");
     done.send("done\n");
@@ -524,7 +528,8 @@ fn concurrent_clients_are_served_and_reported_in_order() {
     first.send("done\n");
     assert_eq!(first.read_to_end(), b"");
 
-    let (mut active, mut ended) = (0, 0);
+    let mut active = 0;
+    let mut ended = 0;
     let report: Report = loop {
         let (_, _, data) = watcher.next_message();
         match data["event"].as_str().unwrap() {

@@ -127,10 +127,8 @@ fn operator_token_authorizes_shutdown() {
 fn shutdown_waits_for_pending_responses() {
     for format in FORMATS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let (mut other, mut conn) = (
-            Connection::open(&hub, format),
-            Connection::open(&hub, format),
-        );
+        let mut other = Connection::open(&hub, format);
+        let mut conn = Connection::open(&hub, format);
         let mut worker = hub.client(Encoding::Json);
         worker.call("serve slow").ok();
         other.send_request("Slow", "null");

@@ -114,7 +114,8 @@ impl Attempt<'_> {
 
     /// Tries to replace a retained message with `payload`. An empty payload deletes the message.
     fn mqtt_retain(&self, payload: &str) -> bool {
-        let (mut admin, topic) = (self.mqtt(&self.hub.token()), self.topic());
+        let mut admin = self.mqtt(&self.hub.token());
+        let topic = self.topic();
         admin.publish(&topic, "old", true);
         let is_allowed = self.mqtt(self.token).publish(&topic, payload, true) != NOT_AUTHORIZED;
         admin.subscribe(&topic, 0);
@@ -148,7 +149,8 @@ impl Attempt<'_> {
     /// If `is_retained` is set, the message is published as a retained message before the client
     /// subscribes.
     fn mqtt_subscribe(&self, filter: &str, is_retained: bool) -> bool {
-        let (mut admin, mut client) = (self.mqtt(&self.hub.token()), self.mqtt(self.token));
+        let mut admin = self.mqtt(&self.hub.token());
+        let mut client = self.mqtt(self.token);
         let topic = format!("{}/x", self.topic());
         if is_retained {
             admin.publish(&topic, "hi", true);

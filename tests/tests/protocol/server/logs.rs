@@ -95,7 +95,8 @@ fn log_level_controls_verbosity() {
     };
     assert_eq!(count_log_lines("off"), 0);
     assert_eq!(count_log_lines("error"), 0);
-    let (info, trace) = (count_log_lines("info"), count_log_lines("trace"));
+    let info = count_log_lines("info");
+    let trace = count_log_lines("trace");
     assert!(info >= 3 && trace >= info, "info {info}, trace {trace}");
 }
 

@@ -172,7 +172,8 @@ fn drain_deadline_closes_stalled_client() {
 /// caller.
 fn drain_with_pending_request(deadline: &str) -> (Hub, Client, String, Client) {
     let hub = hub::builder().args(["--drain-deadline", deadline]).start();
-    let (mut worker, mut caller) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
+    let mut worker = hub.client(Encoding::Json);
+    let mut caller = hub.client(Encoding::Json);
     worker.call("serve deploy").ok();
     caller.send_json(
         json!({"op": "request", "service": "deploy", "data": "shop", "timeout_ms": 60_000}),
@@ -221,7 +222,8 @@ fn pending_request_fails_at_drain_deadline() {
 #[test]
 fn first_signal_does_not_abort_drain_started_by_operator() {
     let mut hub = Hub::start();
-    let (mut worker, mut caller) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
+    let mut worker = hub.client(Encoding::Json);
+    let mut caller = hub.client(Encoding::Json);
     worker.call("serve deploy").ok();
     caller.send("request deploy shop");
     let id = worker.event().get("request_id").clone();

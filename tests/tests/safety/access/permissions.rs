@@ -105,7 +105,8 @@ fn reader_cannot_steal_queue_group_messages_over_any_protocol() {
     let mut workers = ["one", "two"]
         .map(|name| login(&hub, &add_account(&mut operator, name, "read-write=jobs")));
     let eve = add_account(&mut operator, "eve", "read=jobs");
-    let (mut native, mut nats) = (login(&hub, &eve), Nats::connect(&hub, &eve));
+    let mut native = login(&hub, &eve);
+    let mut nats = Nats::connect(&hub, &eve);
     let mut mqtt = Connect {
         token: &eve,
         ..Connect::default()

@@ -121,7 +121,8 @@ fn logout_and_password_change_spare_tokens_issued_for_other_accounts() {
     operator.call("account add ci can=write=builds").ok();
     let laptop = session_token(&hub, "ann");
     let mut ann = login(&hub, &laptop);
-    let (derived, ci_token) = (create_token(&mut ann, "ann"), create_token(&mut ann, "ci"));
+    let derived = create_token(&mut ann, "ann");
+    let ci_token = create_token(&mut ann, "ci");
     ann.call("schedule ops 1h reminder").ok();
 
     ann.send(&format!("token delete {laptop}"));

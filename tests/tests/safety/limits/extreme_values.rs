@@ -59,14 +59,12 @@ fn encode_commands(spec: &CommandSpec, tested: &Arg, value: &str, encoding: Enco
     let encode_args = |value: &str| -> String {
         let encode = |arg: &Arg| {
             let is_tested = arg.name == tested.name;
-            let (name, value) = (
-                arg.name,
-                if is_tested {
-                    value
-                } else {
-                    valid_value(arg, tested)?
-                },
-            );
+            let name = arg.name;
+            let value = if is_tested {
+                value
+            } else {
+                valid_value(arg, tested)?
+            };
             Some(match (encoding, arg.kind) {
                 (Encoding::Text, ArgKind::JsonOnly) => return None,
                 (Encoding::Text, ArgKind::Flag) => format!(" {name}={value}"),

@@ -103,7 +103,8 @@ fn unauthenticated_connections_are_evicted_on_every_port() {
 #[test]
 fn ping_does_not_extend_login_timeout() {
     let (hub, [eve, _]) = hub_with_accounts(&["--idle-timeout", "2s"]);
-    let (mut logged_in, mut anonymous) = (login(&hub, &eve).unwrap(), hub.client(Encoding::Json));
+    let mut logged_in = login(&hub, &eve).unwrap();
+    let mut anonymous = hub.client(Encoding::Json);
     anonymous.call("ping").ok();
     anonymous.expect_close("timeout");
     logged_in.call("ping").ok();

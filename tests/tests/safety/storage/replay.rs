@@ -81,7 +81,8 @@ fn overlapping_replay_and_live_subscription_are_both_complete() {
             // The reply to the second `subscribe` ends the replay. Until then, each message counts
             // only for the subscription that its `via` field names. After the reply, the server
             // sends a single copy of each message for both subscriptions.
-            let (mut live_seqs, mut replay_seqs) = (Vec::new(), vec![seq]);
+            let mut live_seqs = Vec::new();
+            let mut replay_seqs = vec![seq];
             for message in lines.by_ref().take_while(|line| line["re"] != 1) {
                 let is_live = message["via"].as_str().unwrap_or("k.a") == live;
                 let seqs = if is_live {

@@ -174,7 +174,8 @@ fn stored_keep_rule_applies_when_channels_exceed_cache(storage: &Storage) {
 /// Publishes `count` jobs to a non-durable channel and nacks each one. Returns a client subscribed
 /// to the dead letters.
 fn fail_jobs(hub: &Hub, count: usize) -> Client {
-    let (mut worker, mut subscriber) = (hub.operator(), hub.operator());
+    let mut worker = hub.operator();
+    let mut subscriber = hub.operator();
     subscriber.call("subscribe $dead.w").ok();
     worker.call("subscribe jobs group=w ack=on attempts=1").ok();
     pipeline(&mut hub.operator(), &vec!["publish jobs x"; count]);

@@ -195,7 +195,8 @@ fn cursor_older_than_retention_reports_gap(storage: &Storage) {
             .map(|_| parse_id(&bob.call(&line).json()["id"]))
             .collect()
     };
-    let (durable, live) = (publish("k.durable"), publish("k.live"));
+    let durable = publish("k.durable");
+    let live = publish("k.live");
     assert_eq!(
         [gaps(&hub, "k.live", live[0]), gaps(&hub, "k.live", live[7])],
         [1, 0]

@@ -142,7 +142,8 @@ fn channel_recreated_as_durable_starts_empty(storage: &Storage) {
 
 fn making_channel_durable_affects_already_connected_publisher(storage: &Storage) {
     let hub = start(storage);
-    let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.operator());
+    let mut bob = hub.named(Encoding::Json, "bob");
+    let mut eve = hub.operator();
     for n in 1..=3 {
         bob.call(&format!("publish alerts {n}")).ok();
     }
@@ -210,10 +211,8 @@ fn publish_until_closed(hub: &Hub, name: &str, mut next: u64, acknowledged: &Ack
             let Ok(reply) = serde_json::from_slice::<Value>(&line) else {
                 return next;
             };
-            let (id, seq) = (
-                reply["ok"]["id"].as_str().unwrap(),
-                reply["ok"]["seq"].as_u64().unwrap(),
-            );
+            let id = reply["ok"]["id"].as_str().unwrap();
+            let seq = reply["ok"]["seq"].as_u64().unwrap();
             acknowledged
                 .lock()
                 .unwrap()
@@ -236,7 +235,9 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
         thread::scope(|scope| {
             let publishers: Vec<_> = (0..PUBLISHERS)
                 .map(|n| {
-                    let (hub, acknowledged, next) = (&hub, &acknowledged[n], next[n]);
+                    let hub = &hub;
+                    let acknowledged = &acknowledged[n];
+                    let next = next[n];
                     scope.spawn(move || {
                         publish_until_closed(hub, &format!("p{n}"), next, acknowledged)
                     })
@@ -258,13 +259,12 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
     let rows = storage
         .sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
     let mut stored: Vec<BTreeMap<u64, (String, u64)>> = vec![BTreeMap::new(); PUBLISHERS];
-    let (mut last_id, mut last_seq) = (String::new(), 0);
+    let mut last_id = String::new();
+    let mut last_seq = 0;
     for row in rows {
         let mut columns = row.splitn(3, '|');
-        let (id, seq) = (
-            columns.next().unwrap().to_owned(),
-            columns.next().unwrap().parse().unwrap(),
-        );
+        let id = columns.next().unwrap().to_owned();
+        let seq = columns.next().unwrap().parse().unwrap();
         let (name, n): (String, u64) = serde_json::from_str(columns.next().unwrap()).unwrap();
         assert!(
             id > last_id && seq == last_seq + 1,
@@ -350,7 +350,8 @@ fn failed_publish_blocks_ordered_client_until_resumed(storage: &Storage) {
             "once": format!("k{n}"), "resume": resume,
         })
     };
-    let (mut ordered, mut other) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
+    let mut ordered = hub.client(Encoding::Json);
+    let mut other = hub.client(Encoding::Json);
     ordered
         .call_json(json!({"op": "hello", "ordered": true}))
         .ok();

@@ -32,7 +32,8 @@ fn import(hub: &Hub, path: &Path) -> String {
 
 fn export_and_import_preserve_durable_message_ids(storage: &Storage) {
     let other = storage.new_with_same_backend();
-    let (old, new) = (storage.hub().start(), other.hub().start());
+    let old = storage.hub().start();
+    let new = other.hub().start();
     for hub in [&old, &new] {
         hub.client(Encoding::Text)
             .call("create alerts keep=forever")

@@ -188,7 +188,8 @@ fn replay(client: &mut hubbub_tests::Client, since: Value) -> Vec<String> {
 
 fn subscribe_since_replays_missed_messages(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.client(Encoding::Json));
+    let mut bob = hub.named(Encoding::Json, "bob");
+    let mut eve = hub.client(Encoding::Json);
     let ids: Vec<Value> = (1..=5)
         .map(|n| bob.call(&format!("publish ops {n}")).json()["id"].clone())
         .collect();

@@ -136,7 +136,8 @@ fn selective_replay_examines_only_its_prefixes(storage: &Storage) {
         name.starts_with("rare.")
     };
     let mut reader = database.reader().unwrap();
-    let (mut seqs, mut after) = (Vec::new(), Some(0));
+    let mut seqs = Vec::new();
+    let mut after = Some(0);
     while let Some(position) = after {
         let query = Query {
             after,
@@ -277,7 +278,8 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
             for (channel, seqs) in expected {
                 let newest =
                     history::newest(&mut *reader, channel, HlcRange::ALL, 10, 1 << 20).unwrap();
-                let (names, accept) = ([channel], |name: &str| name == channel);
+                let names = [channel];
+                let accept = |name: &str| name == channel;
                 let [by_name, by_predicate] = [Some(&names[..]), None].map(|names| {
                     let query = Query {
                         after: Some(0),

@@ -244,7 +244,8 @@ fn keyed_publish(data: &str) -> Value {
 
 fn duplicate_publish_enqueues_one_job(storage: &Storage) {
     let hub = storage.hub().start();
-    let (mut worker, mut publisher) = (connect_subscriber(&hub, JOIN), hub.operator());
+    let mut worker = connect_subscriber(&hub, JOIN);
+    let mut publisher = hub.operator();
     let first = publisher.call_json(keyed_publish("resize")).json().clone();
     settle_next(&mut worker, "ack");
     assert_eq!(publisher.call_json(keyed_publish("resize")).json(), &first);
@@ -255,10 +256,8 @@ fn duplicate_publish_enqueues_one_job(storage: &Storage) {
 fn message_that_fails_to_enqueue_is_delivered_live_and_retryable() {
     let storage = Backend::Sqlite.storage().unwrap();
     let hub = storage.hub().start();
-    let (mut worker, mut subscriber) = (
-        connect_subscriber(&hub, JOIN),
-        connect_subscriber(&hub, "subscribe jobs"),
-    );
+    let mut worker = connect_subscriber(&hub, JOIN);
+    let mut subscriber = connect_subscriber(&hub, "subscribe jobs");
     storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected \
          failure'); END",

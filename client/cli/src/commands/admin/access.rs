@@ -166,10 +166,8 @@ fn token_table(list: &[TokenInfo]) -> Table {
             at.as_deref()
                 .map_or_else(|| "never".to_owned(), format_timestamp)
         };
-        let (last_used, expires) = (
-            time_or_never(&token.used_at),
-            time_or_never(&token.expires_at),
-        );
+        let last_used = time_or_never(&token.used_at);
+        let expires = time_or_never(&token.expires_at);
         tokens.add_row([
             token.id.clone(),
             token.account.clone(),

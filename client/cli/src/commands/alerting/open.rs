@@ -151,7 +151,8 @@ async fn wait(
     alert: &AlertInfo,
     timeout: Duration,
 ) -> Result<AlertInfo, Failure> {
-    let (client, started) = (connection.client.clone(), Instant::now());
+    let client = connection.client.clone();
+    let started = Instant::now();
     let result = connection
         .drive(client.wait_for_alert(alert, timeout))
         .await;

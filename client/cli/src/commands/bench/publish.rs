@@ -370,7 +370,8 @@ fn build_report(
         args.msgs,
         publishers.iter().map(|s| s.elapsed).max(),
     )];
-    let (mut latencies, mut counts) = (Vec::new(), Vec::new());
+    let mut latencies = Vec::new();
+    let mut counts = Vec::new();
     if args.ack {
         latencies.push((
             "acknowledged",
@@ -391,7 +392,8 @@ fn build_report(
             "end to end",
             merge(subscribers.iter().map(|r| &r.latencies)),
         ));
-        let (lost, repeated) = (total(|r| r.tally.missing()), total(|r| r.tally.repeated));
+        let lost = total(|r| r.tally.missing());
+        let repeated = total(|r| r.tally.repeated);
         counts.push(("lost", lost));
         counts.push(("gaps", total(|r| r.gaps)));
         counts.push(("repeated", repeated));

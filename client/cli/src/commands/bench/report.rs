@@ -232,7 +232,8 @@ impl Report {
 
     /// Returns a warning if the achieved rate is more than 5% below the target.
     fn rate_warning(&self) -> Option<String> {
-        let (rate, role) = (self.rate?, self.roles.first()?);
+        let rate = self.rate?;
+        let role = self.roles.first()?;
         let reached = per_second(role.messages, role.time)?;
         (reached < rate as f64 * 0.95).then(|| {
             format!(

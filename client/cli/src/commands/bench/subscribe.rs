@@ -128,7 +128,8 @@ fn payload_bytes(json: &str) -> u64 {
 
 fn build_report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
     let total = |count: fn(&SubscriberStats) -> u64| results.iter().map(count).sum::<u64>();
-    let (messages, gaps) = (total(|r| r.messages), total(|r| r.gaps));
+    let messages = total(|r| r.messages);
+    let gaps = total(|r| r.gaps);
     let first = results.iter().filter_map(|r| r.first_arrival).min();
     let last = results.iter().filter_map(|r| r.last_arrival).max();
     let time = first

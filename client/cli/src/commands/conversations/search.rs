@@ -65,7 +65,8 @@ pub(crate) async fn run(globals: &Globals, args: SearchArgs) -> Result<(), Failu
 
     let format = globals.output_format(/* raw */ false);
     let mut out = Output::lock();
-    let (limit, mut count) = (args.limit.get(), 0);
+    let limit = args.limit.get();
+    let mut count = 0;
     loop {
         search = search.limit(limit - count);
         let page = search.fetch().await?;

@@ -139,7 +139,8 @@ impl Checkpoint {
             .transpose()
             .map_err(|e| file_error(&e))?;
 
-        let (mut seen, mut previous_seqs) = (Seen::new(), HashMap::new());
+        let mut seen = Seen::new();
+        let mut previous_seqs = HashMap::new();
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
             seen.insert((channel.clone(), origin.clone()), LastSeen { seq, tick: 0 });
             previous_seqs.insert((channel, origin), seq);

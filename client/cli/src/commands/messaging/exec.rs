@@ -118,7 +118,9 @@ async fn communicate(
     input: &[u8],
     capture_limit: Option<usize>,
 ) -> Result<ExecOutput, ExecError> {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let write_input = async {
         if let Some(mut stdin) = stdin {
             // The command is not required to read its input.

@@ -106,7 +106,8 @@ pub(crate) async fn schedule(
             } else {
                 ""
             };
-            let (channel, when) = (escape_text(channel), format_timestamp(&reply.at));
+            let channel = escape_text(channel);
+            let when = format_timestamp(&reply.at);
             out.text(&format!(
                 "will be published to {channel} {when} (schedule {}){warning}\n",
                 reply.id

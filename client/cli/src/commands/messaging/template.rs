@@ -72,7 +72,8 @@ fn evaluate(placeholder: &str, context: &TemplateContext) -> Option<String> {
         ("UnixNano", []) => context.now.timestamp_nanos_opt()?.to_string(),
         ("ID", []) => uuid::Uuid::now_v7().to_string(),
         ("Random", [min, max]) => {
-            let (min, max): (usize, usize) = (min.parse().ok()?, max.parse().ok()?);
+            let min: usize = min.parse().ok()?;
+            let max: usize = max.parse().ok()?;
             if min > max || max > MAX_RANDOM_LENGTH {
                 return None;
             }

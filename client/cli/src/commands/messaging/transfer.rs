@@ -208,7 +208,8 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
 
     progress.clear();
     let mut out = Output::lock();
-    let (added, skipped) = (importer.added, count - importer.added.min(count));
+    let added = importer.added;
+    let skipped = count - importer.added.min(count);
     if globals.json {
         out.text(&format!("{}\n", json!({ "read": count, "added": added })))?;
     } else {

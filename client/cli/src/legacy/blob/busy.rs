@@ -118,8 +118,10 @@ pub(super) async fn run(
     let completed = AtomicU64::new(0);
     let start = Instant::now();
     let run_clients = async {
-        let (mut request_latencies, mut completion_times) = (Latencies::new(), Latencies::new());
-        let (mut succeeded, mut failures) = (0, Vec::new());
+        let mut request_latencies = Latencies::new();
+        let mut completion_times = Latencies::new();
+        let mut succeeded = 0;
+        let mut failures = Vec::new();
         let mut clients: FuturesUnordered<_> = (0..args.clients)
             .map(|_| async {
                 if args.processes {
@@ -146,7 +148,8 @@ pub(super) async fn run(
             completed.load(Ordering::Relaxed)
         })
         .await;
-    let (clients, processes) = (args.clients, args.processes);
+    let clients = args.clients;
+    let processes = args.processes;
     let report = Report {
         clients,
         processes,

@@ -119,7 +119,8 @@ pub(super) async fn run(
         return Err(already_running_failure(server));
     }
 
-    let (ready_file, log_path) = (data_dir.join(READY_FILE), data_dir.join(LOG_FILE));
+    let ready_file = data_dir.join(READY_FILE);
+    let log_path = data_dir.join(LOG_FILE);
     match fs::remove_file(&ready_file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(path_failure(&ready_file, error));

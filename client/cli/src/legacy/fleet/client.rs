@@ -145,7 +145,8 @@ impl Summary {
     }
 
     fn text(&self, plan: &Plan) -> String {
-        let (cpu, memory) = (self.cpu, self.mean_memory());
+        let cpu = self.cpu;
+        let memory = self.mean_memory();
         format!(
             "client {} done: {:.1} s, {} files of {} MB, {:.0} MB total, cpu {cpu:.1} %, memory \
              {memory:.2} %\n",

@@ -253,7 +253,8 @@ async fn start_hub(
     signals: &mut Signals,
 ) -> Result<ReadyInfo, Abort> {
     let program = find_program(args.hubbubd.as_deref())?;
-    let (ready_file, log) = (dir.join("ready.json"), dir.join("log"));
+    let ready_file = dir.join("ready.json");
+    let log = dir.join("log");
     let mut command = isolated_command("hubbubd", Ok(program.clone()))?;
     let output = || {
         File::options()

@@ -94,10 +94,8 @@ mod tests {
         let server = BlockingServer::start().expect("a free port");
         let timeout = Duration::from_secs(20);
         let fetch = |addr| async_io::block_on(fetch_points(addr, timeout));
-        let (first, second) = (
-            fetch(server.addr()).expect("points"),
-            fetch(server.addr()).expect("points"),
-        );
+        let first = fetch(server.addr()).expect("points");
+        let second = fetch(server.addr()).expect("points");
         assert_ne!(first.bytes, second.bytes);
         let addr = server.addr();
         drop(server);

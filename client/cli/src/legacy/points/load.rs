@@ -140,7 +140,8 @@ pub(super) async fn run_load(
     timeout: Duration,
     completed: &AtomicU64,
 ) -> LoadResult {
-    let (in_flight, peak) = (Cell::new(0), Cell::new(0));
+    let in_flight = Cell::new(0);
+    let peak = Cell::new(0);
     let run_client = || async {
         let start = Instant::now();
         let _guard = InFlightGuard::new(&in_flight, &peak);

@@ -138,14 +138,13 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
 /// Returns the SVG path data of a server's cumulative distribution, as a step function.
 fn cdf_path(server: &ServerResult, axis: &TimeAxis) -> String {
     let mut path = format!("M{MARGIN_LEFT} {:.1}", y(0.0));
-    let (mut last_x, mut last_fraction) = (MARGIN_LEFT, 0.0);
+    let mut last_x = MARGIN_LEFT;
+    let mut last_fraction = 0.0;
     let steps = server.result.latencies.cumulative_counts().peekable();
     let total_served = server.result.served();
     for (latency, served) in steps {
-        let (x, fraction) = (
-            axis.x(to_micros(latency)),
-            served as f64 / server.result.clients.max(1) as f64,
-        );
+        let x = axis.x(to_micros(latency));
+        let fraction = served as f64 / server.result.clients.max(1) as f64;
         if x - last_x >= MIN_STEP_WIDTH || served == total_served {
             let _ = write!(path, "H{x:.1}V{:.1}", y(fraction));
             last_x = x;

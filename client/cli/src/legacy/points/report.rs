@@ -128,7 +128,8 @@ impl Report {
         let ServerResult { name, result } = self.servers.first()?;
         let first_error = result.first_failure.as_ref()?;
         let failed = result.clients - result.served();
-        let (total, failed) = (format_count(result.clients), format_count(failed));
+        let total = format_count(result.clients);
+        let failed = format_count(failed);
         let exit = if result.failure_count(FailureKind::Refused) == result.clients {
             Exit::NoConnection
         } else if result.failure_count(FailureKind::TimedOut) == result.clients {

@@ -87,7 +87,8 @@ fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
 
 impl fmt::Display for Points {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ([ax, ay], [bx, by]) = (self.a, self.b);
+        let [ax, ay] = self.a;
+        let [bx, by] = self.b;
         writeln!(f, "First point:  A ( {ax:.12}, {ay:.12} )")?;
         writeln!(f, "Second point: B ( {bx:.12}, {by:.12} )")
     }

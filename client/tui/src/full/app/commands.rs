@@ -168,7 +168,8 @@ impl App {
     /// Has the session execute `line` in the active conversation.
     pub(super) fn execute(&mut self, line: String) {
         let active = self.active();
-        let (target, source) = (active.target(), active.kind.clone());
+        let target = active.target();
+        let source = active.kind.clone();
         if let Some(Target::User(_)) = target {
             self.active_mut().pinned = true;
         }

@@ -285,7 +285,8 @@ impl App {
         }
 
         if let Some(text) = render::event(&event, Style::PLAIN) {
-            let (now, text) = (self.now, text.trim_start_matches("* ").to_owned());
+            let now = self.now;
+            let text = text.trim_start_matches("* ").to_owned();
             self.update_hub_and_active(|conversation| conversation.push_notice(now, text.clone()));
         }
     }

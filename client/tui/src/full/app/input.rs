@@ -322,10 +322,8 @@ impl App {
 
     /// Scrolls up by `rows_up` rows, or down if it is negative.
     pub(super) fn scroll(&mut self, rows_up: isize) {
-        let (width, height) = (
-            self.last_frame.messages.width,
-            usize::from(self.last_frame.messages.height),
-        );
+        let width = self.last_frame.messages.width;
+        let height = usize::from(self.last_frame.messages.height);
         let active = self.active();
         let options = self.layout_options(usize::from(width));
         let position = active
@@ -344,10 +342,8 @@ impl App {
         if self.active().scrollback.older.is_some() && self.connection.lost_at.is_none() {
             self.request_page(self.active_index, Page::Around(MessageId::default()));
         }
-        let (width, height) = (
-            self.last_frame.messages.width,
-            usize::from(self.last_frame.messages.height),
-        );
+        let width = self.last_frame.messages.width;
+        let height = usize::from(self.last_frame.messages.height);
         let position = ScrollPosition::oldest(
             &self.active().scrollback,
             &self.layout_options(usize::from(width)),
@@ -492,10 +488,8 @@ impl App {
     }
 
     fn move_copy_cursor_to(&mut self, index: usize) {
-        let (width, height) = (
-            self.last_frame.messages.width,
-            usize::from(self.last_frame.messages.height),
-        );
+        let width = self.last_frame.messages.width;
+        let height = usize::from(self.last_frame.messages.height);
         let scrollback = &self.active().scrollback;
         let last = scrollback.len().saturating_sub(1);
         let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else {
@@ -547,7 +541,8 @@ impl App {
             return None;
         };
         let index = |id| self.active().scrollback.index_of(id);
-        let (a, b) = (index(cursor)?, index(mark.unwrap_or(cursor))?);
+        let a = index(cursor)?;
+        let b = index(mark.unwrap_or(cursor))?;
         Some(a.min(b)..=a.max(b))
     }
 

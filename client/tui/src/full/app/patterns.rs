@@ -16,7 +16,8 @@ impl App {
     /// Requests the replay for the active wildcard conversation. If it needs none, or has too many
     /// unread messages, marks it as loaded instead.
     pub(super) fn replay_active(&mut self) {
-        let (now, limit) = (self.now, self.replay_limit());
+        let now = self.now;
+        let limit = self.replay_limit();
         self.page_serial += 1;
         let serial = self.page_serial;
         let c = self.active_mut();

@@ -230,7 +230,8 @@ impl App {
     /// have changed.
     pub(super) fn poll_topic(&mut self) {
         let is_idle = self.away.is_some() || self.connection.lost_at.is_some();
-        let (now, active) = (self.now, self.active_mut());
+        let now = self.now;
+        let active = self.active_mut();
         let due = now - active.topic_polled_at >= TOPIC_POLL_INTERVAL_MS && !is_idle;
         let Some(channel) = active.channel().filter(|_| due) else {
             return;
@@ -359,7 +360,8 @@ impl App {
         let Some(index) = self.find_direct(name) else {
             return;
         };
-        let (now, conversation) = (self.now, &mut self.conversations[index]);
+        let now = self.now;
+        let conversation = &mut self.conversations[index];
         match server {
             Some(server) if conversation.server.is_none() => conversation.server = Some(server),
             None if conversation.server.is_none() => {

@@ -124,10 +124,8 @@ impl App {
     /// Scrolls the conversation at `index` so that its first entry that `is_target` accepts is near
     /// the top.
     fn scroll_to(&mut self, index: usize, is_target: impl Fn(&Entry) -> bool) {
-        let (area, scrollback) = (
-            self.last_frame.messages,
-            &self.conversations[index].scrollback,
-        );
+        let area = self.last_frame.messages;
+        let scrollback = &self.conversations[index].scrollback;
         let Some(entry) = scrollback.iter().find(|entry| is_target(entry)) else {
             return;
         };
@@ -145,7 +143,8 @@ impl App {
             _ => self.page_messages(),
         };
         self.page_serial += 1;
-        let (c, serial) = (&mut self.conversations[index], self.page_serial);
+        let c = &mut self.conversations[index];
+        let serial = self.page_serial;
         let Some(channel) = c.history_channel().map(str::to_owned) else {
             return;
         };

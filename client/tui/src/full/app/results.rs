@@ -122,8 +122,8 @@ impl App {
         match page {
             Ok(_) if results.outdated => self.request_results(),
             Ok(page) => {
-                let (words, account) =
-                    (results.words().to_owned(), self.identity.account.as_deref());
+                let words = results.words().to_owned();
+                let account = self.identity.account.as_deref();
                 let hits = page.messages.into_iter();
                 results
                     .hits
@@ -166,7 +166,8 @@ impl App {
         let Some(Hit { channel, id, .. }) = results.hits.get(results.selected) else {
             return;
         };
-        let (channel, id) = (channel.clone(), *id);
+        let channel = channel.clone();
+        let id = *id;
         self.mode = Mode::Typing;
 
         let index = if is_direct_channel(&channel) {
@@ -217,7 +218,8 @@ impl App {
 
 /// Summarizes a `message` that was found by searching for `words`. Returns `None` for a tombstone.
 fn to_hit(message: Message, words: &str, account: Option<&str>) -> Option<Hit> {
-    let (channel, timestamp) = (message.channel.clone(), parse_timestamp(&message.at));
+    let channel = message.channel.clone();
+    let timestamp = parse_timestamp(&message.at);
     let message = ChatMessage::from_message(message);
     let id = message.id.filter(|_| !message.deleted)?;
 

@@ -15,7 +15,8 @@ impl App {
     pub(super) fn complete(&mut self) {
         let commands = CommandInfo::all();
         let (line, cursor) = self.active().draft.cursor_line();
-        let (line, cursor) = (line.to_owned(), cursor);
+        let line = line.to_owned();
+        let cursor = cursor;
         self.fetch_names(arg_type_at_cursor(&line, cursor, &commands));
         let menu = self.build_menu(&line, cursor, &commands);
         self.name_cache.pending_completion =
@@ -37,7 +38,8 @@ impl App {
         cursor: usize,
         commands: &[CommandInfo],
     ) -> Option<CompletionMenu> {
-        let (channels, users) = (self.channel_names(), self.user_names());
+        let channels = self.channel_names();
+        let users = self.user_names();
         let sources = CompletionSources {
             commands,
             channels: &channels,
@@ -170,14 +172,13 @@ impl App {
 
     /// Moves to the next older or newer match and scrolls it into view.
     pub(super) fn find_next(&mut self, older: bool) {
-        let (height, width) = (
-            usize::from(self.last_frame.messages.height),
-            self.last_frame.messages.width,
-        );
+        let height = usize::from(self.last_frame.messages.height);
+        let width = self.last_frame.messages.width;
         let Mode::Search(search) = &self.mode else {
             return;
         };
-        let (text, match_id) = (search.text.clone(), search.match_id);
+        let text = search.text.clone();
+        let match_id = search.match_id;
         if text.is_empty() {
             return;
         }

@@ -126,7 +126,8 @@ impl Conversation {
         let Some(marker) = self.read.marker else {
             return true;
         };
-        let (older, newer) = (self.scrollback.older, self.scrollback.newer);
+        let older = self.scrollback.older;
+        let newer = self.scrollback.newer;
         older.is_none_or(|id| id <= id_after(marker)) && newer.is_none_or(|id| id >= marker)
     }
 

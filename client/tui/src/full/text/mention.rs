@@ -58,14 +58,13 @@ fn contains_word(text: &str, word: &str) -> bool {
 
 /// Returns the offset of the first occurrence of `needle` at or after `from`, ignoring ASCII case.
 pub(crate) fn find_ignore_case(text: &str, needle: &str, from: usize) -> Option<usize> {
-    let (text, needle) = (text.as_bytes(), needle.as_bytes());
+    let text = text.as_bytes();
+    let needle = needle.as_bytes();
     if needle.is_empty() || text.len() < needle.len() || from > text.len() - needle.len() {
         return None;
     }
-    let (lower, upper) = (
-        needle[0].to_ascii_lowercase(),
-        needle[0].to_ascii_uppercase(),
-    );
+    let lower = needle[0].to_ascii_lowercase();
+    let upper = needle[0].to_ascii_uppercase();
     let starts = memchr::memchr2_iter(lower, upper, &text[from..=text.len() - needle.len()]);
     starts
         .map(|pos| from + pos)

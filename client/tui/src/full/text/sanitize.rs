@@ -266,7 +266,8 @@ pub(crate) fn truncate(text: &str, width: usize) -> Cow<'_, str> {
     if width == 0 {
         return Cow::Borrowed("");
     }
-    let (mut pos, mut used) = (0, 0);
+    let mut pos = 0;
+    let mut used = 0;
     // The offset at which the ellipsis would be inserted.
     let mut ellipsis_at = 0;
     for (cell, columns) in cells(text) {

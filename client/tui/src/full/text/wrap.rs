@@ -102,7 +102,8 @@ fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Opt
 /// Each byte is scanned at most twice: a word that is moved to the next row starts that row, so it
 /// cannot be moved again.
 fn break_row(text: &str, start: usize, width: usize) -> (usize, Option<usize>) {
-    let (mut pos, mut used) = (start, 0);
+    let mut pos = start;
+    let mut used = 0;
     // The end of the last complete word, and the start of the following word.
     let mut last_break: Option<(usize, usize)> = None;
     let mut word_end: Option<usize> = None;

@@ -222,7 +222,8 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
         ConversationKind::Anonymous => "reply with /msg NAME TEXT".to_owned(),
         _ => String::new(),
     };
-    let (text_style, dim) = (app.theme.text, app.theme.dim);
+    let text_style = app.theme.text;
+    let dim = app.theme.dim;
     if app.active().draft.is_empty() && !placeholder.is_empty() {
         draw_segments(
             &[(pad_or_truncate(&placeholder, usize::from(area.width)), dim)],
@@ -238,7 +239,8 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
     // Hide the cursor that the editor draws, because the terminal's cursor is used instead.
     editor.set_cursor_style(text_style);
     (&*editor).render(area, buffer);
-    let (cursor, scroll_offset) = (editor.screen_cursor(), editor.scroll_offset());
+    let cursor = editor.screen_cursor();
+    let scroll_offset = editor.scroll_offset();
     let to_u16 = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
     let x = area
         .x

@@ -367,7 +367,8 @@ fn gutters(
     time: &str,
     options: &LayoutOptions<'_>,
 ) -> (Vec<Segment>, Vec<Segment>) {
-    let (dim, plain) = (options.theme.dim, options.theme.text);
+    let dim = options.theme.dim;
+    let plain = options.theme.text;
     let name = truncate(&label.name, NAME_COLUMNS).into_owned();
     // Entries without a sender or marker do not need the sender column.
     if options.width >= WIDE_LAYOUT_COLUMNS && !name.is_empty() {
@@ -401,7 +402,8 @@ fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> 
     let Some(needle) = options.search.filter(|needle| !needle.is_empty()) else {
         return Vec::new();
     };
-    let (mut ranges, mut from) = (Vec::new(), 0);
+    let mut ranges = Vec::new();
+    let mut from = 0;
     while let Some(start) = find_ignore_case(text, needle, from) {
         from = start + needle.len();
         // Ignore byte matches that start or end inside a character.

@@ -272,10 +272,8 @@ fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
 
 /// Lays out the key help, with one section per context.
 fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
-    let (plain, bold) = (
-        app.theme.popup,
-        app.theme.popup.add_modifier(Modifier::BOLD),
-    );
+    let plain = app.theme.popup;
+    let bold = app.theme.popup.add_modifier(Modifier::BOLD);
     let mut rows = Vec::new();
     for context in KeyContext::ALL {
         rows.push(vec![(format!(" {}", context.heading()), bold)]);
@@ -361,7 +359,8 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confi
 
 /// Returns a rectangle of the given size, centered in and clamped to `area`.
 fn centered(area: Rect, width: u16, height: u16) -> Rect {
-    let (width, height) = (width.min(area.width), height.min(area.height));
+    let width = width.min(area.width);
+    let height = height.min(area.height);
     Rect {
         x: area.x + (area.width - width) / 2,
         y: area.y + (area.height - height) / 2,

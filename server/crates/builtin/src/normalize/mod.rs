@@ -193,7 +193,8 @@ fn capitalize(word: &str) -> String {
         return format!("Mc{}", capitalize(rest));
     }
 
-    let (mut out, mut letters) = (String::with_capacity(word.len()), 0);
+    let mut out = String::with_capacity(word.len());
+    let mut letters = 0;
     for ch in word.chars() {
         // Georgian uses capitals only in headings.
         if letters == 0 && !matches!(ch, '\u{10d0}'..='\u{10ff}') {
@@ -222,7 +223,8 @@ fn is_acronym(word: &str) -> bool {
 }
 
 fn is_title(words: &[&str]) -> bool {
-    let (key, text) = (lookup_key(words), words.concat());
+    let key = lookup_key(words);
+    let text = words.concat();
     // Initials are not titles: "M. R. James" is not "Mr. James", and "H. C. Andersen" does not hold
     // an honorary degree ("h.c.").
     let is_initials =
@@ -238,7 +240,8 @@ fn is_organization(name: &str) -> bool {
     let words: Vec<&str> = name.split(' ').collect();
     // Two-letter forms are ambiguous: "Smith, A.G." has initials, and "Nguyen Co" is a person.
     let is_unambiguous = |at: usize| {
-        let (key, form) = (lookup_key(&words[at..]), words[at..].concat());
+        let key = lookup_key(&words[at..]);
+        let form = words[at..].concat();
         let may_be_name = AMBIGUOUS_FORMS.contains(&key.as_str())
             && !form.contains('.')
             && form.contains(char::is_lowercase);

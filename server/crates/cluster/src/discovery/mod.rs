@@ -103,7 +103,8 @@ pub(crate) async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeD
 /// Returns the other servers in the runtime directory that belong to this cluster and run without a
 /// shared database.
 pub(crate) async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
-    let (dir, cluster) = (runtime_dir.clone(), driver.cluster.clone());
+    let dir = runtime_dir.clone();
+    let cluster = driver.cluster.clone();
     let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster))
         .await
         .unwrap_or_else(|e| {

@@ -229,7 +229,8 @@ mod tests {
         let Some(_) = hubbub_testkit::prerequisite::require("multicast", remedy, probe) else {
             return;
         };
-        let (first, second) = (open(interface).unwrap(), open(interface).unwrap());
+        let first = open(interface).unwrap();
+        let second = open(interface).unwrap();
         for socket in [&first, &second] {
             socket.set_nonblocking(false).unwrap();
             socket

@@ -338,7 +338,8 @@ mod tests {
     fn stale_files_are_ignored_and_removed() {
         let dir = tempfile::tempdir().unwrap();
         let runtime_dir = RuntimeDir::open(dir.path()).unwrap();
-        let (live, dead) = (run_file("alpha", "hubbub"), run_file("beta", "hubbub"));
+        let live = run_file("alpha", "hubbub");
+        let dead = run_file("beta", "hubbub");
         let guard = runtime_dir.lock().unwrap();
         let _alpha = runtime_dir.register(&live, &guard).unwrap();
         let stale = dir.path().join(format!("{}.json", dead.id));
@@ -425,7 +426,8 @@ mod tests {
     fn concurrent_startups_choose_distinct_names() {
         const SERVERS: usize = 8;
         let dir = tempfile::tempdir().unwrap();
-        let (start, registered) = (Barrier::new(SERVERS), Barrier::new(SERVERS));
+        let start = Barrier::new(SERVERS);
+        let registered = Barrier::new(SERVERS);
         let chosen: BTreeSet<String> = std::thread::scope(|scope| {
             let start_server = || {
                 let runtime_dir = RuntimeDir::open(&dir.path().join("run")).unwrap();

@@ -20,7 +20,8 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
 /// Sends heartbeats, closes dead links and updates the load once per [`HEARTBEAT_INTERVAL`]. Never
 /// returns.
 pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
-    let (mut last_tick, mut last_cpu) = (Instant::now(), cpu_time());
+    let mut last_tick = Instant::now();
+    let mut last_cpu = cpu_time();
     loop {
         rt::sleep(HEARTBEAT_INTERVAL).await;
         let now = Now::read();
@@ -79,7 +80,8 @@ fn cpu_time() -> Duration {
 
 /// Builds this server's load report. `cpu` is the CPU usage in thousandths of one core.
 pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
-    let (hub, view) = (&driver.hub, &driver.view);
+    let hub = &driver.hub;
+    let view = &driver.view;
     let clients = hub.clients.all();
     Load {
         seq: 0, // assigned when the report is gossiped

@@ -144,7 +144,8 @@ impl Driver {
     pub fn join(self: &Arc<Self>, host_and_port: String) {
         let driver = self.clone();
         rt::spawn(async move {
-            let (mut backoff, mut attempts) = (INITIAL_JOIN_BACKOFF, 0_u32);
+            let mut backoff = INITIAL_JOIN_BACKOFF;
+            let mut attempts = 0_u32;
             loop {
                 attempts = attempts.saturating_add(1);
                 if attempts == JOIN_ATTEMPTS_BEFORE_WARNING + 1 && driver.is_alone() {
@@ -386,7 +387,8 @@ impl Driver {
 
     /// Applies one effect. The caller holds the node lock, which keeps effects in order.
     fn apply(self: &Arc<Self>, effect: Effect, turn: &mut TurnContext) {
-        let (hub, peers) = (&self.hub, &self.view.peers);
+        let hub = &self.hub;
+        let peers = &self.view.peers;
         match effect {
             Effect::Send { to, packet } => {
                 // A full socket buffer drops the packet, which gossip tolerates like any other
@@ -431,7 +433,8 @@ impl Driver {
                 peers.deactivate(hub, &peer, turn);
             }
             Effect::MemberUp(member) => {
-                let (name, origin) = (member.name.as_str(), member.origin());
+                let name = member.name.as_str();
+                let origin = member.origin();
                 log::info!(
                     server = name, addr:% = member.peer_addr, pid = member.pid;
                     "server joined"
@@ -446,7 +449,8 @@ impl Driver {
                 );
             }
             Effect::MemberDown { member, left } => {
-                let (name, origin) = (member.name.as_str(), member.origin());
+                let name = member.name.as_str();
+                let origin = member.origin();
                 let may_have_lost_messages = peers.take_interrupted(member.id);
                 let (event, reason) = if left {
                     log::info!(server = name; "server left");

@@ -455,7 +455,8 @@ fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
     let mut reader = Reader { rest: body };
     let id = u64::from_be_bytes(reader.array()?);
     let timeout_ms = u64::from_be_bytes(reader.array()?);
-    let (service, from) = (reader.channel()?, reader.name()?);
+    let service = reader.channel()?;
+    let from = reader.name()?;
     let flags = reader.byte()?;
     let payload = reader.payload(flags)?;
     reader.finish()?;

@@ -98,7 +98,8 @@ pub async fn accept(
     socket: Socket,
     addr: SocketAddr,
 ) -> Option<(Session, Socket, Vec<u8>)> {
-    let (me, is_local) = (driver.me(), is_local(&socket));
+    let me = driver.me();
+    let is_local = is_local(&socket);
     if !is_local && !driver.keys.has_secret() {
         log::debug!(
             addr:% = addr;
@@ -368,12 +369,14 @@ impl LinkReader {
 
     /// Processes all complete frames in the buffer.
     async fn process_frames(&mut self) -> Result<(), String> {
-        let (hub, peers) = (&self.driver.hub, &self.driver.view.peers);
+        let hub = &self.driver.hub;
+        let peers = &self.driver.view.peers;
         let mut consumed = 0;
         loop {
             self.driver.writer.input_gate.wait().await;
             let mut turn = TurnContext::new(Now::read());
-            let (start, mut adopted) = (consumed, false);
+            let start = consumed;
+            let mut adopted = false;
             while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {
                 let next = frame::decode(&self.bytes[consumed..]).map_err(|e| e.to_string())?;
                 let Some((frame, length)) = next else {

@@ -44,7 +44,8 @@ impl Identity {
     }
 
     fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Identity {
-        let (name, version) = (String::new(), String::new());
+        let name = String::new();
+        let version = String::new();
         let member = Member {
             id,
             generation,
@@ -214,11 +215,9 @@ impl Codec {
     fn get_full(&self, buf: &mut impl Buf) -> Result<Identity, CodecError> {
         ensure_remaining(buf, 1 + 16 + 2 + 4)?;
         let flags = buf.get_u8();
-        let (id, generation, pid) = (
-            Uuid::from_u128(buf.get_u128()),
-            buf.get_u16(),
-            buf.get_u32(),
-        );
+        let id = Uuid::from_u128(buf.get_u128());
+        let generation = buf.get_u16();
+        let pid = buf.get_u32();
         let peer_ip = get_ip(buf, flags & V6_PEER != 0)?;
         let peer_addr = SocketAddr::new(peer_ip, get_port(buf)?);
         let client_ip = if flags & SAME_IP != 0 {
@@ -227,10 +226,8 @@ impl Codec {
             get_ip(buf, flags & V6_CLIENT != 0)?
         };
         let client_addr = SocketAddr::new(client_ip, get_port(buf)?);
-        let (name, version) = (
-            get_text(buf, MAX_NAME_BYTES)?,
-            get_text(buf, MAX_VERSION_BYTES)?,
-        );
+        let name = get_text(buf, MAX_NAME_BYTES)?;
+        let version = get_text(buf, MAX_VERSION_BYTES)?;
 
         self.check_addr(peer_addr)?;
         if id.is_nil() || ClientName::parse(&name).is_err() {
@@ -271,7 +268,8 @@ impl Codec {
             return Ok(Identity::placeholder(self.local_addr));
         }
         ensure_remaining(buf, 3)?;
-        let (generation, v6) = (buf.get_u16(), buf.get_u8() != 0);
+        let generation = buf.get_u16();
+        let v6 = buf.get_u8() != 0;
         let addr = SocketAddr::new(get_ip(buf, v6)?, get_port(buf)?);
         self.check_addr(addr)?;
         Ok(Identity::from_key(id, generation, addr))
@@ -338,7 +336,8 @@ impl foca::Codec<Identity> for Codec {
         let src_incarnation = buf.get_u16();
         let dst = self.get_key(&mut buf)?;
         ensure_remaining(&buf, 2)?;
-        let (kind, probe_number) = (buf.get_u8(), buf.get_u8());
+        let kind = buf.get_u8();
+        let probe_number = buf.get_u8();
         let mut third_party = || self.get_key(&mut buf);
         let message = match kind {
             0 => Message::Ping(probe_number),
@@ -396,7 +395,8 @@ impl foca::Codec<Identity> for Codec {
 
     fn decode_member(&mut self, mut buf: impl Buf) -> Result<foca::Member<Identity>, CodecError> {
         ensure_remaining(&buf, 3)?;
-        let (kind, incarnation) = (buf.get_u8(), buf.get_u16());
+        let kind = buf.get_u8();
+        let incarnation = buf.get_u16();
         let state = match kind {
             0 => State::Alive,
             1 => State::Suspect,
@@ -426,11 +426,10 @@ mod tests {
     }
 
     fn member(name: &str, peer: &str, client: &str) -> Identity {
-        let (peer_addr, client_addr) = (
-            peer.parse().expect("valid address"),
-            client.parse().expect("valid address"),
-        );
-        let (id, version) = (Uuid::from_u128(7), "0.1.0".to_owned());
+        let peer_addr = peer.parse().expect("valid address");
+        let client_addr = client.parse().expect("valid address");
+        let id = Uuid::from_u128(7);
+        let version = "0.1.0".to_owned();
         let name = name.to_owned();
         Identity::new(Member {
             id,

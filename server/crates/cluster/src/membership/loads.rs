@@ -112,18 +112,14 @@ fn decode(mut data: &[u8]) -> Option<(Uuid, Load)> {
         return None;
     }
     let run_id = Uuid::from_u128(data.get_u128());
-    let (seq, clients, max_clients, channels) = (
-        data.get_u32(),
-        data.get_u32(),
-        data.get_u32(),
-        data.get_u32(),
-    );
-    let (queued, cpu, uptime_s, draining) = (
-        data.get_u64(),
-        data.get_u16(),
-        data.get_u32(),
-        data.get_u8() != 0,
-    );
+    let seq = data.get_u32();
+    let clients = data.get_u32();
+    let max_clients = data.get_u32();
+    let channels = data.get_u32();
+    let queued = data.get_u64();
+    let cpu = data.get_u16();
+    let uptime_s = data.get_u32();
+    let draining = data.get_u8() != 0;
     Some((
         run_id,
         Load {

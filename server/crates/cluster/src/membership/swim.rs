@@ -29,7 +29,8 @@ impl Membership {
             }
         }
 
-        let (mut received_member_list, mut has_new_member) = (false, false);
+        let mut received_member_list = false;
+        let mut has_new_member = false;
         for notice in std::mem::take(&mut self.runtime.notices) {
             match notice {
                 Notice::Up(id) => has_new_member |= self.on_member_up(now, &id),

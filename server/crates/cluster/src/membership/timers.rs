@@ -242,7 +242,8 @@ mod tests {
 
     #[test]
     fn simultaneous_timers_fire_in_foca_order() {
-        let (mut timers, now) = (Timers::default(), Instant::now());
+        let mut timers = Timers::default();
+        let now = Instant::now();
         let probed_id = Identity::placeholder(SocketAddr::from(([127, 0, 0, 1], 1)));
         timers.add(now, TimerKind::ContactSeeds);
         timers.add(now, TimerKind::Foca(Timer::PeriodicGossip(1)));
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn suspension_postpones_all_timers() {
-        let (mut timers, start) = (Timers::default(), Instant::now());
+        let mut timers = Timers::default();
+        let start = Instant::now();
         timers.add(start, TimerKind::ContactSeeds);
         timers.add(start + Duration::from_secs(3), TimerKind::BroadcastLoad);
         let resumed = start + Duration::from_secs(60);
@@ -286,7 +288,9 @@ mod tests {
 
     #[test]
     fn timers_fire_despite_constant_lag() {
-        let (mut timers, mut now, mut fired) = (Timers::default(), Instant::now(), 0);
+        let mut timers = Timers::default();
+        let mut now = Instant::now();
+        let mut fired = 0;
         timers.add(now, TimerKind::ContactSeeds);
         for _ in 0..30 {
             now += Duration::from_secs(1);

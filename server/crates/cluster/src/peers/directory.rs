@@ -177,7 +177,8 @@ impl ClientDirectory {
 }
 
 fn unindex(by_name: &mut NameIndex, server: Uuid, row: &ClientRow) {
-    let (name, owner) = (fold_case(&row.name), row.owner());
+    let name = fold_case(&row.name);
+    let owner = row.owner();
     let Some(entries) = by_name.get_mut(&*name) else {
         return;
     };
@@ -211,12 +212,11 @@ mod tests {
 
     #[test]
     fn name_lookup_spans_servers_and_ignores_case() {
-        let (mut directory, alpha, beta) = (
-            ClientDirectory::default(),
-            Uuid::from_u128(1),
-            Uuid::from_u128(2),
-        );
-        let (a, b): (Arc<str>, Arc<str>) = ("alpha".into(), "beta".into());
+        let mut directory = ClientDirectory::default();
+        let alpha = Uuid::from_u128(1);
+        let beta = Uuid::from_u128(2);
+        let a: Arc<str> = "alpha".into();
+        let b: Arc<str> = "beta".into();
         assert_eq!(
             directory.set(beta, &b, "1", row("Bob")),
             Some(Change::Opened(row("Bob")))

@@ -360,7 +360,8 @@ impl Peers {
     /// Replicates a local client after it connects, changes its name or logs in.
     pub fn replicate_client(&self, client: &Client, turn: &mut TurnContext) {
         if self.has_links() {
-            let (id, row) = (client.id.to_string(), client_row(client));
+            let id = client.id.to_string();
+            let row = client_row(client);
             let mut tables = self.local_tables.lock();
             // Skip closed clients, since their `Closed` row may already have been sent.
             if !client.is_closed() && tables.clients.set(&id, Some(row.clone())).0 {

@@ -127,7 +127,8 @@ pub fn clients(
     limit: usize,
     visibility: Visibility,
 ) -> Listing<ClientsReply> {
-    let (include_open, include_closed) = (state != "closed", state != "open");
+    let include_open = state != "closed";
+    let include_closed = state != "open";
     let mut rows = BoundedRows::new(limit.min(MAX_LIST_ROWS));
     let mut remaining = None;
     Box::new(move |hub, _, turn| {
@@ -208,7 +209,8 @@ pub fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<Cha
         .to_owned();
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = scan_start(&prefix).into();
-    let (start_name, mut default_retention) = (prefix.clone(), None);
+    let start_name = prefix.clone();
+    let mut default_retention = None;
     Box::new(move |hub, _, turn| {
         loop {
             let from = if *last == *"" {
@@ -488,7 +490,8 @@ pub fn client_bytes(info: &ClientInfo) -> usize {
 
 /// Matches a name against a pattern in which `*` stands for any characters. Ignores case.
 fn glob(pattern: &str, name: &str) -> bool {
-    let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
+    let pattern = pattern.to_ascii_lowercase();
+    let name = name.to_ascii_lowercase();
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
     let Some(mut rest) = name.strip_prefix(first) else {

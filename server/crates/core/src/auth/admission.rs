@@ -41,7 +41,8 @@ impl Server {
         login: Option<&Login>,
         now: Instant,
     ) -> Result<()> {
-        let (login, addr) = (login.filter(|login| login.is_authenticated()), client.ip());
+        let login = login.filter(|login| login.is_authenticated());
+        let addr = client.ip();
         let quota = self.quotas.for_tenant(self.tenant(login, addr), now);
         let has_permissions = login.is_some() || self.access.has_any_permission(None, None);
 
@@ -138,7 +139,8 @@ impl Server {
 
     /// Closes a provisional connection if its login timeout has elapsed.
     pub fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let (now, timeout_s) = (turn.now.instant, self.hub.limits.idle_timeout_s);
+        let now = turn.now.instant;
+        let timeout_s = self.hub.limits.idle_timeout_s;
         let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
         let is_expired = || {
             let timeout = if is_over_quota() {

@@ -75,9 +75,12 @@ pub(crate) fn commit_future(
     ctx: &RequestContext<'_>,
     plan: Plan,
 ) -> Result<impl Future<Output = Result<Option<String>>> + Send + use<>> {
-    let (engine, client) = (ctx.server.engine()?.clone(), ctx.caller.client()?.clone());
-    let (acl, access) = (ctx.server.acl.clone(), ctx.server.access.clone());
-    let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);
+    let engine = ctx.server.engine()?.clone();
+    let client = ctx.caller.client()?.clone();
+    let acl = ctx.server.acl.clone();
+    let access = ctx.server.access.clone();
+    let login = ctx.caller.login.clone();
+    let now_ms = ctx.turn.now.unix_ms;
     let actor = ctx.caller.actor();
 
     let validate = move |access: &AccessControl| {

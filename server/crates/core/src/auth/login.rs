@@ -206,7 +206,8 @@ impl Server {
         if let Some(id) = login.principal.token() {
             self.acl.record_token_use(id, turn.now.unix_ms);
         }
-        let (previous, principal) = (client.principal(), login.principal.clone());
+        let previous = client.principal();
+        let principal = login.principal.clone();
         self.assign_tenant(client, Some(&login), turn.now.instant)?;
         client.set_login(Arc::new(login));
         self.hub.notify_client_updated(client, turn);
@@ -224,7 +225,9 @@ impl Server {
 
 pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
     let [token, password, name] = ["token", "password", "name"].map(|arg| call.command.text(arg));
-    let (token, password, name) = (token?, password?, name?);
+    let token = token?;
+    let password = password?;
+    let name = name?;
     // The text protocol's arguments are positional. With two of them, the one parsed as `token` is
     // really the account name.
     let (name, secret) = match (name, token, password) {

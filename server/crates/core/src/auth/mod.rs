@@ -179,7 +179,8 @@ pub(super) fn parse_account_name(name: &str) -> Result<ClientName> {
 }
 
 pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
-    let (command, now_ms) = (call.command, call.turn.now.unix_ms);
+    let command = call.command;
+    let now_ms = call.turn.now.unix_ms;
     let name = parse_account_name(&command.required("name")?)?.to_string();
 
     let action = command.choice("action", &["add", "change", "delete"])?;
@@ -212,7 +213,8 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         context
             .access
             .require_admin(context.login, "changing accounts")?;
-        let (cache, key) = (context.access.cache(), String::from(fold_case(&name)));
+        let cache = context.access.cache();
+        let key = String::from(fold_case(&name));
         let mut changes = Changes::default();
         let mut account = if is_new {
             // Remove any rules or ban that a corrupt database has left under this name.
@@ -291,7 +293,8 @@ pub(super) fn commit_with_password(
     plan: impl Fn(AclContext<'_>, &str) -> Result<Changes> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     check_password(password)?;
-    let (client, password) = (call.caller.client()?, password.to_owned());
+    let client = call.caller.client()?;
+    let password = password.to_owned();
     let task = BlockingTask::start(&call.server.services.pool, client, move || {
         hash_password(&password)
     })?;
@@ -379,7 +382,8 @@ pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
 /// Restricted tokens and accounts without a password are meant for scripts, so they may not manage
 /// even their own tokens.
 fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<()> {
-    let (AclContext { access, login }, is_own) = (context, context.is_own_account(account));
+    let AclContext { access, login } = context;
+    let is_own = context.is_own_account(account);
     if is_own && access.password_hash(account).is_some() && !access.is_restricted(login) {
         return Ok(());
     }
@@ -393,7 +397,9 @@ fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<
 
 fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     authorize_token_management(cached_context(&call), name)?;
-    let (server, command, now) = (call.server, call.command, call.turn.now);
+    let server = call.server;
+    let command = call.command;
+    let now = call.turn.now;
     let stored_name = server
         .access
         .cache()
@@ -428,7 +434,8 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
 
     let plan = move |context: AclContext<'_>| {
         authorize_token_management(context, &name)?;
-        let (cache, issuer) = (context.access.cache(), context.principal());
+        let cache = context.access.cache();
+        let issuer = context.principal();
         let account = find_account(&cache, &name)?;
         let TokenUsage {
             usable,
@@ -555,10 +562,12 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     }
 
     let summary = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
-    let (command, rule) = (call.command.spec.name, (grantee.clone(), subject.clone()));
+    let command = call.command.spec.name;
+    let rule = (grantee.clone(), subject.clone());
     let plan = move |context: AclContext<'_>| {
         context.access.require_admin(context.login, command)?;
-        let ((grantee, subject), cache) = (&rule, context.access.cache());
+        let (grantee, subject) = &rule;
+        let cache = context.access.cache();
         if !grantee.eq_ignore_ascii_case(EVERYONE) {
             find_account(&cache, grantee)?;
         }
@@ -571,7 +580,8 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
 
     let ctx = call.into_context();
     let committed = commit_future(&ctx, Box::new(plan))?;
-    let (acl, login) = (ctx.server.access.clone(), ctx.caller.login.clone());
+    let acl = ctx.server.access.clone();
+    let login = ctx.caller.login.clone();
     let warning = async move {
         let consequences = committed.await?;
         // The check may evaluate the rules of every account.
@@ -655,11 +665,9 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
 /// `None`.
 fn list_access(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let server = call.server;
-    let (engine, acl, access) = (
-        server.engine().ok().cloned(),
-        server.acl.clone(),
-        server.access.clone(),
-    );
+    let engine = server.engine().ok().cloned();
+    let acl = server.acl.clone();
+    let access = server.access.clone();
     let tenant = server.tenant_of(call.caller).id;
     let is_admin = access.is_admin(call.caller.login.as_deref());
     let listing = async move {

@@ -114,7 +114,8 @@ pub(crate) fn check_unused_then(
     }
 
     let targets = cluster.all_targets();
-    let (since, limit) = (Since::Start, 1);
+    let since = Since::Start;
+    let limit = 1;
     let request = PeerRequest::History {
         channel: channel.clone(),
         limit,
@@ -325,7 +326,8 @@ impl Server {
             return;
         }
 
-        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        let channels = &self.hub.channels;
+        let max = self.hub.limits.max_subscriptions;
         let moved = Subscription {
             group: Some(group),
             ..subscription.clone()

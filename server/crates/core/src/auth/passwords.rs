@@ -64,7 +64,8 @@ impl PasswordVerifier {
     ) -> Result<(), ProtocolError> {
         // No account can have this name.
         let attempt = Attempt::new(client.ip(), "$invitation", secret, None);
-        let (mut throttle, now) = (self.throttle.lock(), Instant::now());
+        let mut throttle = self.throttle.lock();
+        let now = Instant::now();
         let admitted = match checked {
             Ok(()) => throttle.begin(&attempt, now).map(drop),
             Err(_) => throttle.finish(&attempt, false, now),
@@ -102,7 +103,8 @@ impl PasswordVerifier {
         let [name, password] = [name, password]
             .map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
         let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
-        let (throttle, log_client) = (self.throttle.clone(), client.clone());
+        let throttle = self.throttle.clone();
+        let log_client = client.clone();
         // Log only the names of real accounts. Any other name could be a password or token entered
         // in the wrong field.
         let account = hash.is_some().then_some(name);

@@ -108,7 +108,8 @@ struct StoredChannelsQuery {
 impl StoredChannelsQuery {
     /// Reads pages until the list is full. Queries of other tenants can run between pages.
     async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
-        let (mut list, mut bytes) = (ChannelsReply::default(), 0);
+        let mut list = ChannelsReply::default();
+        let mut bytes = 0;
         let mut next = Some(lists::scan_start(self.prefix()).to_owned());
         while let Some(after) = next {
             let query = self.clone();

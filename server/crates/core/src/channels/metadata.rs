@@ -108,7 +108,8 @@ fn non_admin_owner(metadata: &Metadata) -> Option<&str> {
 }
 
 pub(crate) fn topic(call: Call<'_>) -> Result<Outcome> {
-    let (server, name) = (call.server, call.command.required("channel")?);
+    let server = call.server;
+    let name = call.command.required("channel")?;
     let name = validate_channel_name(&name)?.to_owned();
     let Some(text) = call.command.text("topic")? else {
         return topic_reply(&server.hub, name);
@@ -228,7 +229,8 @@ impl Server {
         update: ChannelUpdate,
         now: Now,
     ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
-        let (engine, channels) = (self.engine()?.clone(), &self.hub.channels);
+        let engine = self.engine()?.clone();
+        let channels = &self.hub.channels;
         let tenant = caller
             .map(|caller| self.tenant_of(caller))
             .unwrap_or_default();

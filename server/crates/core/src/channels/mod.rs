@@ -103,7 +103,8 @@ impl super::Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         self.authorize_subscribe(client, subscriptions)?;
-        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        let channels = &self.hub.channels;
+        let max = self.hub.limits.max_subscriptions;
         // A single subscription never needs a rollback.
         let undoable = if subscriptions.len() > 1 {
             subscriptions
@@ -142,7 +143,8 @@ impl super::Server {
         previous: &[Subscription],
         turn: &TurnContext,
     ) {
-        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        let channels = &self.hub.channels;
+        let max = self.hub.limits.max_subscriptions;
         for subscription in added {
             match previous.iter().find(|old| old.replaces(subscription)) {
                 Some(old) => drop(channels.subscribe(client, old.clone(), max, turn.now)),
@@ -276,7 +278,8 @@ pub(super) fn subscribe_reply<'a>(
     turn: &TurnContext,
 ) -> Reply {
     let channels = patterns.map(Pattern::to_string).collect();
-    let (mut id, mut position) = (None, None);
+    let mut id = None;
+    let mut position = None;
     if client.format().has_ids {
         let tail = server.hub.channels.tail.lock();
         id = Some(server.hub.channels.history.next_id(turn.now.unix_ms, 1));
@@ -341,7 +344,8 @@ fn parse_group_name(text: &str) -> Result<Arc<str>> {
 }
 
 pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
-    let (hub, client) = (&call.server.hub, call.caller.client()?);
+    let hub = &call.server.hub;
+    let client = call.caller.client()?;
     let patterns = parse_patterns(call.command, hub.limits.max_subscriptions)?;
     let previous = client.subscriptions();
     call.turn

@@ -58,7 +58,8 @@ pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
     let include_peers = peers_may_have_history(call.server, &channel);
     let mut local = None;
     run_incrementally(call, move |ctx| {
-        let (server, client) = (ctx.server, ctx.caller.client.clone());
+        let server = ctx.server;
+        let client = ctx.caller.client.clone();
         let hlc = lists::resume_hlc(after, &server.hub);
         let local = local.get_or_insert_with(|| lists::messages_after(patterns.clone(), hlc));
         let local = local(&server.hub, &server.services, ctx.turn)?.unwrap_or_default();
@@ -138,7 +139,8 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
             .as_deref()
             .map(|reply| migrate_stored_name(reply).into_owned());
     }
-    let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
+    let engine = server.engine()?.clone();
+    let hub = server.hub.clone();
     turn.consume_budget(raw.len());
     let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(turn.now.unix_ms) + 1);
     messages

@@ -65,7 +65,8 @@ impl Direct {
 }
 
 pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
-    let (server, command) = (call.server, call.command);
+    let server = call.server;
+    let command = call.command;
     let payload = payload(command, "data").ok_or_else(|| command.missing_argument("data"))?;
     let headers = parse_headers(call.caller, command)?;
     check_size(payload, headers.as_json(), &server.hub.limits)?;
@@ -169,7 +170,8 @@ fn is_offline(server: &Server, direct: &Direct) -> bool {
 
 /// Sends a message to the recipient's routes, and to the recipient's connections or inbox.
 fn deliver(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome> {
-    let (server, routed) = (ctx.server, routed_copy(&ctx, &direct));
+    let server = ctx.server;
+    let routed = routed_copy(&ctx, &direct);
     if is_offline(server, &direct) {
         return offline::store(ctx, direct, routed);
     }
@@ -202,7 +204,9 @@ fn deliver(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome> {
 /// Returns the copy of a message for the recipient's routes, such as their devices. Returns `None`
 /// if there are none, if the message is a duplicate, or if storing it has queued that copy.
 fn routed_copy(ctx: &RequestContext<'_>, direct: &Direct) -> Option<DirectMessage> {
-    let (hub, to, now) = (&ctx.server.hub, fold_case(direct.account()), ctx.turn.now);
+    let hub = &ctx.server.hub;
+    let to = fold_case(direct.account());
+    let now = ctx.turn.now;
     let key = direct.idempotency_key.as_deref();
     if direct.stored.is_some()
         || ctx.server.routes.table().routes_of(&to).is_empty()
@@ -237,7 +241,8 @@ fn send_to_connections(
         local,
         remote,
     } = connections;
-    let (hub, client) = (&ctx.server.hub, ctx.caller.client()?.clone());
+    let hub = &ctx.server.hub;
+    let client = ctx.caller.client()?.clone();
     // A stored message was counted when it was published.
     hub.counters.messages_in.add(direct.stored.is_none().into());
     client.messages_in.fetch_add(1, Ordering::Relaxed);

@@ -57,7 +57,8 @@ impl Server {
         name: ClientName,
         turn: &mut TurnContext,
     ) -> Result<()> {
-        let (hub, client) = (&self.hub, caller.client()?.clone());
+        let hub = &self.hub;
+        let client = caller.client()?.clone();
         if name == caller.name {
             return Ok(());
         }
@@ -280,7 +281,8 @@ fn collect_successes<T: DeserializeOwned>(
         serde_json::from_str(&response?)
             .map_err(|e| ProtocolError::new(Code::Internal, format!("unexpected response: {e}")))
     };
-    let (mut successes, mut last_error) = (Vec::new(), None);
+    let mut successes = Vec::new();
+    let mut last_error = None;
     for response in local
         .into_iter()
         .chain(gathered.responses.drain(..).map(parse))

@@ -42,13 +42,14 @@ pub(super) fn store(
     routed: Option<DirectMessage>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
-    let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), ctx.turn.now);
-    let (to, payload, reply) = (
-        direct.account(),
-        direct.payload.get(),
-        direct.undelivered_reply(),
-    );
-    let (idempotency_key, is_copy) = (direct.idempotency_key.clone(), direct.stored.is_some());
+    let engine = server.engine()?.clone();
+    let hub = server.hub.clone();
+    let now = ctx.turn.now;
+    let to = direct.account();
+    let payload = direct.payload.get();
+    let reply = direct.undelivered_reply();
+    let idempotency_key = direct.idempotency_key.clone();
+    let is_copy = direct.stored.is_some();
     if idempotency_key
         .as_deref()
         .is_some_and(|key| hub.has_direct_key(key, now.instant))
@@ -65,10 +66,8 @@ pub(super) fn store(
         .account(to)
         .ok_or_else(|| account_deleted(to))?
         .serial;
-    let (sender, capacity) = (
-        server.tenant_of(caller),
-        hub.limits.max_memory / MEMORY_DIVISOR,
-    );
+    let sender = server.tenant_of(caller);
+    let capacity = hub.limits.max_memory / MEMORY_DIVISOR;
     let message = (
         Envelope {
             from: caller.name.to_string(),
@@ -81,7 +80,8 @@ pub(super) fn store(
         Some(stored) => Some(message_job_key(stored.id)),
         None => idempotency_key.clone(),
     };
-    let (name, bytes) = (to.to_owned(), payload.len());
+    let name = to.to_owned();
+    let bytes = payload.len();
     let routes = server.routes.clone();
     let table = routes.table();
     let transaction = engine.store.transact(move |sql| {

@@ -146,10 +146,8 @@ impl Server {
             max_frame,
             ..
         } = hub.limits;
-        let (max_line, max_frame) = (
-            max_line.min(MAX_PRE_LOGIN_BYTES),
-            max_frame.min(MAX_PRE_LOGIN_BYTES),
-        );
+        let max_line = max_line.min(MAX_PRE_LOGIN_BYTES);
+        let max_frame = max_frame.min(MAX_PRE_LOGIN_BYTES);
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
         hub.channels.matcher.exclude(cluster.access.private.clone());
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
@@ -735,7 +733,8 @@ pub(super) fn merge_lists<L: Merge + Default>(
     targets: GatherTargets,
     adjust: impl FnOnce(&mut L) + Send + 'static,
 ) -> Result<Outcome> {
-    let (limit, channel) = (request.limit(), request.channel().map(str::to_owned));
+    let limit = request.limit();
+    let channel = request.channel().map(str::to_owned);
     let client = ctx.caller.client.clone();
     let visibility = Visibility::new(&ctx.server.access, ctx.caller.login.clone());
     let request = request.filtered(&visibility);
@@ -786,7 +785,8 @@ pub(super) fn merge_lists<L: Merge + Default>(
 /// If a peer is too slow, the reply is sent anyway. The caller then receives a notice later if it
 /// has missed messages from that peer.
 pub(super) fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
-    let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
+    let cluster = ctx.server.cluster.clone();
+    let client = ctx.caller.client()?.clone();
     let targets = GatherTargets {
         missing: Vec::new(),
         ..cluster.all_targets()

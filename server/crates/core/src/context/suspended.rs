@@ -73,7 +73,8 @@ impl CommandSlot {
             }
             Outcome::Deferred => {}
             Outcome::Suspended(continuation) => {
-                let (id, _pending) = (id.map(Box::from), PendingCommand::new(client));
+                let id = id.map(Box::from);
+                let _pending = PendingCommand::new(client);
                 self.suspend(
                     client,
                     SuspendedCommand {

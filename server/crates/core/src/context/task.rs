@@ -34,7 +34,8 @@ impl<T: Send + 'static> BlockingTask<T> {
             is_long: false,
         };
         let result = Arc::<Mutex<Option<T>>>::default();
-        let (slot, pending) = (result.clone(), PendingCommand::new(client));
+        let slot = result.clone();
+        let pending = PendingCommand::new(client);
 
         let ticket = pool.submit(
             flow,
@@ -121,7 +122,8 @@ fn store_output<T: Send + 'static>(
 
 /// Spawns `task` as a pending command of `client`.
 fn spawn_pending(client: &Arc<Client>, task: BoxFuture<'static, ()>) -> AbortHandle {
-    let ((task, abort), pending) = (abortable(task), PendingCommand::new(client));
+    let (task, abort) = abortable(task);
+    let pending = PendingCommand::new(client);
     rt::spawn(async move {
         let _ = task.await;
         drop(pending);

@@ -56,7 +56,9 @@ pub(crate) fn redact(call: Call<'_>) -> Result<Outcome> {
 }
 
 fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome> {
-    let (server, caller, command) = (call.server, &*call.caller, call.command);
+    let server = call.server;
+    let caller = &*call.caller;
+    let command = call.command;
     let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
     let id = parse_id(command, "message_id")?;
     let id = id.ok_or_else(|| command.missing_argument("message_id"))?;
@@ -84,7 +86,8 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         return Err(exceeded("stored direct messages"));
     }
 
-    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
+    let engine = server.engine()?.clone();
+    let sync = server.conversations.clone();
     let amendment = Arc::new(Amendment {
         channel: channel.clone(),
         id,
@@ -96,10 +99,8 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         at: call.turn.timestamp,
         limits: server.hub.limits.clone(),
     });
-    let (tenant, subject) = (
-        server.tenant_of(caller).id,
-        format!("message/{channel}/{id}"),
-    );
+    let tenant = server.tenant_of(caller).id;
+    let subject = format!("message/{channel}/{id}");
     let actor = caller.actor();
     let retained = server.retained_channels.get().cloned();
     let committed = async move {

@@ -70,7 +70,8 @@ pub(super) fn reply(
     markers: Vec<Conversation>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
-    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
+    let engine = server.engine()?.clone();
+    let sync = server.conversations.clone();
     let account = server.access.personal_account(caller.login.as_deref());
     let mut reply = ConversationsReply::default();
     if let Some(account) = account {
@@ -89,10 +90,8 @@ pub(super) fn reply(
             .map_or(caller.name.as_str(), |id| &id.name)
             .to_owned(),
     });
-    let (account, tenant) = (
-        account.map(|id| fold_case(&id.name)),
-        server.tenant_of(caller).id,
-    );
+    let account = account.map(|id| fold_case(&id.name));
+    let tenant = server.tenant_of(caller).id;
 
     let count = async move {
         let store = &engine.store;
@@ -162,7 +161,8 @@ impl Counter {
         }
 
         for conversation in patterns {
-            let (this, pattern) = (self.clone(), conversation.clone());
+            let this = self.clone();
+            let pattern = conversation.clone();
             let (mut names, revision) = store
                 .query(tenant, move |sql| this.channels_of(sql, &pattern))
                 .await?;
@@ -208,7 +208,9 @@ impl Counter {
         let staged = Staged::load(sql, &all)?;
 
         // The channels to search for mentions, each with the index of its conversation.
-        let (mut rows, mut markers, mut indexes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut markers = Vec::new();
+        let mut indexes = Vec::new();
         for Part {
             conversation,
             channels,

@@ -30,7 +30,8 @@ pub(super) fn conversation(call: Call<'_>) -> Result<Outcome> {
         return add(call, account, pattern);
     }
 
-    let (key, channel) = (account.clone(), pattern.to_string());
+    let key = account.clone();
+    let channel = pattern.to_string();
     let store = &call.server.engine()?.store;
     let removed = store.transact(move |sql| conversations::remove(sql, &key, pattern.as_str()));
     spawn_then(call.into_context(), removed, move |ctx, removed| {
@@ -44,7 +45,8 @@ pub(super) fn conversation(call: Call<'_>) -> Result<Outcome> {
 }
 
 fn add(call: Call<'_>, account: Box<str>, pattern: Pattern) -> Result<Outcome> {
-    let (server, channel) = (call.server, pattern.to_string());
+    let server = call.server;
+    let channel = pattern.to_string();
     let access = &server.access;
     (call.caller).authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
     // A conversation with a deleted account can only be reopened.
@@ -54,8 +56,10 @@ fn add(call: Call<'_>, account: Box<str>, pattern: Pattern) -> Result<Outcome> {
     let notify = notify.and_then(NotifyLevel::parse);
     let read = parse_marker(&call, "read")?;
 
-    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
-    let (key, name) = (account.clone(), channel.clone());
+    let engine = server.engine()?.clone();
+    let sync = server.conversations.clone();
+    let key = account.clone();
+    let name = channel.clone();
     let added = async move {
         // If this fails, the conversation merely starts with its newest messages unread.
         let _ = sync.flush_channels(&engine, vec![name.clone()]).await;
@@ -97,7 +101,8 @@ pub(super) fn read(call: Call<'_>) -> Result<Outcome> {
     let read = parse_marker(&call, "message_id")?
         .unwrap_or_else(|| history.next_id(call.turn.now.unix_ms, 1));
 
-    let (key, name) = (account.clone(), channel.clone());
+    let key = account.clone();
+    let name = channel.clone();
     // A power failure can only make a few read messages unread again.
     let marked = (call.server.engine()?.store)
         .transact_without_fsync(move |sql| conversations::mark_read(sql, &key, &name, read));

@@ -21,9 +21,12 @@ const END: MessageId = MessageId::durable(u64::MAX);
 
 /// Replies with the last `limit` messages of a channel before a given id or time.
 pub(crate) fn page_before(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
-    let (server, before) = (call.server, parse_before(&call)?);
-    let (engine, sync) = (server.engine()?.clone(), server.conversations.clone());
-    let (pattern, tenant) = (Pattern::parse(&channel)?, server.tenant_of(call.caller).id);
+    let server = call.server;
+    let before = parse_before(&call)?;
+    let engine = server.engine()?.clone();
+    let sync = server.conversations.clone();
+    let pattern = Pattern::parse(&channel)?;
+    let tenant = server.tenant_of(call.caller).id;
     let name = channel.clone();
     let page = async move {
         let flushed = sync.flush_channels(&engine, vec![name.clone()]).await;
@@ -51,11 +54,14 @@ pub(crate) fn page_before(call: Call<'_>, channel: String, limit: usize) -> Resu
 
     spawn_then(call.into_context(), page, move |ctx, page: Result<_>| {
         let (entries, has_more, has_expired): (Vec<HistoryEntry>, _, _) = page?;
-        let (hub, access) = (&ctx.server.hub, &ctx.server.access);
+        let hub = &ctx.server.hub;
+        let access = &ctx.server.access;
         (ctx.caller).authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
 
         // The entries are newest first, so a reply that is too large loses its oldest messages.
-        let (mut messages, mut bytes, mut taken) = (Vec::new(), 0, 0);
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        let mut taken = 0;
         let max_bytes = ctx.caller.client()?.outbox.reply_capacity();
         for entry in entries.iter().take(limit.max(1)) {
             // Each server stores its own copy of the events about its peers.
@@ -103,7 +109,8 @@ fn parse_before(call: &Call<'_>) -> Result<MessageId> {
 }
 
 fn to_message(entry: &HistoryEntry) -> Option<Message> {
-    let (envelope, item) = (&entry.envelope, entry.message.item());
+    let envelope = &entry.envelope;
+    let item = entry.message.item();
     Message::from_ref(&MessageRef {
         channel: &entry.channel,
         from: &envelope.from,

@@ -83,9 +83,12 @@ impl PendingJoin {
     }
 
     fn attempt(self, ctx: RequestContext<'_>, attempts_left: usize) -> Result<Outcome> {
-        let (server, caller) = (ctx.server, ctx.caller);
-        let (access, login) = (&server.access, caller.login.as_deref());
-        let (engine, has_accounts) = (server.engine()?.clone(), access.has_accounts());
+        let server = ctx.server;
+        let caller = ctx.caller;
+        let access = &server.access;
+        let login = caller.login.as_deref();
+        let engine = server.engine()?.clone();
+        let has_accounts = access.has_accounts();
 
         let mut to_write = Vec::new();
         for key in &self.keys {
@@ -159,7 +162,8 @@ impl PendingJoin {
     /// If a peer does not confirm, the join is delayed for long enough that the peer loads the
     /// groups by polling the database.
     fn propagate(self, ctx: RequestContext<'_>) -> Result<Outcome> {
-        let (server, now) = (ctx.server, ctx.turn.now.instant);
+        let server = ctx.server;
+        let now = ctx.turn.now.instant;
         let groups = self
             .keys
             .iter()
@@ -237,7 +241,9 @@ impl CreateGroups {
 
     fn write(&self, sql: &mut dyn Sql) -> std::result::Result<Result<GroupRows>, Error> {
         repository::lock_hub(sql)?;
-        let (mut rows, mut absent, mut ownerless) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut absent = Vec::new();
+        let mut ownerless = Vec::new();
         for (key, cached) in &self.groups {
             let Some(row) = groups::find(sql, &key.1, key.0.as_str())? else {
                 absent.push(key);

@@ -131,14 +131,16 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
 ///
 /// JSON clients may pipeline these commands, so that they share a commit.
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
-    let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
+    let client = call.caller.client()?;
+    let delivery = call.command.required("delivery")?;
     let on_commit: OnCommit = {
         let (hub, client, pending) = (
             call.server.hub.clone(),
             client.clone(),
             PendingCommand::new(client),
         );
-        let (id, delivery) = (call.command.id.map(str::to_owned), delivery.to_string());
+        let id = call.command.id.map(str::to_owned);
+        let delivery = delivery.to_string();
         let reply = Reply::Done(Done::new(format!("{action} {delivery}")));
         Box::new(move |result, turn| {
             match result {

@@ -191,10 +191,8 @@ pub(crate) fn alerts(call: Call<'_>) -> Result<Outcome> {
         return Ok(Outcome::Reply(Reply::Alerts(AlertsReply::default())));
     };
 
-    let (viewer, max_bytes) = (
-        Viewer::new(server, &caller.login),
-        lists::max_bytes(caller)?,
-    );
+    let viewer = Viewer::new(server, &caller.login);
+    let max_bytes = lists::max_bytes(caller)?;
     let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
         let mut alerts = match selector {
             Some(selector) => show(sql, &viewer, &selector)?.into_iter().collect(),
@@ -240,7 +238,8 @@ fn list(
         ids.extend(alerts::newest(sql, *is_resolved, room, accept)?);
     }
 
-    let (table, alerts) = (viewer.routes.table(), alerts::load(sql, &ids)?);
+    let table = viewer.routes.table();
+    let alerts = alerts::load(sql, &ids)?;
     Ok(alerts
         .iter()
         .map(|alert| describe(alert, &table, LIST_TEXT_BYTES))
@@ -395,7 +394,8 @@ fn reply_after(
             let Some(alert) = selector.find(sql)? else {
                 return Ok(None);
             };
-            let (table, now_ms) = (viewer.routes.table(), Now::read().unix_ms);
+            let table = viewer.routes.table();
+            let now_ms = Now::read().unix_ms;
             Ok(Some(AlertReply {
                 targets: table.alert_target_count(
                     &alert.channel,

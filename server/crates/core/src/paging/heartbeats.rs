@@ -65,7 +65,8 @@ pub(crate) fn heartbeats(call: Call<'_>) -> Result<Outcome> {
             .filter(|name| visibility.includes(SubjectKind::Channel, name))
             .take(lists::READ_ROWS)
             .collect();
-        let (resumed_ms, now_ms) = (monitors::resumed_ms(sql)?, repository::now_ms(sql)?);
+        let resumed_ms = monitors::resumed_ms(sql)?;
+        let now_ms = repository::now_ms(sql)?;
         let mut by_channel: HashMap<_, _> = monitors::load(sql, &channels)?
             .iter()
             .map(|monitor| {
@@ -153,7 +154,8 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
         ..parse_schedule(call.command)?
     };
 
-    let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
+    let engine = server.engine()?.clone();
+    let hub = server.hub.clone();
     let channel_sync = server.channel_sync.clone();
     let actor = caller.actor();
     let added = async move {
@@ -180,14 +182,12 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
         Ok(added)
     };
     spawn_then(call.into_context(), added, |ctx, added: Result<Added>| {
-        let (
-            Added {
-                monitor,
-                info,
-                is_new,
-            },
-            server,
-        ) = (added?, ctx.server);
+        let Added {
+            monitor,
+            info,
+            is_new,
+        } = added?;
+        let server = ctx.server;
         // The key outlives any token, so a restricted token must not obtain it.
         let is_restricted = server.access.is_restricted(ctx.caller.login.as_deref());
         let ping_url = format!(
@@ -200,7 +200,8 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
             },
             utf8_percent_encode(&monitor.channel, RESERVED)
         );
-        let (table, now_ms) = (server.routes.table(), ctx.turn.now.unix_ms);
+        let table = server.routes.table();
+        let now_ms = ctx.turn.now.unix_ms;
         Ok(Outcome::Reply(Reply::Heartbeat(Box::new(HeartbeatReply {
             heartbeat: info,
             created: is_new,
@@ -220,7 +221,8 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
 fn parse_schedule(command: &Command<'_>) -> Result<Monitor> {
     let second = Duration::from_secs(1);
     let every_s = arguments::seconds(command, "every", second)?;
-    let (cron, tz) = (command.text("cron")?, command.text("tz")?);
+    let cron = command.text("cron")?;
+    let tz = command.text("tz")?;
     if every_s.is_some() && cron.is_some() || cron.is_none() && tz.is_some() {
         return Err(ProtocolError::bad_argument(
             "give either an interval, as in every=1d, or a cron expression with an optional time \

@@ -35,7 +35,8 @@ impl Server {
         token: &str,
         tenant: u64,
     ) -> impl Future<Output = Result<Option<LinkedAlert>>> + Send + use<> {
-        let (table, access) = (self.routes.table(), self.access.clone());
+        let table = self.routes.table();
+        let access = self.access.clone();
         let ids = LinkKey::unverified_ids(token);
         let token = token.to_owned();
         let read = ids.zip(self.engine().ok()).map(|((alert, route), engine)| {

@@ -85,7 +85,8 @@ pub fn publish_ping(
 
 /// Creates a caller with the permissions and the rate limit of `owner`.
 fn act_as(ctx: &RequestContext<'_>, owner: Principal) -> Result<Caller> {
-    let (server, now) = (ctx.server, ctx.turn.now);
+    let server = ctx.server;
+    let now = ctx.turn.now;
     let name = ClientName::parse(owner.account().map_or(DEFAULT_SENDER, |id| &id.name))?;
     let login = server.access.login(owner);
     let mut caller = Caller::deferred(name, login.into(), &server.access, now.unix_ms)?;

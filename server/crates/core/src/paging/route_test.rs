@@ -25,7 +25,8 @@ pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
         turn,
         ..
     } = &call;
-    let (engine, table) = (server.engine()?.clone(), server.routes.table());
+    let engine = server.engine()?.clone();
+    let table = server.routes.table();
     let is_admin = server.access.is_admin(caller.login.as_deref());
     if !is_admin && route.person().is_some() && !route.is_for(caller.principal()) {
         let message = "only an admin can test a route to another person";

@@ -61,7 +61,8 @@ pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
         return Ok(Outcome::Reply(Reply::Routes(RoutesReply::default())));
     };
 
-    let (cache, login) = (server.routes.clone(), caller.login.clone());
+    let cache = server.routes.clone();
+    let login = caller.login.clone();
     let max_bytes = lists::max_bytes(caller)?;
     let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
         let table = cache.current_table(sql)?;
@@ -83,7 +84,8 @@ pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
 
 /// Returns the hub's VAPID public key, and generates it on first use.
 pub(crate) fn push_key(call: Call<'_>) -> Result<Outcome> {
-    let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let engine = call.server.engine()?.clone();
+    let cache = call.server.routes.clone();
     let key = async move {
         if cache.table().vapid_key.is_none() {
             let keys = rt::unblock(SigningKeys::generate).await;
@@ -140,8 +142,10 @@ fn matches(route: &Route, filter: &Source) -> bool {
 
 /// Returns the routes that a command names, by id or by source and target. There is at least one.
 fn find(call: &Call<'_>) -> Result<Vec<Arc<Route>>> {
-    let (command, table) = (call.command, call.server.routes.table());
-    let (source, target) = (command.text("source")?, command.text("target")?);
+    let command = call.command;
+    let table = call.server.routes.table();
+    let source = command.text("source")?;
+    let target = command.text("target")?;
     let id = command.number("route_id")?.map(|id| id as RouteId);
 
     let mut found: Vec<_> = match (
@@ -254,7 +258,8 @@ fn add(call: Call<'_>) -> Result<Outcome> {
         target,
     };
 
-    let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
+    let engine = server.engine()?.clone();
+    let cache = server.routes.clone();
     let added = route.commit(engine, cache, server.tenant_of(caller).id, caller.actor());
     spawn_then(call.into_context(), added, |ctx, reply| {
         let mut reply = reply?;
@@ -278,7 +283,8 @@ fn authorize_add(
     source: &Source,
     endpoint: &Endpoint,
 ) -> Result<Option<(Box<str>, u64)>> {
-    let (access, login) = (&server.access, caller.login.as_deref());
+    let access = &server.access;
+    let login = caller.login.as_deref();
     let is_caller = |name: &str| {
         let account = caller.principal().account();
         account.is_some_and(|account| account.name.eq_ignore_ascii_case(name))
@@ -464,7 +470,8 @@ impl NewRoute {
     }
 
     fn definition(&self) -> Definition {
-        let (target, principal) = (self.endpoint.target(), &self.login.principal);
+        let target = self.endpoint.target();
+        let principal = &self.login.principal;
         let is_device = target.is_some_and(|target| target.is_device());
         Definition {
             owner: principal.without_credential().to_json(),
@@ -662,7 +669,8 @@ fn delete(call: Call<'_>) -> Result<Outcome> {
         .collect::<Vec<_>>()
         .join(", ");
 
-    let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let engine = call.server.engine()?.clone();
+    let cache = call.server.routes.clone();
     let actor = call.caller.actor();
     let deleted = async move {
         let delete = engine.store.transact(move |sql| {
@@ -704,7 +712,8 @@ fn retry(call: Call<'_>) -> Result<Outcome> {
             .require_admin(login, "enabling this route")?;
     }
 
-    let (engine, cache) = (call.server.engine()?.clone(), call.server.routes.clone());
+    let engine = call.server.engine()?.clone();
+    let cache = call.server.routes.clone();
     let actor = call.caller.actor();
     let retried = async move {
         let write = engine.store.transact(move |sql| {

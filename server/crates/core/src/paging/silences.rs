@@ -54,7 +54,8 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
         until_ms: 0,
     };
     let name = template.pattern.clone();
-    let (engine, cache) = (server.engine()?.clone(), server.routes.clone());
+    let engine = server.engine()?.clone();
+    let cache = server.routes.clone();
     let access = server.access.clone();
     let visibility = Visibility::new(&access, caller.login.clone());
     let write = engine.store.transact(move |sql| {
@@ -119,7 +120,8 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
 
 /// Lists the silences that cover a channel which the caller may read.
 pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
-    let (access, login) = (&call.server.access, call.caller.login.as_deref());
+    let access = &call.server.access;
+    let login = call.caller.login.as_deref();
     let table = call.server.routes.table();
     let mut silences: Vec<_> = table
         .silences(call.turn.now.unix_ms)

@@ -37,11 +37,13 @@ impl Server {
     /// Creates the pages that are due for the alerts of `timers`, and deletes expired alerts.
     /// Returns the messages that reopen alerts whose acknowledgment has expired.
     pub async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
-        let (store, routes) = (&self.engine()?.store, self.routes.clone());
+        let store = &self.engine()?.store;
+        let routes = self.routes.clone();
         let may_expire = store.may_expire();
         let handle = store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
-            let (table, mut wakeups) = (routes.current_table(sql)?, Wakeups::default());
+            let table = routes.current_table(sql)?;
+            let mut wakeups = Wakeups::default();
             let mut pager = Pager {
                 now_ms: repository::now_ms(sql)?,
                 sql,
@@ -50,7 +52,8 @@ impl Server {
                 wakeups: &mut wakeups,
             };
 
-            let (mut messages, started) = (Vec::new(), Instant::now());
+            let mut messages = Vec::new();
+            let started = Instant::now();
             for timer in &timers {
                 if started.elapsed() > TIME_BUDGET {
                     queue::release(pager.sql, &[timer.lease])?;
@@ -88,7 +91,8 @@ impl Server {
         let handle = self.engine()?.store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
             monitors::set_resumed_ms(sql, outage_ms)?;
-            let (resumed_ms, now_ms) = (monitors::resumed_ms(sql)?, repository::now_ms(sql)?);
+            let resumed_ms = monitors::resumed_ms(sql)?;
+            let now_ms = repository::now_ms(sql)?;
 
             let mut messages = Vec::new();
             for timer in &timers {
@@ -187,7 +191,8 @@ fn monitor_message(monitor: &Monitor, step: Step) -> TimerMessage {
             let Some(mut monitor) = monitors::get(sql, &channel)? else {
                 return Ok(false);
             };
-            let (resumed_ms, now_ms) = (monitors::resumed_ms(sql)?, repository::now_ms(sql)?);
+            let resumed_ms = monitors::resumed_ms(sql)?;
+            let now_ms = repository::now_ms(sql)?;
             let is_current = monitor::next_step(&monitor, resumed_ms, now_ms) == step;
             if is_current {
                 monitor::complete(&mut monitor, &step);

@@ -24,7 +24,8 @@ pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
         return show(call.server, call.caller, &name);
     }
 
-    let (mut rows, mut last) = (BoundedRows::new(MAX_LIST_ROWS), String::new());
+    let mut rows = BoundedRows::new(MAX_LIST_ROWS);
+    let mut last = String::new();
     run_incrementally(call, move |ctx| {
         while !rows.truncated {
             if ctx.turn.should_yield() {
@@ -119,7 +120,9 @@ fn show(server: &Server, caller: &Caller, name: &str) -> Result<Outcome> {
 /// Returns an account's row, or `None` if the caller may neither look it up nor message it. The ACL
 /// cache must not be locked.
 fn describe(server: &Server, caller: &Caller, account: &Account) -> Option<PersonInfo> {
-    let (access, login, name) = (&server.access, caller.login.as_deref(), &account.name);
+    let access = &server.access;
+    let login = caller.login.as_deref();
+    let name = &account.name;
     if !access.can_see(login, SubjectKind::Person, name)
         && !access.allows(login, Permission::Write, SubjectKind::Person, name)
     {

@@ -52,7 +52,8 @@ pub(crate) fn invite(call: Call<'_>) -> Result<Outcome> {
 }
 
 fn create(call: Call<'_>) -> Result<Outcome> {
-    let (command, defaults) = (call.command, &call.server.invitation_defaults);
+    let command = call.command;
+    let defaults = &call.server.invitation_defaults;
     let now_ms = call.turn.now.unix_ms;
     let channels = match command.text("channels")? {
         Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
@@ -124,7 +125,9 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
 
 /// Checks an invitation, and creates an account with it if a name and a password are given.
 pub(crate) fn signup(call: Call<'_>) -> Result<Outcome> {
-    let (server, command, now_ms) = (call.server, call.command, call.turn.now.unix_ms);
+    let server = call.server;
+    let command = call.command;
+    let now_ms = call.turn.now.unix_ms;
     let token = command.required("token")?.into_owned();
     let found = find(&server.access, &token, now_ms).map(drop);
     server
@@ -190,7 +193,8 @@ struct Signup {
 impl Signup {
     /// Returns the changes that exchange the invitation for an account.
     fn plan(&self, access: &AccessControl, password_hash: &str) -> Result<Changes> {
-        let (name, cache) = (self.name.as_str(), access.cache());
+        let name = self.name.as_str();
+        let cache = access.cache();
         let (id, invitation) = find(access, &self.token, self.now_ms)?;
         require_admin_account(access)?;
         // Unlike an admin, an invitee may not reuse or imitate the name of any account.

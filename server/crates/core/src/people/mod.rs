@@ -12,7 +12,8 @@ use hubbub_shared::protocol::limits::MAX_PEOPLE_CHANGES_PER_DAY;
 /// Checks that the caller may change a display name or a private channel, and charges its daily
 /// quota of such changes. Returns the name of its account, or `None` for the operator.
 fn admit_change(call: &Call<'_>) -> Result<Option<String>> {
-    let (access, login) = (&call.server.access, call.caller.login.as_deref());
+    let access = &call.server.access;
+    let login = call.caller.login.as_deref();
     let principal = call.caller.principal();
     let account = principal.account().map(|id| id.name.to_string());
     if access.is_admin(login) {

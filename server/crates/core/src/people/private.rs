@@ -81,7 +81,8 @@ pub(crate) fn private(call: Call<'_>) -> Result<Outcome> {
             ));
         }
     };
-    let (planned, is_removal) = (request.clone(), action == Some("remove"));
+    let planned = request.clone();
+    let is_removal = action == Some("remove");
     commit_then(
         call.into_context(),
         move |context| plan(&planned, context),
@@ -154,7 +155,8 @@ fn commit_creation(
     is_unused: bool,
     stored: StoredUse,
 ) -> Result<Outcome> {
-    let (server, channel) = (ctx.server, &request.channel);
+    let server = ctx.server;
+    let channel = &request.channel;
     let is_free = is_unused
         && !stored.has_data
         && stored.other_followers.is_empty()
@@ -171,7 +173,8 @@ fn commit_creation(
             && !has_other_monitor
             && !stored.has_other_alerts
             && !request.is_configured(server);
-    let (planned, others) = (request.clone(), stored.other_followers.clone());
+    let planned = request.clone();
+    let others = stored.other_followers.clone();
     let plan = move |context: AclContext<'_>| planned.create(context, may_claim, &others);
     let make_private = commit_future(&ctx, Box::new(plan))?;
 
@@ -202,7 +205,8 @@ fn commit_creation(
         // Admins still follow the channel, so let each client find out whether it does.
         announce(&mut ctx, &request.channel, &stored.other_followers, false);
         if let Err(error) = made_durable {
-            let (channel, reason) = (&request.channel, &error.message);
+            let channel = &request.channel;
+            let reason = &error.message;
             let message =
                 format!("{channel} is now private, but could not be made durable: {reason}");
             return Err(ProtocolError::new(error.code, message));
@@ -220,7 +224,8 @@ impl Request {
         may_claim: bool,
         other_followers: &[String],
     ) -> Result<Changes> {
-        let (cache, channel) = (context.access.cache(), &self.channel);
+        let cache = context.access.cache();
+        let channel = &self.channel;
         self.authorize(context)?;
         if let Some(private) = cache.private_channel(channel) {
             if private.owner == self.caller && private.members.is_subset(&self.names) {
@@ -320,7 +325,8 @@ impl Request {
 
     /// Returns the changes that store `private` with the requested accounts among its members.
     fn add_to(&self, context: AclContext<'_>, mut private: PrivateChannel) -> Result<Changes> {
-        let (cache, channel) = (context.access.cache(), &self.channel);
+        let cache = context.access.cache();
+        let channel = &self.channel;
         let mut changes = Changes::default();
         let AclContext { access, login } = context;
         for name in &self.names {
@@ -431,7 +437,8 @@ impl Request {
 
     /// Returns `true` if somebody other than the members subscribes to the channel's exact name.
     fn has_other_subscribers(&self, server: &Server) -> bool {
-        let (hub, channel) = (&server.hub, self.channel.as_str());
+        let hub = &server.hub;
+        let channel = self.channel.as_str();
         let local = hub.channels.find(channel).map(SubscriberSet::Channel);
         let local = local.map_or(Vec::new(), |set| set.clients(MAX_LIST_ROWS));
         let is_member = |name: &str| self.names.contains(&*fold_case(name));
@@ -448,9 +455,11 @@ impl Request {
     /// Returns `true` if the hub is set up to use the channel: it is a default channel, it has a
     /// consumer group or a route, or a script's rules let it only publish there.
     fn is_configured(&self, server: &Server) -> bool {
-        let (hub, channel) = (&server.hub, self.channel.as_str());
+        let hub = &server.hub;
+        let channel = self.channel.as_str();
         let is_member = |name: &str| self.names.contains(&*fold_case(name));
-        let (groups, table) = (hub.groups.all(), server.routes.table());
+        let groups = hub.groups.all();
+        let table = server.routes.table();
         // A pattern that starts with a wildcard expects no particular channel.
         let expects =
             |pattern: &str| !pattern.starts_with(['*', '>']) && overlap(pattern, channel).is_some();
@@ -508,7 +517,8 @@ fn reply_with_members(ctx: RequestContext<'_>, channel: String) -> Result<Outcom
         })));
     }
 
-    let (name, tenant) = (channel.clone(), ctx.server.tenant_of(ctx.caller).id);
+    let name = channel.clone();
+    let tenant = ctx.server.tenant_of(ctx.caller).id;
     let store = &ctx.server.engine()?.store;
     let followers = store.query(tenant, move |sql| conversations::followers(sql, &name));
     spawn_then(ctx, followers, |ctx, followers| {

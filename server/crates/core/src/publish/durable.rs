@@ -231,7 +231,8 @@ impl DurableBatch {
             previous_position,
         } in &self.segments
         {
-            let (first_seq, first_id) = (*first_seq, *first_id);
+            let first_seq = *first_seq;
+            let first_id = *first_id;
             let keys: Vec<IdempotencyKeys<'_>> = self
                 .keys
                 .iter()
@@ -434,8 +435,8 @@ impl WriteOp for DurableBatch {
 
         // Advance the message id clock past all stored ids. Ids must keep ascending even if the
         // channel has only just become durable.
-        let (history, mut previous_position) =
-            (&hub.channels.history, transaction.last_position()?);
+        let history = &hub.channels.history;
+        let mut previous_position = transaction.last_position()?;
         history.observe(previous_position.max(transaction.channel_last_hlc(name)?));
         self.first_id = MessageId::durable(
             history
@@ -462,7 +463,8 @@ impl WriteOp for DurableBatch {
         let mut segments: Vec<Segment> = Vec::new();
         let mut duplicates_end = 0;
         self.groups = matching_groups(transaction, hub, name)?;
-        let (mut jobs, mut forwarded) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
+        let mut forwarded = Vec::new();
         let should_forward = state.is_monitored || self.effects.is_routed();
         for (index, (_, record)) in self.messages.iter().enumerate() {
             if let Some((messages, stored)) =
@@ -567,11 +569,9 @@ impl WriteOp for DurableBatch {
             messages, first_id, ..
         } in self.segments.iter().filter(|segment| !segment.is_duplicate)
         {
-            let (channel, items, publisher) = (
-                &*self.channel.name,
-                &items[messages.clone()],
-                self.client.as_ref(),
-            );
+            let channel = &*self.channel.name;
+            let items = &items[messages.clone()];
+            let publisher = self.client.as_ref();
             visit(&AcceptedBatch {
                 channel,
                 first_id: *first_id,
@@ -633,7 +633,8 @@ impl WriteOp for InDoubtCommit {
             // The `place` column holds the position, and server 0 marks durable messages.
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
                 WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
-            let (position, at_ms) = (first.first_id.hlc, batch.at.unix_ms());
+            let position = first.first_id.hlc;
+            let at_ms = batch.at.unix_ms();
             if transaction
                 .query_opt(
                     select,

@@ -278,7 +278,8 @@ impl Effects {
         let routes = &self.context.routes;
         if is_direct_channel(channel) {
             conversations::open_direct(transaction, channel)?;
-            let (table, wakeups) = (routes.table(), &mut self.wakeups);
+            let table = routes.table();
+            let wakeups = &mut self.wakeups;
             enqueue_stored_direct(transaction, &table, channel, messages, wakeups)?;
         } else if self.is_routed {
             enqueue_messages(transaction, routes, channel, messages, &mut self.wakeups)?;

@@ -265,10 +265,8 @@ impl WriteOp for EnqueueJobs {
         self.groups = matching_groups(transaction, hub, &self.channel)?;
         let is_duplicate = self.store_keys(transaction)?;
 
-        let (origin, first) = (
-            self.receipt.origin.as_deref().unwrap_or(&hub.origin),
-            self.receipt.published,
-        );
+        let origin = self.receipt.origin.as_deref().unwrap_or(&hub.origin);
+        let first = self.receipt.published;
         let new_messages = self
             .messages
             .iter()

@@ -342,11 +342,9 @@ impl Server {
         }
 
         let keys = scope_keys(&self.key_scope(caller), keys);
-        let (channel, prefix, number) = (
-            grant.name().to_owned(),
-            keys.prefix.into_owned(),
-            keys.number,
-        );
+        let channel = grant.name().to_owned();
+        let prefix = keys.prefix.into_owned();
+        let number = keys.number;
         let request = PeerRequest::Receipts {
             channel: channel.clone(),
             prefix: prefix.clone(),
@@ -445,10 +443,8 @@ impl Server {
             .as_deref()
             .map(validate_channel_name)
             .transpose()?;
-        let (grant, item) = (
-            self.authorize_publish(caller, channel, turn.now)?,
-            message.item(),
-        );
+        let grant = self.authorize_publish(caller, channel, turn.now)?;
+        let item = message.item();
         check_size(item.payload, item.headers, &self.hub.limits)?;
         let author = AlertAuthor::publisher(self.tenant_of(caller), Some(caller.actor()));
         self.publish_authorized(&grant.channel, &caller.name, item, author, job, turn)
@@ -486,13 +482,11 @@ impl Server {
         turn.matched_queues = self.routes.jobs_per_message(channel, &items);
         let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
         if turn.matched_queues > 0 {
-            let (receipt, queue_count) = (
-                PublishReceipt {
-                    origin: None,
-                    published,
-                },
-                turn.matched_queues,
-            );
+            let receipt = PublishReceipt {
+                origin: None,
+                published,
+            };
+            let queue_count = turn.matched_queues;
             let jobs = EnqueueJobs::new(
                 &channel.name,
                 &publisher,
@@ -530,7 +524,8 @@ impl Server {
             idempotency_keys: key.as_slice(),
             ..Publisher::named(from.as_str(), DeliveryScope::Cluster)
         };
-        let (acks, at) = (Vec::new(), turn.timestamp);
+        let acks = Vec::new();
+        let at = turn.timestamp;
         let batch = DurableBatch::new(&self.effects, &channel, &publisher, from, &[item], acks, at);
         Ok(batch.submit_and_wait(None, self).boxed())
     }
@@ -546,7 +541,8 @@ impl Server {
         let Some(account) = self.access.cache().account(account).map(Account::id) else {
             return;
         };
-        let (channels, name) = (&self.hub.channels, changes_channel(&account));
+        let channels = &self.hub.channels;
+        let name = changes_channel(&account);
         if channels.is_subscribed(&name)
             && let Ok(channel) = channels.open(&name, turn.now)
         {
@@ -608,7 +604,8 @@ impl Server {
             session,
             delivery_scope,
         } = messages;
-        let (mut has_alert, mut max_payload_len) = (false, 0);
+        let mut has_alert = false;
+        let mut max_payload_len = 0;
         for item in items {
             max_payload_len = max_payload_len.max(item.payload.len());
             check_size(item.payload, item.headers, &self.hub.limits)?;
@@ -687,13 +684,11 @@ impl Server {
             return Ok(PublishState::Delivered(published));
         }
 
-        let (receipt, queue_count) = (
-            PublishReceipt {
-                origin: None,
-                published,
-            },
-            turn.matched_queues,
-        );
+        let receipt = PublishReceipt {
+            origin: None,
+            published,
+        };
+        let queue_count = turn.matched_queues;
         EnqueueJobs::new(
             &grant.channel.name,
             &publisher,

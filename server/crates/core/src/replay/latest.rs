@@ -20,7 +20,8 @@ pub fn replay_latest(
     subscriptions: Vec<Subscription>,
     mode: ReplayMode,
 ) -> Result<Outcome> {
-    let (server, client) = (ctx.server, ctx.caller.client()?.clone());
+    let server = ctx.server;
+    let client = ctx.caller.client()?.clone();
     server.authorize_subscribe(&client, &subscriptions)?;
     // Mark the current point in the history. The latest messages precede it, and the replay starts
     // after it.
@@ -47,7 +48,8 @@ pub fn replay_latest(
 
     let stored = server.engine().ok().map(|engine| {
         engine.store.query(client.tenant().id, move |reader| {
-            let (mut messages, mut bytes) = (Vec::new(), 0);
+            let mut messages = Vec::new();
+            let mut bytes = 0;
             for name in &names {
                 let page = history::newest(
                     reader,

@@ -107,7 +107,8 @@ mod tests {
         let items = [Item::new(Payload::Text(&text))];
         let publisher = Publisher::named("ann", DeliveryScope::Cluster);
         let publish_one = |n| {
-            let (manager, mut turn) = (&hub.channels, TurnContext::new(now));
+            let manager = &hub.channels;
+            let mut turn = TurnContext::new(now);
             let channel = manager.open(&format!("c.{}", n % channels), now).unwrap();
             let outcome = manager.publish(&channel, &publisher, &items, "alpha-1", &mut turn);
             outcome.unwrap().first_id
@@ -118,7 +119,9 @@ mod tests {
     /// Returns the ids of all messages after `hlc`, and the work that reading them was charged.
     fn replay(hub: &Hub, mut hlc: u64) -> (Vec<MessageId>, usize) {
         let patterns = [Pattern::parse("c.>").unwrap()];
-        let (mut pages, mut ids, mut work) = (MemoryPages::default(), Vec::new(), 0);
+        let mut pages = MemoryPages::default();
+        let mut ids = Vec::new();
+        let mut work = 0;
         loop {
             let mut turn = TurnContext::new(Now::read());
             let page = pages.page_after(&patterns, hlc, hub, &mut turn);
@@ -135,7 +138,8 @@ mod tests {
     #[test]
     fn replay_skips_silent_channels() {
         let work = |silent| {
-            let (hub, mut now) = (hub(), Now::read());
+            let hub = hub();
+            let mut now = Now::read();
             publish(&hub, now, silent, silent, 1);
             now.unix_ms += 60_000;
             let published = publish(&hub, now, 10, 10, 1);
@@ -148,9 +152,11 @@ mod tests {
 
     #[test]
     fn message_published_during_a_scan_overtakes_no_other() {
-        let (hub, patterns) = (hub(), [Pattern::parse("c.>").unwrap()]);
+        let hub = hub();
+        let patterns = [Pattern::parse("c.>").unwrap()];
         let mut published = publish(&hub, Now::read(), 1, 1, 1);
-        let (mut pages, mut turn) = (MemoryPages::default(), TurnContext::new(Now::read()));
+        let mut pages = MemoryPages::default();
+        let mut turn = TurnContext::new(Now::read());
         turn.consume_budget(usize::MAX);
         assert!(pages.page_after(&patterns, 0, &hub, &mut turn).is_none());
 
@@ -164,7 +170,9 @@ mod tests {
 
     #[test]
     fn later_pages_read_only_their_own_channels() {
-        let (hub, count, size) = (hub(), 40_000, 500);
+        let hub = hub();
+        let count = 40_000;
+        let size = 500;
         let published = publish(&hub, Now::read(), count, count / 2, size);
 
         let (replayed, work) = replay(&hub, 0);

@@ -172,7 +172,8 @@ impl Replay {
         mode: ReplayMode,
         server: &Server,
     ) -> Replay {
-        let (hub, id) = (&server.hub, start.id());
+        let hub = &server.hub;
+        let id = start.id();
         let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
         let may_be_from_peer = matches!(start, ReplayStart::AfterClientCursor(_))
             && (is_peer_id || server.cluster.peers.has_links());

@@ -154,7 +154,8 @@ impl NameSyntax {
             return Cow::Borrowed(level.strip_suffix("25").unwrap_or_default());
         }
 
-        let (mut text, mut rest) = (String::with_capacity(level.len()), level);
+        let mut text = String::with_capacity(level.len());
+        let mut rest = level;
         while let Some(first) = rest.chars().next() {
             let (ch, length) = self.escape_at(rest).unwrap_or((first, first.len_utf8()));
             text.push(ch);

@@ -42,7 +42,8 @@ impl Engine {
             _ => None,
         };
 
-        let (mut jobs, now_ms) = (Vec::new(), Now::read().unix_ms);
+        let mut jobs = Vec::new();
+        let now_ms = Now::read().unix_ms;
         for HistoryEntry {
             channel,
             envelope,
@@ -81,7 +82,8 @@ impl Engine {
         private: &PrivateChannels,
         tenant: u64,
     ) -> Result<usize, ProtocolError> {
-        let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
+        let id = group.id;
+        let channel = Pattern::parse(&format!("$dead.{}", group.key.1))?;
         // Find the newest dead letter first, and stop there. Otherwise jobs that fail again would
         // be retried in an endless loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;

@@ -110,7 +110,8 @@ impl Queue {
         tenant: u64,
         work: impl FnOnce(&mut dyn Sql, QueueId) -> Result<R, Error> + Send + 'static,
     ) -> Result<Option<R>, ProtocolError> {
-        let (store, name) = (&self.engine.store, self.name);
+        let store = &self.engine.store;
+        let name = self.name;
         store
             .query(tenant, move |sql| {
                 queue::find(sql, name)?

@@ -204,10 +204,8 @@ impl<'r, 'a> Draft<'r, 'a> {
 
     /// Validates the fields. Fails with 400 and ntfy's error code for the invalid field.
     pub(crate) fn finish(mut self) -> Result<Publication<'a>, HttpError> {
-        let (channel, body) = (
-            std::mem::take(&mut self.channel),
-            std::mem::take(&mut self.body),
-        );
+        let channel = std::mem::take(&mut self.channel);
+        let body = std::mem::take(&mut self.body);
         build(channel, &self, body)
     }
 

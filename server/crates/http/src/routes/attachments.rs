@@ -231,7 +231,8 @@ pub(crate) fn download(
     let chunks = futures::stream::try_unfold(start, move |offset| {
         // Move the guards into the stream, so that they are dropped with the response body.
         let _guards = &guards;
-        let (attachments, client) = (attachments.clone(), client.clone());
+        let attachments = attachments.clone();
+        let client = client.clone();
         async move {
             if offset == end {
                 return Ok(None);
@@ -290,7 +291,8 @@ fn parse_byte_range(header: &str, size: usize) -> Option<Range<usize>> {
         ("", length) => Some(size.saturating_sub(parse_number(length)?)..size),
         (first, "") => Some(parse_number(first)?..size),
         (first, last) => {
-            let (first, last) = (parse_number(first)?, parse_number(last)?);
+            let first = parse_number(first)?;
+            let last = parse_number(last)?;
             (first <= last).then(|| first..size.min(last.saturating_add(1)))
         }
     }

@@ -119,7 +119,8 @@ impl Builder {
     }
 
     fn add_command(&mut self, spec: &'static CommandSpec) {
-        let (name, reply) = (spec.name, self.reply_schema(spec.op));
+        let name = spec.name;
+        let reply = self.reply_schema(spec.op);
         let properties: Map<_, _> = spec
             .args
             .iter()
@@ -468,10 +469,8 @@ impl Builder {
             status: {"description": description, "content": {media_type: {"schema": schema}}},
         });
 
-        let (route, id) = (
-            format!("GET /{{channel}}/{}", kind.name),
-            format!("subscribe_{}", kind.name),
-        );
+        let route = format!("GET /{{channel}}/{}", kind.name);
+        let id = format!("subscribe_{}", kind.name);
         let summary = "receive the messages of one or more channels, separated by commas";
         self.add(&route, &id, summary, responses)["parameters"] = json!([
             parameter(

@@ -155,7 +155,8 @@ impl Session {
     /// Checks that the caller may write to `channel`. An anonymous caller has sent an invalid
     /// token, which gets the same error as a wrong key.
     fn authorize_ping(&self, channel: &str) -> Result<(), HttpError> {
-        let (caller, access) = (&self.caller, &self.shared.server.access);
+        let caller = &self.caller;
+        let access = &self.shared.server.access;
         match caller.authorize(Permission::Write, SubjectKind::Channel, channel, access) {
             Err(_) if !self.is_authenticated() => Err(not_found()),
             result => Ok(result?),

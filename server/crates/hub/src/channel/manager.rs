@@ -42,7 +42,8 @@ const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// Estimates the memory used by a subscription. The pattern is stored twice: whole, and as tokens
 /// in the matcher.
 fn subscription_bytes(pattern: &Pattern) -> usize {
-    let (text, per_token) = (pattern.as_str(), SUBSCRIPTION_BYTES / 16);
+    let text = pattern.as_str();
+    let per_token = SUBSCRIPTION_BYTES / 16;
     SUBSCRIPTION_BYTES.max(2 * text.len() + per_token * text.split('.').count())
 }
 
@@ -176,7 +177,8 @@ impl ChannelManager {
             return Ok(channel);
         }
 
-        let (name, eviction_key) = (validate_channel_name(name)?, eviction_key());
+        let name = validate_channel_name(name)?;
+        let eviction_key = eviction_key();
         if memory::is_low() && !self.evict_one(false) && memory::is_exhausted() {
             return Err(memory::exhausted_error());
         }
@@ -380,13 +382,11 @@ impl ChannelManager {
             echo: local_publisher.as_ref().is_none_or(|local| local.echo),
             ..Publisher::named(batch.from, DeliveryScope::Server)
         };
-        let (batch, audience) = (
-            batch.skip(already_delivered),
-            Audience {
-                ungrouped: true,
-                groups: &[],
-            },
-        );
+        let batch = batch.skip(already_delivered);
+        let audience = Audience {
+            ungrouped: true,
+            groups: &[],
+        };
         // Wildcard subscribers must receive the batch even if the channel cannot be created.
         self.deliver_as(&batch, &publisher, audience, turn)
             .ok()

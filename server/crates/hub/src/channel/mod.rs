@@ -340,7 +340,8 @@ impl Channel {
             return Ok(true);
         }
 
-        let (state, nodes) = (self.state.lock(), matcher.matching(&self.name).nodes);
+        let state = self.state.lock();
+        let nodes = matcher.matching(&self.name).nodes;
         let exact = state.remote.iter().flat_map(|interests| interests.iter());
         let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
         let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
@@ -577,10 +578,8 @@ impl Channel {
             ..
         } = *state;
         let mut log = history.log.lock();
-        let (unspilled, needed_from) = (
-            history_index.unspilled_count(seq),
-            history_index.needed_from(),
-        );
+        let unspilled = history_index.unspilled_count(seq);
+        let needed_from = history_index.needed_from();
         let is_still_needed = !is_saving && unspilled > 0 && !is_removed;
 
         if is_still_needed && !log.is_in_oldest_segment(needed_from) {
@@ -736,7 +735,9 @@ impl State {
         let uncached = self.refresh_matched(batch.channel, matcher, turn);
         let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&self.matched);
 
-        let (mut served, mut receivers, mut groups) = (None, 0, 0);
+        let mut served = None;
+        let mut receivers = 0;
+        let mut groups = 0;
         if self.subscribers.is_some() || !nodes.is_empty() {
             let mut fan_out = FanOut::new(batch, publisher, None, turn);
             served = fan_out.deliver_local(self.subscribers.as_deref(), nodes);

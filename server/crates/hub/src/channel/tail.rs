@@ -202,7 +202,8 @@ impl TailState {
         batch: &MessageBatch<'_>,
         last_hlc: u64,
     ) -> Option<(usize, Option<LocalPublisher>)> {
-        let (before, first) = (self.position, batch.first_id.hlc);
+        let before = self.position;
+        let first = batch.first_id.hlc;
         let last = first + batch.items.len().saturating_sub(1) as u64;
         if !self.try_advance_to(batch.previous_position, last) {
             return None;

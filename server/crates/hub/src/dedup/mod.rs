@@ -71,7 +71,8 @@ impl<'a> IdempotencyKeys<'a> {
             .count();
         let number = key[key.len() - digits..].trim_start_matches('0');
         // Leading zeros belong to the prefix, so that `a1` and `a01` remain distinct.
-        let (length, number) = (key.len() - number.len(), number.parse().unwrap_or(0));
+        let length = key.len() - number.len();
+        let number = number.parse().unwrap_or(0);
         let prefix = match key {
             Cow::Borrowed(key) => Cow::Borrowed(&key[..length]),
             Cow::Owned(key) => Cow::Owned(key[..length].to_owned()),
@@ -114,10 +115,8 @@ impl<'a> IdempotencyKeys<'a> {
 
     /// Returns the keys of the messages in `range`, indexed relative to its start.
     pub fn slice(&self, range: &Range<usize>) -> Option<IdempotencyKeys<'_>> {
-        let (from, to) = (
-            self.index.max(range.start),
-            (self.index + self.count).min(range.end),
-        );
+        let from = self.index.max(range.start);
+        let to = (self.index + self.count).min(range.end);
         (from < to).then(|| IdempotencyKeys {
             index: from - range.start,
             count: to - from,
@@ -213,10 +212,8 @@ impl DedupCache {
             for ((_, number), entry) in
                 entries.take_while(|((_, n), entry)| n + entry.count > keys.number)
             {
-                let (from, to) = (
-                    keys.number.max(*number),
-                    keys.end().min(number + entry.count),
-                );
+                let from = keys.number.max(*number);
+                let to = keys.end().min(number + entry.count);
                 let index_of = |number: u64| keys.index + (number - keys.number) as usize;
                 let mut receipt = entry.receipt.clone();
                 receipt.published = receipt.published.advanced_by((from - number) as usize);
@@ -232,7 +229,8 @@ impl DedupCache {
         }
 
         duplicates.sort_by_key(|(messages, _)| messages.start);
-        let (mut segments, mut next) = (SmallVec::new(), 0);
+        let mut segments = SmallVec::new();
+        let mut next = 0;
         for (messages, receipt) in duplicates {
             if messages.start > next {
                 segments.push(BatchSegment {
@@ -266,7 +264,8 @@ impl DedupCache {
     ) {
         for keys in keys {
             let hash = self.hasher.hash_one((channel, &*keys.prefix));
-            let (number, count) = (keys.number, keys.count as u64);
+            let number = keys.number;
+            let count = keys.count as u64;
             let mut receipt = receipt.clone();
             receipt.published = receipt.published.advanced_by(keys.index);
 
@@ -463,7 +462,8 @@ mod tests {
 
     #[test]
     fn consecutive_keys_share_one_entry() {
-        let (mut cache, now) = (DedupCache::default(), Instant::now());
+        let mut cache = DedupCache::default();
+        let now = Instant::now();
         let mut keys = key("a8", 0);
         assert!(keys.try_extend(&key("a9", 1)) && keys.try_extend(&key("a10", 2)));
         assert!(!keys.try_extend(&key("a12", 3)) && !keys.try_extend(&key("b11", 3)));
@@ -497,7 +497,8 @@ mod tests {
 
     #[test]
     fn keys_are_evicted_by_age_and_count() {
-        let (mut cache, start) = (DedupCache::default(), Instant::now());
+        let mut cache = DedupCache::default();
+        let start = Instant::now();
         assert_eq!(publish(&mut cache, "a", 1, start), (1, true));
         assert_eq!(
             publish(&mut cache, "a", 2, start + DEDUP_WINDOW),
@@ -516,7 +517,8 @@ mod tests {
 
     #[test]
     fn renewed_key_stays_cached_while_retries_continue() {
-        let (mut cache, mut now) = (DedupCache::default(), Instant::now());
+        let mut cache = DedupCache::default();
+        let mut now = Instant::now();
         publish(&mut cache, "a1", 1, now);
         for _ in 0..100 {
             now += DEDUP_WINDOW / 2;
@@ -531,7 +533,8 @@ mod tests {
 
     #[test]
     fn response_cache_is_bounded_by_size() {
-        let (mut cache, now) = (DedupCache::default(), Instant::now());
+        let mut cache = DedupCache::default();
+        let now = Instant::now();
         let error = ProtocolError::bad_argument("no");
         cache.record_response("a", Ok("1"), now);
         cache.record_response("b", Err(&error), now);
@@ -573,7 +576,8 @@ mod tests {
 
     #[test]
     fn scope_cannot_evict_keys_of_other_scopes() {
-        let (mut cache, now) = (DedupCache::default(), Instant::now());
+        let mut cache = DedupCache::default();
+        let now = Instant::now();
         let keys = |key: String| [IdempotencyKeys::split(key.into(), 0)];
         cache.record("ops", &keys("bob\tjob".into()), &receipt(1), now);
         cache.record_response("bob\tjob", Ok("paid"), now);

@@ -111,7 +111,8 @@ impl Deliveries {
     }
 
     pub fn capacity(&self, group: &ConsumerGroup) -> Capacity {
-        let (state, mut is_backpressured) = (self.state.lock(), false);
+        let state = self.state.lock();
+        let mut is_backpressured = false;
         let jobs = group.capacity(|client, config| {
             let capacity = state.capacity(group.id, client, config);
             is_backpressured |= capacity.is_backpressured;
@@ -128,7 +129,8 @@ impl Deliveries {
     pub fn deliver(&self, job: LeasedJob, message: &MessageRef<'_>, turn: &mut TurnContext) {
         turn.consume_budget(DELIVERY_COST);
         let mut state = self.state.lock();
-        let (group, pattern) = (job.group.id, job.group.pattern());
+        let group = job.group.id;
+        let pattern = job.group.pattern();
         let member = job
             .group
             .next_member(|client, config| state.capacity(group, client, config).jobs > 0);

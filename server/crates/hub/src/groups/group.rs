@@ -93,7 +93,8 @@ impl ConsumerGroup {
 
     /// Returns the group's definition, as cached by this server.
     pub fn definition(&self) -> GroupDefinition {
-        let (pattern, name) = (self.pattern().to_string(), self.name().to_string());
+        let pattern = self.pattern().to_string();
+        let name = self.name().to_string();
         GroupDefinition {
             id: self.id,
             pattern,

@@ -75,7 +75,8 @@ impl HistoryIndex {
             .zip(items)
             .skip(items.len().saturating_sub(limits.messages))
         {
-            let (seq, hlc) = (first_seq + n, first_hlc + n);
+            let seq = first_seq + n;
+            let hlc = first_hlc + n;
             let mut shared = publisher
                 .receive_buffer
                 .and_then(|received| received.share(item.payload.as_bytes()));
@@ -253,7 +254,9 @@ fn take_newest<'a>(
     limits: HistoryLimits,
     last_seq: u64,
 ) -> (Vec<RawRecord<'a>>, StopReason) {
-    let (mut selected, mut content_len, mut seq) = (Vec::new(), 0, last_seq);
+    let mut selected = Vec::new();
+    let mut content_len = 0;
+    let mut seq = last_seq;
     if limit == 0 {
         return (selected, StopReason::Complete);
     }

@@ -63,8 +63,10 @@ impl RecordBuffer {
 
     /// Drops the oldest messages until both limits are met.
     pub(super) fn trim(&mut self, max_messages: usize, max_bytes: usize) {
-        let (mut dropped_bytes, mut dropped, mut dropped_shared, mut content_len) =
-            (0, 0, 0, self.content_len);
+        let mut dropped_bytes = 0;
+        let mut dropped = 0;
+        let mut dropped_shared = 0;
+        let mut content_len = self.content_len;
         for record in self.raw_records() {
             if self.count - dropped <= max_messages && content_len <= max_bytes {
                 break;
@@ -112,7 +114,8 @@ impl RecordBuffer {
     }
 
     pub(super) fn raw_records(&self) -> impl Iterator<Item = RawRecord<'_>> {
-        let (mut rest, mut shared) = (self.bytes.as_slice(), self.shared.iter());
+        let mut rest = self.bytes.as_slice();
+        let mut shared = self.shared.iter();
         std::iter::from_fn(move || {
             let length = (!rest.is_empty()).then(|| record::length(rest))?;
             let bytes;

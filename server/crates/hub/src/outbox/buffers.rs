@@ -127,7 +127,8 @@ mod tests {
     #[test]
     fn remainder_reuses_buffer_unless_shared() {
         let buffer = || [vec![b'x'; MIN_SHARED_LEN], b"rest".to_vec()].concat();
-        let (first, address_of) = (buffer(), |b: &Vec<u8>| b.as_ptr() as usize);
+        let first = buffer();
+        let address_of = |b: &Vec<u8>| b.as_ptr() as usize;
         let address = address_of(&first);
         let rest = ReceiveBuffer::new(first).into_remainder(MIN_SHARED_LEN);
         assert_eq!(

@@ -98,7 +98,9 @@ impl Chunk {
 
     /// Returns the slices for the next vectored write, and their total length.
     pub fn slices(&self) -> (SmallVec<[IoSlice<'_>; 4]>, usize) {
-        let (mut slices, mut length, mut skip) = (SmallVec::new(), 0, self.offset);
+        let mut slices = SmallVec::new();
+        let mut length = 0;
+        let mut skip = self.offset;
         let blocks = self.blocks[self.blocks_written..]
             .iter()
             .flat_map(|block| block.slices());
@@ -306,10 +308,8 @@ impl Outbox {
             };
         }
 
-        let (blocks, tail) = (
-            std::mem::take(&mut queue.blocks),
-            std::mem::take(&mut queue.tail),
-        );
+        let blocks = std::mem::take(&mut queue.blocks);
+        let tail = std::mem::take(&mut queue.tail);
         queue.in_flight = std::mem::take(&mut queue.length);
         NextWrite::Chunk(Chunk {
             blocks,
@@ -481,7 +481,8 @@ mod tests {
 
     #[test]
     fn single_writer_preserves_order() {
-        let (outbox, mut congested) = (Outbox::new(100_000), false);
+        let outbox = Outbox::new(100_000);
+        let mut congested = false;
         assert_eq!(
             outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested),
             PushResult::Flush
@@ -516,7 +517,8 @@ mod tests {
 
     #[test]
     fn in_flight_bytes_count_and_overflow_is_reported_once() {
-        let (outbox, mut congested) = (Outbox::new(10_000), false);
+        let outbox = Outbox::new(10_000);
+        let mut congested = false;
         outbox.push(&block(4_000), 1, &mut congested);
         let chunk = next(&outbox, Chunk::default()).expect("queued data");
         assert!(!congested);
@@ -556,7 +558,8 @@ mod tests {
 
     #[test]
     fn large_blocks_are_always_queued_by_reference() {
-        let (outbox, mut congested) = (Outbox::new(1 << 20), false);
+        let outbox = Outbox::new(1 << 20);
+        let mut congested = false;
         outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested);
         outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested);
         outbox.push_with(0, &mut congested, |out| out.extend(b"own"));
@@ -576,7 +579,8 @@ mod tests {
             ]
         );
         // All bytes are written once and in order, however the writes are split.
-        let (whole, mut written) = (unwritten_bytes(&chunk), Vec::new());
+        let whole = unwritten_bytes(&chunk);
+        let mut written = Vec::new();
         for step in (1..).map(|n| n * 777) {
             let bytes: Vec<u8> = unwritten_bytes(&chunk).into_iter().take(step).collect();
             chunk.advance(bytes.len());
@@ -591,7 +595,8 @@ mod tests {
 
     #[test]
     fn empty_reply_schedules_no_flush() {
-        let (outbox, mut congested) = (Outbox::new(10), false);
+        let outbox = Outbox::new(10);
+        let mut congested = false;
         assert_eq!(
             outbox.push_with(0, &mut congested, |_| {}),
             PushResult::Queued

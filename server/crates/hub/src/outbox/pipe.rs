@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn full_pipe_accepts_writes_after_read() {
-        let (pipe, half) = (Pipe::default(), vec![b'x'; CAPACITY / 2 + 1]);
+        let pipe = Pipe::default();
+        let half = vec![b'x'; CAPACITY / 2 + 1];
         let write = || {
             pipe.try_write(&[IoSlice::new(&half), IoSlice::new(&half)])
                 .map_err(|error| error.kind())

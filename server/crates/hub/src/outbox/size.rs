@@ -29,7 +29,8 @@ pub fn check_size(
     headers: Option<&str>,
     limits: &Limits,
 ) -> Result<(), ProtocolError> {
-    let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
+    let headers = headers.unwrap_or_default();
+    let max = limits.max_message();
     if (payload.len() + headers.len()) * MAX_EXPANSION <= max.min(MAX_UNCHECKED_BYTES) {
         return Ok(());
     }
@@ -78,7 +79,8 @@ fn base64_len(bytes: &[u8]) -> usize {
 
 /// Returns an upper bound on the length of `text` when escaped for a JSON string or a text line.
 pub fn escaped_len(text: &str) -> usize {
-    let (mut bytes, mut previous) = (0, ' ');
+    let mut bytes = 0;
+    let mut previous = ' ';
     for c in text.chars() {
         bytes += match c {
             '"' | '\\' | '\t' => 2,

@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn excess_lines_are_suppressed_and_counted() {
-        let (mut limit, now) = (LogLimit::default(), Instant::now());
+        let mut limit = LogLimit::default();
+        let now = Instant::now();
         let logged = (0..1000)
             .filter(|_| limit.try_acquire(now).is_some())
             .count();

@@ -224,7 +224,8 @@ impl Quota {
         amount: usize,
         item: Option<u64>,
     ) -> Result<Lease, ProtocolError> {
-        let (quotas, tenant) = (&self.quotas, self.tenant);
+        let quotas = &self.quotas;
+        let tenant = self.tenant;
         let is_counted = match resource {
             Resource::Connections => {
                 quotas.tenant_limits.connections > 0 && tenant != Tenant::default()
@@ -238,7 +239,8 @@ impl Quota {
             return Ok(Lease::default());
         }
 
-        let (this_tenant, all_tenants) = (Some(tenant.id), None);
+        let this_tenant = Some(tenant.id);
+        let all_tenants = None;
         let mut usage = quotas.usage.lock();
         let has_item = |tenant_id| item.is_some() && usage.get((tenant_id, resource, item)) > 0;
         if !has_item(this_tenant) {

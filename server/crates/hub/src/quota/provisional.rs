@@ -57,7 +57,8 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
     pub fn register(&self, connection: &Arc<T>, network: IpAddr, since: Instant) -> Registration {
         let mut state = self.state.lock();
         state.last_id += 1;
-        let (id, shared) = (state.last_id, self.state.clone());
+        let id = state.last_id;
+        let shared = self.state.clone();
         state.update(network, |connections| {
             connections.insert(id, Arc::downgrade(connection))
         });
@@ -130,7 +131,8 @@ mod tests {
 
     #[test]
     fn largest_network_is_evicted_first() {
-        let (registry, now) = (ProvisionalConnections::default(), Instant::now());
+        let registry = ProvisionalConnections::default();
+        let now = Instant::now();
         let connections = [10_u8, 20, 21, 22, 30].map(Arc::new);
         let register = |n: &Arc<u8>| registry.register(n, [10, 0, 0, **n / 10].into(), now);
         let mut entries: Vec<_> = connections.iter().map(register).collect();

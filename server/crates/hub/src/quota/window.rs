@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn limit_applies_per_account_and_window() {
-        let (window, start) = (Duration::from_secs(60), Instant::now());
+        let window = Duration::from_secs(60);
+        let start = Instant::now();
         let quota = WindowQuota::new(10, window);
         assert_eq!(
             [6, 6, 4, 1].map(|amount| quota.consume("eve", amount, start)),

@@ -299,7 +299,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
         via: Option<&'a str>,
     ) {
         streams.sort_by_key(|(format, ..)| std::ptr::from_ref(*format));
-        let (header, items) = (self.header, self.items);
+        let header = self.header;
+        let items = self.items;
         for (n, item) in items.iter().enumerate() {
             for &(format, number, client) in &streams {
                 if format
@@ -345,7 +346,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             return Some(false);
         }
 
-        let (format, mut block) = (client.format(), Block::default());
+        let format = client.format();
+        let mut block = Block::default();
         for n in range.take(count) {
             let shared_encoding = self
                 .large_encodings
@@ -386,8 +388,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
         mut range: Range<usize>,
         is_unshared: bool,
     ) -> bool {
-        let (client, format, mut number) = (&member.client, member.client.format(), member.number);
-        let (header, items) = (self.header, self.items);
+        let client = &member.client;
+        let format = member.client.format();
+        let mut number = member.number;
+        let header = self.header;
+        let items = self.items;
         let message = |n| header.message(n, &items[n], format);
         if let Some(handler) = &member.handler {
             let publisher = self.publisher.client.map(|publisher| publisher.key);
@@ -475,7 +480,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             self.receivers += u64::from(queued);
         }
 
-        let (items, mut filtered) = (self.items, Vec::new());
+        let items = self.items;
+        let mut filtered = Vec::new();
         for &EncodingGroup {
             format,
             number,
@@ -607,7 +613,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     continue;
                 }
                 let skip = |member: &Member| {
-                    let (client, handler) = (&member.client, &member.handler);
+                    let client = &member.client;
+                    let handler = &member.handler;
                     let is_unavailable = || {
                         handler.as_ref().map_or_else(
                             || already_receives(client),

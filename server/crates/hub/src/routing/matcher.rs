@@ -215,7 +215,8 @@ impl Matcher {
         let tree = self.tree.read();
         // Read the version first, so that a concurrent change of privacy invalidates the result.
         let version = self.version();
-        let (mut nodes, mut compared) = (Vec::new(), 0);
+        let mut nodes = Vec::new();
+        let mut compared = 0;
         if !tree.is_empty() && !self.is_private(channel) {
             compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
         }
@@ -441,7 +442,9 @@ mod tests {
 
     #[test]
     fn version_changes_only_when_patterns_change() {
-        let (matcher, one, two) = (Matcher::default(), client(), client());
+        let matcher = Matcher::default();
+        let one = client();
+        let two = client();
         let pattern = Pattern::parse("a.*").expect("valid pattern");
         let ungrouped = Subscription::new(pattern.clone());
         matcher.subscribe(&one, &ungrouped);

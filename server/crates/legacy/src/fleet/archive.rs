@@ -25,10 +25,8 @@ pub(super) fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
         )
     };
     files::create_private_dir(&dir).map_err(|error| cannot_write(&dir, error))?;
-    let (text, json) = (
-        dir.join(format!("{}.txt", report.run)),
-        dir.join(format!("{}.json", report.run)),
-    );
+    let text = dir.join(format!("{}.txt", report.run));
+    let json = dir.join(format!("{}.json", report.run));
     files::write_atomic(&json, (report.to_json() + "\n").as_bytes(), 0o600)
         .map_err(|e| cannot_write(&json, e))?;
     files::write_atomic(&text, report.to_text().as_bytes(), 0o600)

@@ -281,7 +281,9 @@ impl Fleet {
 
     /// Publishes on behalf of a client, with that client's permissions.
     fn publish(&self, member: &Member, channel: &str, data: &str, turn: &mut TurnContext) {
-        let (server, caller, item) = (&self.server, &member.caller, Item::new(Payload::Json(data)));
+        let server = &self.server;
+        let caller = &member.caller;
+        let item = Item::new(Payload::Json(data));
         let published = server
             .authorize_publish(caller, channel, turn.now)
             .and_then(|grant| {

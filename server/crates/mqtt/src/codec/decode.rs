@@ -197,7 +197,8 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
-        let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
+        let qos = flags >> 1 & 3;
+        let retain = flags & 1 != 0;
         ensure(qos < 3, MALFORMED, "QoS must be 0, 1 or 2")?;
         ensure(
             qos > 0 || flags & DUP == 0,
@@ -246,7 +247,8 @@ impl<'a> Reader<'a> {
                 let packet_id = self.read_subscribe_packet_id()?;
                 let id = self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID);
                 let filters = self.filters(|reader| {
-                    let (filter, options) = (reader.filter()?, reader.read_u8()?);
+                    let filter = reader.filter()?;
+                    let options = reader.read_u8()?;
                     // The low two bits are the QoS. MQTT 5 adds flags, and Retain Handling (0 to 2)
                     // in bits 4 and 5.
                     let is_valid =
@@ -291,7 +293,8 @@ impl<'a> Reader<'a> {
     }
 
     fn connect(&mut self) -> Result<Connect<'a>> {
-        let (name, level) = (self.read_binary()?, self.read_u8()?);
+        let name = self.read_binary()?;
+        let level = self.read_u8()?;
         // The high bit of the protocol level marks a Mosquitto bridge.
         let is_supported = matches!(
             (name, level),
@@ -311,7 +314,8 @@ impl<'a> Reader<'a> {
         const PASSWORD: u8 = 6;
         const USER_NAME: u8 = 7;
 
-        let (flags, keep_alive_s) = (self.read_u8()?, self.read_u16()?);
+        let flags = self.read_u8()?;
+        let keep_alive_s = self.read_u16()?;
         let flag = |bit: u8| flags & 1 << bit != 0;
         let qos = flags >> 3 & 3;
         ensure(
@@ -344,11 +348,9 @@ impl<'a> Reader<'a> {
         let client_id = self.read_string()?;
         let mut will = None;
         if flag(WILL) {
-            let (properties, topic, payload) = (
-                self.message_properties(WILL_DELAY)?,
-                self.read_utf8()?,
-                self.read_binary()?,
-            );
+            let properties = self.message_properties(WILL_DELAY)?;
+            let topic = self.read_utf8()?;
+            let payload = self.read_binary()?;
             will = Some(ApplicationMessage {
                 topic,
                 qos,

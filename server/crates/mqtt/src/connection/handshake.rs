@@ -68,7 +68,8 @@ impl Handshake {
         bytes: &[u8],
         turn: &mut TurnContext,
     ) -> Result<usize, MqttError> {
-        let (server, client) = (&self.mqtt.server, &self.client);
+        let server = &self.mqtt.server;
+        let client = &self.client;
         ensure(
             bytes.first().is_none_or(|first| *first == CONNECT),
             reason::PROTOCOL_ERROR,
@@ -191,7 +192,8 @@ impl Handshake {
 
     /// Sends the `CONNACK`, then starts delivering the session's messages.
     fn accept(&mut self, connect: &Connect<'_>, opened: OpenedSession, turn: &mut TurnContext) {
-        let (client, wire) = (&self.client, self.wire);
+        let client = &self.client;
+        let wire = self.wire;
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];
         properties.extend(u32_property(
             MAXIMUM_PACKET_SIZE,

@@ -423,10 +423,8 @@ impl Connection {
             return;
         }
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
-            let (changes, pending) = (
-                std::mem::take(&mut self.changes),
-                PendingCommand::new(&self.client),
-            );
+            let changes = std::mem::take(&mut self.changes);
+            let pending = PendingCommand::new(&self.client);
             self.session.buffer.push(
                 SessionWrite::Change(self.session.key, fence, changes, Some(pending)),
                 turn.now.instant,

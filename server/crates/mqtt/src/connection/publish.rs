@@ -128,7 +128,8 @@ impl Connection {
         let published = match message {
             Ok(message) if incoming.retain => {
                 turn.record_command();
-                let (retained, owner) = (&self.mqtt.retained, self.client.tenant());
+                let retained = &self.mqtt.retained;
+                let owner = self.client.tenant();
                 retained
                     .check(owner, batch.channel(), &message)
                     .and_then(|()| {

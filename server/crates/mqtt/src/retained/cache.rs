@@ -240,7 +240,9 @@ mod tests {
 
     #[test]
     fn rollback_restores_latest_remaining_state() {
-        let (mut cache, channel, now) = (Cache::default(), Arc::from("a"), Instant::now());
+        let mut cache = Cache::default();
+        let channel = Arc::from("a");
+        let now = Instant::now();
         let latest = |cache: &Cache| {
             let message = cache.messages.get("a").expect("a message is retained");
             message.content.to_bytes().into_owned()

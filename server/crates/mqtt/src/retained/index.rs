@@ -155,7 +155,8 @@ fn seek(pattern: &str, channel: &str) -> Option<String> {
     // `/` is the ASCII successor of `.`.
     let after_subtree = |prefix: &str| prefix.strip_suffix('.').map(|parent| format!("{parent}/"));
 
-    let (mut pattern_levels, mut start) = (pattern.split('.'), 0);
+    let mut pattern_levels = pattern.split('.');
+    let mut start = 0;
     for level in channel.split('.') {
         let (prefix, rest) = channel.split_at(start);
         match pattern_levels.next() {

@@ -268,13 +268,15 @@ impl RetainedStore {
     /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
     /// empty payload deletes the retained message.
     pub(super) fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
-        let (channel, message) = (Arc::from(channel), to_retained(message, owner));
+        let channel = Arc::from(channel);
+        let message = to_retained(message, owner);
         let mut state = self.state.lock();
         let deletes_uncached = message.is_none() && state.cache.messages.get(&channel).is_none();
         if self.barrier.get().is_none() {
             state.cache.put_stored(&channel, message);
         } else if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
-            let (now, is_large) = (Instant::now(), is_large(message.as_deref()));
+            let now = Instant::now();
+            let is_large = is_large(message.as_deref());
             state.cache.replace(&channel, message, now);
             if state.save_in_background(is_large, now) {
                 self.wake.notify(1);
@@ -293,7 +295,8 @@ impl RetainedStore {
         message: Message<'_>,
         publisher: PendingCommand,
     ) -> CommitReceipt {
-        let (channel, message) = (Arc::from(channel), to_retained(message, owner));
+        let channel = Arc::from(channel);
+        let message = to_retained(message, owner);
         let mut state = self.state.lock();
         let number = state.cache.push(&channel, message, Instant::now());
         state.staged.insert(number);
@@ -332,12 +335,14 @@ impl RetainedStore {
             return;
         }
 
-        let (this, pending) = (self.clone(), PendingCommand::new(client));
+        let this = self.clone();
+        let pending = PendingCommand::new(client);
         rt::spawn(async move {
             let _pending = pending;
             this.clone().flush_all_servers().await;
 
-            let (start, last_seen_at) = (Instant::now(), this.state.lock().cache.last_seen_at);
+            let start = Instant::now();
+            let last_seen_at = this.state.lock().cache.last_seen_at;
             if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
                 return;
             }
@@ -417,7 +422,9 @@ impl RetainedChannels for RetainedStore {
         Box::pin(async move {
             self.clone().flush_all_servers().await;
 
-            let (mut search, mut channels, mut lookups) = (Search::new(&pattern), Vec::new(), 0);
+            let mut search = Search::new(&pattern);
+            let mut channels = Vec::new();
+            let mut lookups = 0;
             while channels.len() < limit
                 && let Some((channel, _)) = self.candidate(&search)
             {
@@ -463,7 +470,8 @@ impl SyncTask {
         let mut poller = Poller::new(&self.engine, Hint::Retained);
         let mut is_stale = false;
         loop {
-            let (woken, now) = (retained.wake.listen(), Now::read());
+            let woken = retained.wake.listen();
+            let now = Now::read();
             self.expire(now);
             let (waiters, is_due) = {
                 let mut state = retained.state.lock();
@@ -503,9 +511,11 @@ impl SyncTask {
     /// Commits the buffered updates. On failure, updates whose publishers are waiting are rejected,
     /// and the rest remain buffered.
     async fn save(&mut self) {
-        let (retained, store) = (&self.retained, &self.engine.store);
+        let retained = &self.retained;
+        let store = &self.engine.store;
         let (updates, awaited) = {
-            let (state, now) = (&mut *retained.state.lock(), Instant::now());
+            let state = &mut *retained.state.lock();
+            let now = Instant::now();
             (state.save_at, state.saved_at) = (None, Some(now));
             state.save_large_at.take_if(|at| *at <= now);
             let awaited = std::mem::take(&mut state.awaited);

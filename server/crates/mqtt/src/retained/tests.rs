@@ -17,10 +17,8 @@ const CHANNEL: &str = "a";
 
 /// Returns a task that saves only when the test calls it.
 fn task() -> SyncTask {
-    let (services, access) = (
-        Arc::<Services>::default(),
-        AccessControl::allow_all().into(),
-    );
+    let services = Arc::<Services>::default();
+    let access = AccessControl::allow_all().into();
     let cluster = ClusterView::new(
         "alpha",
         uuid::Uuid::now_v7(),
@@ -126,7 +124,8 @@ fn local_updates_keep_their_order() {
     // Converting a publish time to the database's clock is inexact. Simulate a large error by
     // making the later updates appear a minute older.
     let mut task = task();
-    let (first, second) = (stage(&task, "first", 0), stage(&task, "second", 60));
+    let first = stage(&task, "first", 0);
+    let second = stage(&task, "second", 60);
     assert_eq!(save(&mut task, first), "first");
     assert_eq!(save(&mut task, second), "second");
 

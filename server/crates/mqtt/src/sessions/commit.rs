@@ -48,7 +48,9 @@ pub(super) fn commit(
     });
     let payloads: Vec<Vec<Cow<'_, [u8]>>> = payloads.collect();
 
-    let (mut added, mut updated, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
+    let mut added = Vec::new();
+    let mut updated = Vec::new();
+    let mut deletions = Vec::new();
     for (write, payloads) in writes.iter().zip(&payloads) {
         match write {
             SessionWrite::Enqueue(batch) => {
@@ -160,7 +162,8 @@ fn encode_batch<'a>(
     payloads: &'a [Cow<'a, [u8]>],
     target: &'a Target,
 ) -> impl Iterator<Item = EncodedJob<'a>> {
-    let (filter, group) = (&target.route().filter, target.group.as_deref());
+    let filter = &target.route().filter;
+    let group = target.group.as_deref();
     batch
         .messages
         .iter()

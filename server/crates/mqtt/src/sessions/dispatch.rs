@@ -164,7 +164,8 @@ impl Mqtt {
         transaction: &mut dyn Transaction,
         turn: &mut TurnContext,
     ) -> Result<SessionIndex, Error> {
-        let (stored, indexed) = (transaction.sessions_version()?, self.index.read().version());
+        let stored = transaction.sessions_version()?;
+        let indexed = self.index.read().version();
         let mut unindexed = SessionIndex::default();
         if stored == indexed {
             return Ok(unindexed);
@@ -342,7 +343,8 @@ impl Mqtt {
         let mut connected = Vec::new();
 
         targets.retain(|target| {
-            let (stored, filter) = (&target.session, &target.route().filter);
+            let stored = &target.session;
+            let filter = &target.route().filter;
             let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session)
             else {
                 return true;
@@ -381,10 +383,8 @@ impl Mqtt {
         }
 
         let hold = hold();
-        let (buffered, capacity) = (
-            self.buffer.bytes(),
-            quota::capacity(&self.server.hub.limits),
-        );
+        let buffered = self.buffer.bytes();
+        let capacity = quota::capacity(&self.server.hub.limits);
         turn.congested |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
             let error = ProtocolError::new(
@@ -445,7 +445,8 @@ impl Mqtt {
             .filter(|target| target.route().group.is_none())
         {
             turn.consume_budget(MESSAGE_COST);
-            let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
+            let number = target.route().filter.number;
+            let pattern = target.route().pattern.clone();
             let subscription = Subscription {
                 number,
                 handler: Some(Arc::new(Discard)),

@@ -66,11 +66,9 @@ impl Mqtt {
         else {
             return false;
         };
-        let (this, pending, refreshed) = (
-            self.clone(),
-            PendingCommand::new(client),
-            self.buffer.sync(),
-        );
+        let this = self.clone();
+        let pending = PendingCommand::new(client);
+        let refreshed = self.buffer.sync();
         rt::spawn(async move {
             if rt::timeout_at(Instant::now() + this.timeout(), refreshed).await != Some(Ok(())) {
                 this.index_expiry

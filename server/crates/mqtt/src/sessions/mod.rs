@@ -154,7 +154,8 @@ impl Mqtt {
 
         let cluster = &self.server.cluster;
         let buffer = self.buffer.clone();
-        let (this, receiver) = (self.clone(), self.clone());
+        let this = self.clone();
+        let receiver = self.clone();
         self.backend.get_or_init(|| Backend {
             engine,
             writer: writer.clone(),
@@ -228,10 +229,8 @@ impl Mqtt {
         request: &mut SessionRequest,
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
-        let (old, stored) = (
-            self.connected_session(request.key),
-            self.stored_session(request.key),
-        );
+        let old = self.connected_session(request.key);
+        let stored = self.stored_session(request.key);
         self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
         if request.expiry_s > 0 {
             self.check_open_quota(request, stored.as_deref())?;
@@ -561,7 +560,8 @@ impl Mqtt {
         connected: Option<&Session>,
         stored: Option<&StoredSession>,
     ) -> Result<(), ProtocolError> {
-        let (access, login) = (&self.server.access, client.login());
+        let access = &self.server.access;
+        let login = client.login();
         if !access.is_restricted(login.as_deref()) {
             return Ok(());
         }

@@ -116,7 +116,9 @@ impl Mqtt {
             }
             writer.finish_turn(turn).await;
 
-            let (mut done, mut failed, mut abandoned) = (Vec::new(), Vec::new(), 0);
+            let mut done = Vec::new();
+            let mut failed = Vec::new();
+            let mut abandoned = 0;
             for (job, outcome) in jobs.iter().zip(outcomes) {
                 let has_failed = match outcome {
                     Outcome::Done => false,
@@ -227,7 +229,8 @@ impl Mqtt {
         group: &str,
         turn: &mut TurnContext,
     ) -> Option<Outcome> {
-        let (hub, at) = (&self.server.hub, turn.timestamp);
+        let hub = &self.server.hub;
+        let at = turn.timestamp;
         let first_id = hub.channels.history.next_id(turn.now.unix_ms, 1);
         let batch = MessageBatch {
             channel,

@@ -41,7 +41,8 @@ impl Mqtt {
         }: &mut EnqueueBatch,
     ) {
         targets.retain(|target| {
-            let (session, filter) = (&target.session, &target.route().filter);
+            let session = &target.session;
+            let filter = &target.route().filter;
             let Some(peer) = session
                 .connected_server
                 .clone()

@@ -82,7 +82,8 @@ impl Mqtt {
         row: sessions::Session,
         turn: &mut TurnContext,
     ) -> StoredSession {
-        let (server, identity) = (&self.server, row.identity);
+        let server = &self.server;
+        let identity = row.identity;
         turn.consume_budget(2 * MESSAGE_COST * (1 + row.subscriptions.len()));
         let subscriptions = row
             .subscriptions
@@ -135,12 +136,14 @@ struct SyncTask {
 impl SyncTask {
     async fn run(mut self) {
         let mqtt = self.mqtt.clone();
-        let (buffer, backend) = (&mqtt.buffer, mqtt.backend());
+        let buffer = &mqtt.buffer;
+        let backend = mqtt.backend();
         let mut poller = Poller::new(&backend.engine, Hint::Sessions);
         let mut trigger = Some(RefreshTrigger::Poll);
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
-            let (waiters, now) = (buffer.take_waiters(), Instant::now());
+            let waiters = buffer.take_waiters();
+            let now = Instant::now();
             let is_awaited = !waiters.is_empty();
 
             let mut turn = TurnContext::new(Now::read());
@@ -205,7 +208,8 @@ impl SyncTask {
             });
 
             let writes = Arc::new(Mutex::new(writes));
-            let (shared, hub) = (writes.clone(), mqtt.server.hub.clone());
+            let shared = writes.clone();
+            let hub = mqtt.server.hub.clone();
             let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &hub.limits);
             let store = &engine.store;
             let result = if needs_fsync {
@@ -289,7 +293,8 @@ impl SyncTask {
         writes: impl Iterator<Item = SessionWrite>,
         error: &ProtocolError,
     ) {
-        let (mqtt, mut turn) = (&self.mqtt, TurnContext::new(Now::read()));
+        let mqtt = &self.mqtt;
+        let mut turn = TurnContext::new(Now::read());
         let retries = writes.filter_map(|mut write| {
             let should_retry = match &mut write {
                 SessionWrite::Enqueue(batch) => {
@@ -329,7 +334,8 @@ impl SyncTask {
     /// Sends the withheld `SUBACK` and `UNSUBACK` packets once the peers have applied the changes.
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
-            let (mqtt, pending) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
+            let mqtt = self.mqtt.clone();
+            let pending = std::mem::take(&mut self.unconfirmed);
             let changed: Vec<_> = self
                 .changed
                 .drain()
@@ -361,8 +367,9 @@ impl SyncTask {
     /// sessions.
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let mqtt = self.mqtt.clone();
-        let (backend, since, origin) =
-            (mqtt.backend(), self.cursor, mqtt.server.hub.origin.clone());
+        let backend = mqtt.backend();
+        let since = self.cursor;
+        let origin = mqtt.server.hub.origin.clone();
         let expiry = mqtt
             .has_shared_database
             .then(|| Instant::now() + INDEX_LEASE);
@@ -470,7 +477,8 @@ impl SyncTask {
                 .as_ref()?
                 .cursor
                 .filter(|cursor| *cursor < last_queued)?;
-            let (fence, tenant) = (session.fence?, session.client.tenant().id);
+            let fence = session.fence?;
+            let tenant = session.client.tenant().id;
             Some((
                 backend
                     .engine
@@ -711,8 +719,10 @@ impl SyncTask {
     /// Detaches the sessions whose server has disappeared, which starts their expiry timers. If
     /// that server was merely partitioned, it reattaches its sessions later.
     fn detach_orphans(&mut self) {
-        let (mqtt, now) = (&self.mqtt, Instant::now());
-        let (own_id, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);
+        let mqtt = &self.mqtt;
+        let now = Instant::now();
+        let own_id = &mqtt.server.hub.origin;
+        let peers = &mqtt.server.cluster.peers;
         let sessions_per_server = mqtt.index.read().sessions_per_server();
         // This server can also have orphaned sessions, if the transaction that attached one
         // committed but was reported as failed.

@@ -303,10 +303,8 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
 fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
-    let (from, until) = (
-        validity.not_before.to_system_time(),
-        validity.not_after.to_system_time(),
-    );
+    let from = validity.not_before.to_system_time();
+    let until = validity.not_after.to_system_time();
     let now = SystemTime::now();
     if until < now {
         Some(format!(
@@ -390,8 +388,10 @@ mod tests {
 
     #[test]
     fn error_messages_include_file_and_cause() {
-        let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (mut files, other) = (generate(one.path()), generate(two.path()));
+        let one = tempfile::tempdir().unwrap();
+        let two = tempfile::tempdir().unwrap();
+        let mut files = generate(one.path());
+        let other = generate(two.path());
         let certificate = files.certificate.clone();
         files.key = other.key;
         assert!(

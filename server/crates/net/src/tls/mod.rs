@@ -85,8 +85,8 @@ impl TlsAcceptor {
     /// Reloads the certificate whenever its files change. Keeps the previous certificate if the new
     /// files are invalid. Never returns.
     pub async fn reload_on_change(self: Arc<Self>) {
-        let (mut loaded, mut last_seen) =
-            (self.initial_version.clone(), self.initial_version.clone());
+        let mut loaded = self.initial_version.clone();
+        let mut last_seen = self.initial_version.clone();
         loop {
             rt::sleep(RELOAD_POLL_INTERVAL).await;
             let files = self.files.clone();
@@ -372,7 +372,8 @@ impl Session {
 
         self.flush(tcp)?;
         let mut remaining: SmallVec<[IoSlice<'_>; 4]> = slices.iter().copied().collect();
-        let (mut remaining, mut accepted) = (&mut remaining[..], 0);
+        let mut remaining = &mut remaining[..];
+        let mut accepted = 0;
         while !remaining.is_empty() {
             match self.tls.writer().write_vectored(remaining)? {
                 // The buffer is full.

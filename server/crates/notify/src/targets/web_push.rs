@@ -229,7 +229,8 @@ fn payload(notification: &Notification, hub_url: &str) -> Option<String> {
     }
 
     // JSON escapes make the size depend on the content, so the limit is found by binary search.
-    let (mut fits, mut too_large) = (0, MAX_PAYLOAD_BYTES);
+    let mut fits = 0;
+    let mut too_large = MAX_PAYLOAD_BYTES;
     while too_large - fits > 1 {
         let middle = fits.midpoint(too_large);
         if encode(middle).is_some() {

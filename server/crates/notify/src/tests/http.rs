@@ -85,7 +85,8 @@ fn loopback_is_blocked_in_every_spelling() {
 
 #[test]
 fn resolver_blocks_private_addresses_even_with_a_pooled_connection() {
-    let (sender, address) = (sender(), https_server());
+    let sender = sender();
+    let address = https_server();
     let outcome = send(&sender, &format!("https://{address}"), &message("hi"));
     assert_eq!(outcome.response, "200 OK: fine");
 

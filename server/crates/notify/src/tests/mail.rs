@@ -18,7 +18,8 @@ fn submit(
     notification: &Notification,
 ) -> (Outcome, String) {
     let transcript = Arc::new(Mutex::new(String::new()));
-    let (log, is_implicit_tls) = (transcript.clone(), url.starts_with("smtps"));
+    let log = transcript.clone();
+    let is_implicit_tls = url.starts_with("smtps");
     let address = listen(move |mut stream| {
         if is_implicit_tls {
             let mut stream = accept_tls(stream);
@@ -42,7 +43,8 @@ fn converse(
     reply: &str,
     log: &Mutex<String>,
 ) -> io::Result<()> {
-    let (mut reader, mut is_in_data) = (BufReader::new(stream), false);
+    let mut reader = BufReader::new(stream);
+    let mut is_in_data = false;
     loop {
         let line = (&mut reader)
             .lines()

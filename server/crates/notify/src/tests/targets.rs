@@ -116,7 +116,8 @@ fn missing_options_are_named() {
 
 #[test]
 fn webhook_is_signed() {
-    let (sender, server) = (sender(), HttpServer::start("200 OK", ""));
+    let sender = sender();
+    let server = HttpServer::start("200 OK", "");
     send(&sender, &server.url, &message("hi"));
     let request = server.request();
     let expected = json!({
@@ -150,7 +151,8 @@ fn webhook_is_signed() {
 
 #[test]
 fn shared_targets_link_to_the_alert_without_its_token() {
-    let (sender, server) = (sender(), HttpServer::start("200 OK", ""));
+    let sender = sender();
+    let server = HttpServer::start("200 OK", "");
     for prefix in [
         "",
         "slack:",
@@ -282,7 +284,8 @@ fn push_request_is_authorized_and_fits() {
             .decode(text)
             .expect("the text is Base64")
     };
-    let (sender, server) = (sender(), HttpServer::start("404 Not Found", ""));
+    let sender = sender();
+    let server = HttpServer::start("404 Not Found", "");
     let outcome = send(&sender, &device(&server.url), &message(&"a".repeat(5000)));
     assert_eq!(outcome.verdict, Verdict::Gone);
     let ordinary = server.request();

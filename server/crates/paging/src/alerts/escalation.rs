@@ -150,7 +150,8 @@ impl Pager<'_> {
 
     /// Creates the pages that are due. Returns when the next one is.
     fn page(&mut self, alert: &mut Alert) -> Result<Option<i64>, Error> {
-        let (table, now_ms) = (self.table, self.now_ms);
+        let table = self.table;
+        let now_ms = self.now_ms;
         if job::hops(&Headers::trusted(alert.headers.as_deref())) >= MAX_HOPS {
             return Ok(None);
         }
@@ -168,7 +169,8 @@ impl Pager<'_> {
         }
         let since_ms = alert.paging_since_ms.unwrap_or(now_ms);
 
-        let (mut next, mut paged) = (Vec::new(), HashSet::new());
+        let mut next = Vec::new();
+        let mut paged = HashSet::new();
         for path in table.paths(&alert.channel) {
             if alert.priority < path.min_priority() {
                 continue;

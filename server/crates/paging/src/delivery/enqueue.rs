@@ -87,7 +87,8 @@ pub fn enqueue_messages(
     let Some(now_ms) = messages.first().map(|(envelope, _)| envelope.at_ms) else {
         return Ok(());
     };
-    let (mut table, access) = (routes.table(), &*routes.access);
+    let mut table = routes.table();
+    let access = &*routes.access;
     if table
         .paths(channel)
         .iter()
@@ -160,7 +161,8 @@ pub fn enqueue_direct(
     except: Option<RouteId>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    let (stored, mut destinations) = (message.stored.as_ref(), HashSet::new());
+    let stored = message.stored.as_ref();
+    let mut destinations = HashSet::new();
     for route in table.routes_of(&message.to) {
         let path = Path::direct(route);
         if Some(route.id) == except

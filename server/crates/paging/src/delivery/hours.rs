@@ -118,7 +118,8 @@ pub(crate) fn local_time(unix_ms: i64, zone: &TimeZone) -> Option<ZonedDateTime>
 /// Parses `H` or `H:MM` into the minute of the day, up to and including `24:00`.
 fn parse_minute(text: &str) -> Option<i16> {
     let (hour, minute) = text.trim().split_once(':').unwrap_or((text.trim(), "0"));
-    let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
+    let hour = hour.parse::<u8>().ok()?;
+    let minute = minute.parse::<u8>().ok()?;
     let total = i16::from(hour) * 60 + i16::from(minute);
     (minute < 60 && total <= MINUTES_PER_DAY).then_some(total)
 }

@@ -116,7 +116,8 @@ impl Routes {
         writer: &Arc<Writer>,
     ) -> Result<(), ProtocolError> {
         self.sender.get_or_init(|| Sender::new(settings));
-        let (this, refreshing) = (self.clone(), engine.clone());
+        let this = self.clone();
+        let refreshing = engine.clone();
         self.barrier.get_or_init(|| {
             Barrier::start_for_cache("routes", &self.cluster, writer, move |_| {
                 this.refresh(&refreshing)
@@ -221,7 +222,8 @@ impl Routes {
             if names.is_empty() {
                 return false;
             }
-            let (table, now_ms) = (self.table(), Now::read().unix_ms);
+            let table = self.table();
+            let now_ms = Now::read().unix_ms;
             table.silenced_until(channel, now_ms).is_none()
                 && !enqueue::mentioned_paths(&table, &self.access, channel, &names, now_ms)
                     .is_empty()

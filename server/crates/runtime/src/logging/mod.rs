@@ -206,7 +206,8 @@ fn write_lines(
 ) {
     let mut is_mid_line = false;
     while let Ok(first) = queue.recv() {
-        let (mut batch, mut count) = (first, 1);
+        let mut batch = first;
+        let mut count = 1;
         while batch.len() < BATCH_BYTES {
             let Ok(line) = queue.try_recv() else {
                 break;

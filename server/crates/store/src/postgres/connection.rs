@@ -85,7 +85,8 @@ impl Connection {
 
     /// Like [`Connection::open`], but leaves the session settings unchanged.
     fn connect(url: &PostgresUrl) -> Result<Connection, Error> {
-        let (mut errors, mut kind) = (Vec::new(), ErrorKind::Unavailable);
+        let mut errors = Vec::new();
+        let mut kind = ErrorKind::Unavailable;
         for host in url.hosts() {
             match Connection::connect_host(url, &host) {
                 Ok(connection) => return Ok(connection),
@@ -307,7 +308,8 @@ impl Connection {
                 requests.push_back(client.query(statement, values));
             }
             async move {
-                let (mut results, mut first_error) = (Vec::new(), None);
+                let mut results = Vec::new();
+                let mut first_error = None;
                 while let Some(rows) = requests.next().await {
                     match rows {
                         Ok(rows) => results.push(rows),

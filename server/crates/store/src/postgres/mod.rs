@@ -94,7 +94,9 @@ impl Postgres {
             FROM hubbub.server
             WHERE name = $1";
         let row = connection.fetch_one(select, &[&name])?;
-        let (server, origin, last_hlc) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
+        let server = row.get(0);
+        let origin = row.get(1);
+        let last_hlc = row.get::<_, i64>(2) as u64;
         let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
             let message = format!(
                 "a server called {name} is already using this database; stop it or choose a \

@@ -102,7 +102,8 @@ impl Reader for PostgresReader {
                 ON counted.channel = id AND counted.channel > $2 AND server = $1
             WHERE id > $2 AND name IS NOT NULL
             ORDER BY id LIMIT $3";
-        let (server, mut after) = (self.server, 0_i64);
+        let server = self.server;
+        let mut after = 0_i64;
         loop {
             let rows = self
                 .connection()?

@@ -70,7 +70,8 @@ impl Socket {
         timeout: Duration,
         future: impl Future<Output = T>,
     ) -> Option<T> {
-        let (deadline, waker) = (Instant::now() + timeout, Waker::from(self.0.clone()));
+        let deadline = Instant::now() + timeout;
+        let waker = Waker::from(self.0.clone());
         let mut future = pin!(future);
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {

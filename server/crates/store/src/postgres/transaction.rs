@@ -435,16 +435,12 @@ impl Transaction for PostgresTransaction<'_> {
         locked.messages += 1;
         locked.bytes += i64::from(bytes);
 
-        let (id, seq, at_ms, from) = (
-            locked.id,
-            record.seq as i64,
-            record.at_ms,
-            record.from.to_owned(),
-        );
-        let (headers, reply) = (
-            record.headers.map(str::to_owned),
-            record.reply.map(str::to_owned),
-        );
+        let id = locked.id;
+        let seq = record.seq as i64;
+        let at_ms = record.at_ms;
+        let from = record.from.to_owned();
+        let headers = record.headers.map(str::to_owned);
+        let reply = record.reply.map(str::to_owned);
         self.rows.messages.push(
             id,
             hlc,
@@ -593,7 +589,9 @@ impl Transaction for PostgresTransaction<'_> {
             &[&channels, &(max_messages as i64), &(max_bytes as i64)],
         )? {
             let payload = from_columns(row.get(4), row.get(5), None);
-            let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
+            let from = row.get(1);
+            let headers = row.get(2);
+            let reply = row.get(3);
             visit(
                 row.get(0),
                 Record {

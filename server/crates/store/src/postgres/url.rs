@@ -99,8 +99,9 @@ impl FromStr for PostgresUrl {
         }
 
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
-        let (mut verification, mut root_cert, mut params) =
-            (TlsVerification::Disabled, None, Vec::new());
+        let mut verification = TlsVerification::Disabled;
+        let mut root_cert = None;
+        let mut params = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair {
                 "sslmode=verify-full" | "sslmode=verify-ca" => {

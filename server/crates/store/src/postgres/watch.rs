@@ -77,7 +77,9 @@ impl Watch for PostgresWatch {
                 AND NOT EXISTS (SELECT FROM pg_replication_slots
                     WHERE active_pid = pid AND slot_type = 'logical')";
         let row = self.connection()?.fetch_one(select, &[])?;
-        let (requires_sync, has_sync_replica, has_replica) = (row.get(0), row.get(1), row.get(2));
+        let requires_sync = row.get(0);
+        let has_sync_replica = row.get(1);
+        let has_replica = row.get(2);
         Ok(match (requires_sync, has_sync_replica, has_replica) {
             (true, true, _) => Replication::Sync,
             (true, false, _) => Replication::ReplicaDown,

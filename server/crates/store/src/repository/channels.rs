@@ -119,7 +119,8 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
         WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
         ORDER BY name COLLATE "C" LIMIT $4"#;
     // `char::MAX` is a noncharacter, which no name contains.
-    let (start, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
+    let start = prefix.max(after);
+    let end = format!("{prefix}{}", char::MAX);
     let decode = |row: &Row| {
         Ok(Summary {
             name: row.get(0)?,
@@ -225,11 +226,9 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     } = metadata;
     let topic = topic.as_ref();
     let [ms, bytes] = retention_params(retention.unwrap_or_default());
-    let (text, by, at_ms) = (
-        topic.map(|topic| &topic.text),
-        topic.map(|topic| &topic.by),
-        topic.map(|topic| topic.at_ms),
-    );
+    let text = topic.map(|topic| &topic.text);
+    let by = topic.map(|topic| &topic.by);
+    let at_ms = topic.map(|topic| topic.at_ms);
     let upsert = "INSERT INTO channel (name, version, stays, topic, topic_by, topic_at_ms,
             kept, keep_ms, keep_bytes, owner, tenant, disk_share, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, now_ms())

@@ -92,7 +92,8 @@ pub fn add(
     let insert =
         "INSERT INTO conversation (account, channel, read_place, read_server, notify, is_listed)
         SELECT key, $2, $3, $4, $5, true FROM account WHERE key = $1";
-    let (notify, server) = (NotifyLevel::default().as_str(), read.server);
+    let notify = NotifyLevel::default().as_str();
+    let server = read.server;
     Ok(sql.execute(insert, &[&account, &channel, &read.hlc, &server, &notify])? > 0)
 }
 

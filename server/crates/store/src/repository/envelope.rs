@@ -43,7 +43,8 @@ impl<T: DeserializeOwned> Metadata<'_, T> {
 
 /// Encodes the job metadata for a message. `envelope` must serialize to a JSON object.
 pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
-    let (kind, headers) = (item.payload.kind(), item.headers.map(Into::into));
+    let kind = item.payload.kind();
+    let headers = item.headers.map(Into::into);
     let metadata = Metadata {
         envelope,
         kind,

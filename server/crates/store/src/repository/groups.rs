@@ -204,7 +204,8 @@ pub fn count_jobs(sql: &mut dyn Sql, group: GroupId) -> Result<(u64, u64), Error
     let select = "SELECT (SELECT count(*) FROM job WHERE queue = $1),
         (SELECT count(*) FROM job WHERE queue = $1 AND due_ms > now_ms() AND is_leased)";
     let row = sql.query_one(select, &[&group])?;
-    let (total, leased): (u64, u64) = (row.get(0)?, row.get(1)?);
+    let total: u64 = row.get(0)?;
+    let leased: u64 = row.get(1)?;
     Ok((total - leased, leased))
 }
 

@@ -260,7 +260,9 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
 
     let mut evicted = Vec::new();
     for row in rows {
-        let (name, hlc, is_durable) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        let name = row.get(0)?;
+        let hlc = row.get(1)?;
+        let is_durable = row.get(2)?;
         let (start, server) = if is_durable {
             (query.position, MessageId::DURABLE)
         } else {
@@ -332,7 +334,8 @@ pub fn newest(
 
     let mut page = Page::default();
     if count > 0 {
-        let (after, before) = (keys[count - 1].0 - 1, keys[0].0 + 1);
+        let after = keys[count - 1].0 - 1;
+        let before = keys[0].0 + 1;
         let select = from_both!(select_messages!(), "");
         for row in reader.query(select, &[&channel, &now_ms, &max_age_ms, &after, &before])? {
             page.push(row)?;
@@ -527,7 +530,8 @@ impl Search<'_> {
         select: &'static str,
         after: u64,
     ) -> Result<bool, Error> {
-        let (previous_len, max_messages) = (self.found.len(), self.query.max_messages);
+        let previous_len = self.found.len();
+        let max_messages = self.query.max_messages;
         let mut end = self.scan_repeatedly(source, select, after, &[])?;
 
         // If matches are rare, scan and list in turns, and use whichever finishes first.
@@ -580,7 +584,8 @@ impl Search<'_> {
         // later than the last of these k messages. No other channel has more than n messages before
         // that point, so repeat the step for only these k channels, with a greater n.
         let limit = self.query.max_messages + 1;
-        let (mut busiest, mut n) = (ids.clone(), limit.div_ceil(ids.len().max(1)));
+        let mut busiest = ids.clone();
+        let mut n = limit.div_ceil(ids.len().max(1));
         while !busiest.is_empty() && n < limit * SCAN_FACTOR {
             let mut hlcs: Vec<(u64, i64)> = Vec::new();
             let until = self.end.map_or(until, |end| end.min(until));

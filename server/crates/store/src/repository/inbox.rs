@@ -81,7 +81,8 @@ pub fn push(
     key: Option<&str>,
     (envelope, message): &(Envelope, Message<'_>),
 ) -> Result<(), Error> {
-    let (owner, metadata) = (owner(sender), &envelope::encode(envelope, message.item()));
+    let owner = owner(sender);
+    let metadata = &envelope::encode(envelope, message.item());
     let payload = message.payload.get().as_bytes();
     let job = NewJob {
         key,
@@ -102,8 +103,10 @@ pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<Usage, Er
         FROM inbox CROSS JOIN job WHERE job.queue = inbox.queue GROUP BY 1, 2";
     let mut usage = Usage::default();
     for row in sql.query(select, &[&owner(sender), &inbox])? {
-        let (is_sender, is_recipient): (bool, bool) = (row.get(0)?, row.get(1)?);
-        let (messages, bytes): (usize, usize) = (row.get(2)?, row.get(3)?);
+        let is_sender: bool = row.get(0)?;
+        let is_recipient: bool = row.get(1)?;
+        let messages: usize = row.get(2)?;
+        let bytes: usize = row.get(3)?;
         usage.messages += messages;
         usage.bytes += bytes;
         if is_sender {

@@ -52,10 +52,8 @@ impl<'a> MatchingChannels<'a> {
             ORDER BY name COLLATE "C" LIMIT $4"#;
         while let Some(&prefix) = self.prefixes.last() {
             // `char::MAX` is a noncharacter, which no name contains.
-            let (start, end) = (
-                prefix.max(&self.last_name),
-                format!("{prefix}{}", char::MAX),
-            );
+            let start = prefix.max(&self.last_name);
+            let end = format!("{prefix}{}", char::MAX);
             let rows = sql.query(select, &[&start, &end, &self.last_name, &limit])?;
             self.add(&rows)?;
             if let Some(last) = rows.get(limit - 1) {

@@ -177,7 +177,8 @@ pub fn claim_many(
         .collect();
     let mut selected = Vec::new();
     for rows in sql.query_many(select, &params)? {
-        let (mut ids, mut bytes) = (Vec::<i64>::new(), 0);
+        let mut ids = Vec::<i64>::new();
+        let mut bytes = 0;
         for row in rows {
             bytes += row.get::<usize>(1)?;
             if bytes > max_bytes && !ids.is_empty() {
@@ -195,7 +196,8 @@ pub fn claim_many(
         RETURNING ",
         columns!()
     );
-    let (ids, mut leased) = (selected.concat(), HashMap::new());
+    let ids = selected.concat();
+    let mut leased = HashMap::new();
     if !ids.is_empty() {
         for row in sql.query(update, &[&ids, &millis(lease_duration)])? {
             let job = decode(&row)?;

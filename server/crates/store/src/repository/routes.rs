@@ -95,7 +95,8 @@ pub fn changed_between(
     let select = "SELECT previous, version, routes FROM route_change
         WHERE id >= (SELECT id FROM route_change WHERE previous = $1 ORDER BY id DESC LIMIT 1)
         ORDER BY id";
-    let (mut reached, mut changed) = (from, Vec::new());
+    let mut reached = from;
+    let mut changed = Vec::new();
     for row in sql.query(select, &[&from])? {
         if reached == to || row.get::<i64>(0)? != reached {
             break;
@@ -396,7 +397,8 @@ pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[RouteId]) -> Result<(),
         SELECT routes_version, (routes_version + now_ms()) % 1000000000000000 + 1, $1 FROM hub
         RETURNING id, version";
     let row = sql.query_one(insert, &[&serde_json::json!(changed).to_string()])?;
-    let (id, version): (i64, i64) = (row.get(0)?, row.get(1)?);
+    let id: i64 = row.get(0)?;
+    let version: i64 = row.get(1)?;
     sql.execute("UPDATE hub SET routes_version = $1", &[&version])?;
 
     let prune = "DELETE FROM route_change WHERE id <= $1";

@@ -76,7 +76,8 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
             &[&channels, &marker.hlc, &marker.server],
         )?,
     };
-    let (mut unread, mut uncounted) = (Unread::default(), Vec::<i64>::new());
+    let mut unread = Unread::default();
+    let mut uncounted = Vec::<i64>::new();
     for row in rows {
         unread.revision += row.get::<u64>(11)?;
         unread.last = unread.last.max(decode_id(&row, 0)?);
@@ -88,7 +89,8 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
             continue;
         };
 
-        let (stored, last_write_behind): (u64, u64) = (row.get(9)?, row.get(10)?);
+        let stored: u64 = row.get(9)?;
+        let last_write_behind: u64 = row.get(10)?;
         let is_consecutive =
             last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
         match distance(next, newest).filter(|_| is_consecutive) {
@@ -140,7 +142,8 @@ pub fn count_from(
 
 /// Returns the id of a channel's newest message, staged or not.
 pub(super) fn last_id(sql: &mut dyn Sql, channel: &str) -> Result<Option<MessageId>, Error> {
-    let (channels, end) = ([channel.to_owned()], MessageId::durable(u64::MAX));
+    let channels = [channel.to_owned()];
+    let end = MessageId::durable(u64::MAX);
     let mut unread = count(sql, &channels, end)?;
     Staged::load(sql, &channels)?.add_to(&mut unread, &channels, end);
     Ok(unread.last)

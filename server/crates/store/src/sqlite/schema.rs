@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn upgrade_moves_mqtt_will_timers_to_separate_queue() {
-        let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
+        let connection = Connection::open_in_memory().unwrap();
+        let steps = migrations();
         let sessions_step = steps
             .iter()
             .position(|step| step.contains("CREATE TABLE mqtt_session"))
@@ -115,7 +116,8 @@ mod tests {
 
     #[test]
     fn colliding_channel_name_is_renamed_with_its_acl_rules() {
-        let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
+        let connection = Connection::open_in_memory().unwrap();
+        let steps = migrations();
         upgrade(
             &connection,
             &steps[..steps

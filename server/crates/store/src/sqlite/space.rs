@@ -87,7 +87,8 @@ impl SpaceLimit {
 
         let length = |path| fs::metadata(path).map_or(0, |file| file.len());
         self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {
-            let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+            let free = disk.f_bavail * disk.f_frsize;
+            let total = disk.f_blocks * disk.f_frsize;
             // Some file systems report no size.
             self.is_log_cramped = free <= MAX_RESERVE && total > 0;
             (free < AMPLE_FREE_BYTES && total > 0).then(|| {

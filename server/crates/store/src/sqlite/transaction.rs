@@ -241,7 +241,8 @@ impl<'a> SqliteTransaction<'a> {
                 if !was_modified {
                     cached.defer_write();
                 }
-                let (channel_id, published) = (cached.id, cached.published);
+                let channel_id = cached.id;
+                let published = cached.published;
                 this.insert_staged(channel_id, &[Record { seq, ..*record }], published)?;
                 return Ok(seq);
             }

@@ -115,7 +115,8 @@ fn counts_stay_exact_while_messages_race_with_replies() {
     let expected: Vec<String> = (1..=102).map(|seq| format!("eve: {seq}")).collect();
     assert_eq!(entry_texts(&app), expected);
 
-    let (channel, read) = ("ops".into(), id(102));
+    let channel = "ops".into();
+    let read = id(102);
     app.handle_incoming(Incoming::Change(ConversationChange::Read { channel, read }));
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
 }

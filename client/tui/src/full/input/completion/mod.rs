@@ -422,7 +422,8 @@ fn best_matches<T: PartialEq + Copy>(
 /// Ranks how well `name` matches `prefix`, ignoring ASCII case: 0 at its start, 1 at a word
 /// boundary (`db` in `ops.db`), 2 anywhere else.
 fn rank(prefix: &str, name: &str) -> Option<usize> {
-    let (prefix, name) = (prefix.as_bytes(), name.as_bytes());
+    let prefix = prefix.as_bytes();
+    let name = name.as_bytes();
     if prefix.is_empty() {
         return Some(0);
     }

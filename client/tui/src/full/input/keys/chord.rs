@@ -111,7 +111,8 @@ pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
         )
     };
 
-    let (mut rest, mut modifiers) = (text, KeyModifiers::NONE);
+    let mut rest = text;
+    let mut modifiers = KeyModifiers::NONE;
     while let Some((modifier, tail)) = strip_modifier(rest) {
         if modifiers.contains(modifier) {
             return Err(invalid());

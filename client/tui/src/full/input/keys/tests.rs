@@ -71,12 +71,10 @@ fn default_bindings_are_valid() {
 
 #[test]
 fn keys_are_parsed_and_formatted() {
-    let (none, ctrl, alt, shift) = (
-        KeyModifiers::NONE,
-        KeyModifiers::CONTROL,
-        KeyModifiers::ALT,
-        KeyModifiers::SHIFT,
-    );
+    let none = KeyModifiers::NONE;
+    let ctrl = KeyModifiers::CONTROL;
+    let alt = KeyModifiers::ALT;
+    let shift = KeyModifiers::SHIFT;
     for (text, code, modifiers, shown) in [
         ("ctrl-k", KeyCode::Char('k'), ctrl, "Ctrl-K"),
         ("Ctrl-K", KeyCode::Char('k'), ctrl, "Ctrl-K"),
@@ -140,12 +138,10 @@ fn keys_are_parsed_and_formatted() {
 #[test]
 fn equivalent_key_events_map_to_same_action() {
     let keymap = Keymap::default();
-    let (none, ctrl, alt, shift) = (
-        KeyModifiers::NONE,
-        KeyModifiers::CONTROL,
-        KeyModifiers::ALT,
-        KeyModifiers::SHIFT,
-    );
+    let none = KeyModifiers::NONE;
+    let ctrl = KeyModifiers::CONTROL;
+    let alt = KeyModifiers::ALT;
+    let shift = KeyModifiers::SHIFT;
     for (context, code, modifiers, action) in [
         (
             KeyContext::Copy,

@@ -83,7 +83,8 @@ impl<'a> Lexer<'a> {
     /// Skips the remaining members of the current object or array, and its closing bracket. The
     /// lexer must be at the start of a member. Returns the number of members skipped.
     pub(super) fn skip_members(&mut self) -> usize {
-        let (mut depth, mut members) = (0usize, 1);
+        let mut depth = 0usize;
+        let mut members = 1;
         while let Some((kind, _)) = self.next() {
             match kind {
                 TokenKind::Open => depth += 1,

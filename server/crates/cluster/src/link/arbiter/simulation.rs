@@ -204,7 +204,8 @@ impl World {
             return;
         }
         let count = self.servers.len();
-        let (a, b) = (self.rng.usize(..count), self.rng.usize(..count));
+        let a = self.rng.usize(..count);
+        let b = self.rng.usize(..count);
         match self.rng.u8(..8) {
             0 => self.restart(a),
             1 | 2 if a != b => {
@@ -314,7 +315,8 @@ impl World {
                 is_live,
             } => {
                 let member = &self.servers[self.server_by_run_id[&run_id]].member;
-                let (is_current, member) = (member.id == run_id, member.clone());
+                let is_current = member.id == run_id;
+                let member = member.clone();
                 let arbiter = &mut self.servers[server].arbiter;
                 match (is_live, is_current) {
                     (true, true) => arbiter.add_peer(now, &member),
@@ -360,8 +362,8 @@ impl World {
                 local.0
             }
             Event::HandshakeDone { link, end } => {
-                let (local, (remote, peer)) =
-                    (self.links[link].ends[end], self.links[link].ends[1 - end]);
+                let local = self.links[link].ends[end];
+                let (remote, peer) = self.links[link].ends[1 - end];
                 if !self.is_running(local) {
                     return;
                 }
@@ -498,7 +500,8 @@ impl World {
         let mut links = Vec::new();
         for a in &self.servers {
             for b in self.servers.iter().filter(|b| b.member.id > a.member.id) {
-                let (link_a, link_b) = (a.active.get(&b.member.id), b.active.get(&a.member.id));
+                let link_a = a.active.get(&b.member.id);
+                let link_b = b.active.get(&a.member.id);
                 assert_eq!(
                     link_a, link_b,
                     "{} and {} use two links",

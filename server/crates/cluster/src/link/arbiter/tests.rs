@@ -278,7 +278,8 @@ fn only_stable_link_is_redialed_without_backoff() {
 #[test]
 fn backoff_doubles_up_to_five_seconds() {
     let mut fixture = Fixture::new();
-    let (mut now_ms, mut backoff) = (0, 100);
+    let mut now_ms = 0;
+    let mut backoff = 100;
     assert_eq!(
         fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(3))),
         [dial(3)]

@@ -291,7 +291,8 @@ fn builder(key: &[u8; 32]) -> Builder<'_> {
 }
 
 fn write(noise: &mut HandshakeState, body: &impl Serialize) -> Result<Vec<u8>, HandshakeError> {
-    let (body, mut message) = (serde_json::to_vec(body)?, vec![0; PREFIX_LEN + MAX_MESSAGE]);
+    let body = serde_json::to_vec(body)?;
+    let mut message = vec![0; PREFIX_LEN + MAX_MESSAGE];
     // Fails only if the OS cannot supply random bytes.
     let length = noise
         .write_message(&body, &mut message[PREFIX_LEN..])

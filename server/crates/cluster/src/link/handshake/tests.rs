@@ -95,7 +95,8 @@ fn assert_round_trip(mut a: Session, mut b: Session) {
         (&mut a.encryptor, &mut b.decryptor),
         (&mut b.encryptor, &mut a.decryptor),
     ] {
-        let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
+        let mut wire = Vec::new();
+        let mut plaintext = Vec::new();
         encryptor.encrypt(&[b"hel", b"lo"], &mut wire);
         decryptor
             .decrypt(&mut wire, &mut plaintext)
@@ -232,7 +233,8 @@ fn rejection_reason_reaches_both_ends() {
         (&b, Err(name_taken.clone()), name_taken),
         (&a, Ok(()), wrong_run_id),
     ] {
-        let ((initiator, hello), mut response) = (a.initiate(to), Vec::new());
+        let (initiator, hello) = a.initiate(to);
+        let mut response = Vec::new();
         let hello = unframe(hello).expect("message is complete");
         let responder = Responder::new(b.config(), &hello, |_| verdict, &mut response);
         assert_eq!(expect_rejection(responder), expected, "on the responder");
@@ -315,7 +317,8 @@ fn largest_member_fits_into_message() {
 fn slices_are_packed_into_fewest_records() {
     let (mut encryptor, mut decryptor) = record_pair();
     let pieces = [vec![1; 40_000], vec![], vec![2; 40_000], vec![3; 120_000]];
-    let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
+    let mut wire = Vec::new();
+    let mut plaintext = Vec::new();
     encryptor.encrypt(&pieces.each_ref().map(Vec::as_slice), &mut wire);
     assert_eq!(wire.len(), 200_000 + 4 * (PREFIX_LEN + TAG_LEN));
     decryptor

@@ -145,7 +145,8 @@ impl Dispatcher {
                     .flatten()
                     .min();
                 let hints = {
-                    let (hints, stopped) = (pin!(self.hints.next()), pin!(stop.recv()));
+                    let hints = pin!(self.hints.next());
+                    let stopped = pin!(stop.recv());
                     let woken = select(hints, select(activity, stopped));
                     // With nothing scheduled, sleep for an arbitrary long time.
                     match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken)
@@ -204,7 +205,8 @@ impl Dispatcher {
                 Disposition::Retry(delay) => JobUpdate::Retry(*delay),
                 Disposition::Release => JobUpdate::Release,
                 Disposition::DeadLetter(reason) => {
-                    let (group, reason) = (job.group.key.1.to_string(), reason.clone());
+                    let group = job.group.key.1.to_string();
+                    let reason = reason.clone();
                     let quotas = quotas
                         .entry(job.group.id)
                         .or_insert_with(|| self.server.dead_letter_quotas(&job.group));
@@ -244,7 +246,8 @@ impl Dispatcher {
             return (Vec::new(), None);
         }
 
-        let (mut ready, mut wakeups) = (Vec::new(), Vec::new());
+        let mut ready = Vec::new();
+        let mut wakeups = Vec::new();
         self.due.retain(|id, at| {
             let Some(group) = hub.groups.get(*id).filter(|group| group.member_count() > 0) else {
                 return false;
@@ -405,7 +408,8 @@ impl Dispatcher {
 
 impl Round {
     fn write(&self, sql: &mut dyn Sql) -> Result<RoundResult, Error> {
-        let (mut lease_valid, mut discarded) = (Vec::new(), Vec::new());
+        let mut lease_valid = Vec::new();
+        let mut discarded = Vec::new();
         let is_same_update = |(_, a): &(Lease, JobUpdate), (_, b): &(Lease, JobUpdate)| match (a, b)
         {
             (JobUpdate::Ack, JobUpdate::Ack) | (JobUpdate::Release, JobUpdate::Release) => true,

@@ -151,7 +151,8 @@ impl TaskContext {
         });
         let (version, snapshot) = read.await?;
 
-        let (hub, mut turn) = (&self.server.hub, TurnContext::new(Now::read()));
+        let hub = &self.server.hub;
+        let mut turn = TurnContext::new(Now::read());
         let previous_owners: Vec<_> = hub
             .groups
             .all()
@@ -176,7 +177,8 @@ impl TaskContext {
     /// Polls the database for jobs whose leases have expired, and for changes that this server was
     /// not notified of. Also stores the time of each group's last use.
     async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
-        let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
+        let Engine { store, hints } = &self.engine;
+        let cache = &self.server.hub.groups;
         let mut poller = Poller::new(&self.engine, Hint::Groups);
         let mut use_stored_at = HashMap::<GroupId, Instant>::new();
         loop {
@@ -237,7 +239,8 @@ impl TaskContext {
     /// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
     /// any work.
     async fn maintain_once(&self) -> Result<bool> {
-        let (store, tenant) = (&self.engine.store, Tenant::default().id);
+        let store = &self.engine.store;
+        let tenant = Tenant::default().id;
         let now_hlc = MessageId::hlc_at(
             self.server
                 .hub
@@ -271,7 +274,8 @@ impl TaskContext {
     /// Publishes dead letters that were claimed from the staging queue. Returns `false` if any must
     /// be retried.
     async fn publish_dead_letters(&self, consumer: &Consumer, jobs: Vec<Job>) -> bool {
-        let (mut receipts, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
+        let mut receipts = Vec::new();
+        let mut turn = TurnContext::new(Now::read());
         for job in &jobs {
             self.writer.yield_if_needed(&mut turn).await;
             let receipt = self.server.publish_dead_letter(job, &mut turn);
@@ -279,7 +283,8 @@ impl TaskContext {
         }
         self.writer.finish_turn(turn).await;
 
-        let (mut corrupt, mut failed) = (Vec::new(), Vec::new());
+        let mut corrupt = Vec::new();
+        let mut failed = Vec::new();
         for (job, result) in jobs.iter().zip(join_all(receipts).await) {
             match result {
                 Ok(_) => {}

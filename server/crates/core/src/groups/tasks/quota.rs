@@ -46,7 +46,8 @@ impl TaskContext {
 
     /// Returns the newest job that must be evicted for the group to fit into `share` bytes.
     async fn last_excess_job(&self, group_id: GroupId, share: usize) -> Result<Option<JobOrder>> {
-        let (mut before, mut total) = ((i64::MAX, i64::MAX), 0);
+        let mut before = (i64::MAX, i64::MAX);
+        let mut total = 0;
         loop {
             rt::sleep(QUERY_PAUSE).await;
             let page = self
@@ -72,11 +73,9 @@ impl TaskContext {
     /// Dead-letters the group's waiting jobs, up to and including `last`.
     async fn evict(&self, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
         loop {
-            let (id, name, quotas) = (
-                group.id,
-                group.key.1.clone(),
-                self.server.dead_letter_quotas(group),
-            );
+            let id = group.id;
+            let name = group.key.1.clone();
+            let quotas = self.server.dead_letter_quotas(group);
             let evict = self.engine.store.transact_without_fsync(move |sql| {
                 let mut staged = Vec::new();
                 for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {

@@ -398,7 +398,8 @@ fn title(text: &str) -> String {
 /// Keeps the first `count` characters, or the last ones if `count` is negative.
 fn trunc(args: &[Value]) -> Result {
     let [count, value] = exact_args(args)?;
-    let (count, text) = (integer(count), text(value));
+    let count = integer(count);
+    let text = text(value);
     let length = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let skipped = if count < 0 {
         text.chars().count().saturating_sub(length)
@@ -433,7 +434,8 @@ fn trim_all(cutset: &str, text: &str) -> String {
 
 fn indent(args: &[Value], prefix: &str) -> Result {
     let [count, value] = exact_args(args)?;
-    let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
+    let count = usize::try_from(integer(count)).unwrap_or(0);
+    let text = text(value);
     charge(count.saturating_mul(text.split('\n').count()))?;
     let lines: Vec<_> = text
         .split('\n')
@@ -515,7 +517,8 @@ fn sorted_keys(map: &HashMap<String, Value>) -> Vec<String> {
 
 fn repeat(args: &[Value]) -> Result {
     let [count, value] = exact_args(args)?;
-    let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
+    let count = usize::try_from(integer(count)).unwrap_or(0);
+    let text = text(value);
     charge(count.saturating_mul(text.len()))?;
     Ok(text.repeat(count).into())
 }
@@ -536,7 +539,8 @@ fn split_list(args: &[Value]) -> Result {
 
 fn join(args: &[Value]) -> Result {
     let [separator, list] = exact_args(args)?;
-    let (separator, items) = (text(separator), items(list)?);
+    let separator = text(separator);
+    let items = items(list)?;
     charge(items.len().saturating_mul(separator.len()))?;
     Ok(items
         .iter()

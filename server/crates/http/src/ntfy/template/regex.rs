@@ -123,7 +123,8 @@ fn split(args: &[Value]) -> Result {
         .find_iter(&haystack)
         .filter(|found| found.end() > 0 && found.start() < haystack.len());
 
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     for found in separators.take(max_splits) {
         parts.push(list_item(&haystack[start..found.start()])?);
         start = found.end();
@@ -156,7 +157,8 @@ fn replace_all(args: &[Value], expand_groups: bool) -> Result {
         0
     };
 
-    let (mut replaced, mut start) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut start = 0;
     for groups in regex.captures_iter(&haystack) {
         let found = groups.get(0).expect("group 0 is the match").range();
         check_deadline()?;

@@ -157,7 +157,8 @@ fn template_error(code: u32, error: &impl ToString) -> HttpError {
 fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
     // `outer_depths` holds the depth to restore at the end of each open block or parenthesis.
-    let (mut depth, mut outer_depths) = (0, Vec::new());
+    let mut depth = 0;
+    let mut outer_depths = Vec::new();
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start + 2]);
         rest = &rest[start + 2..];

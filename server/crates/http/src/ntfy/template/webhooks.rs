@@ -88,8 +88,11 @@ pub(crate) fn grafana(json: &Value) -> Fields {
 
 /// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
 pub(super) fn github(json: &Value, event: Option<&str>) -> Fields {
-    let (repository, comment, review) = (&json["repository"], &json["comment"], &json["review"]);
-    let (action, reference) = (text(&json["action"]), text(&json["ref"]));
+    let repository = &json["repository"];
+    let comment = &json["comment"];
+    let review = &json["review"];
+    let action = text(&json["action"]);
+    let reference = text(&json["ref"]);
     let reference = reference
         .trim_start_matches("refs/heads/")
         .trim_start_matches("refs/tags/");

@@ -67,9 +67,12 @@ pub(super) fn claim(
         return Ok(Vec::new());
     }
     let ids: Vec<_> = requests.iter().map(|(route, ..)| *route).collect();
-    let (table, active) = (recorder.table, routes::active(recorder.sql, &ids)?);
+    let table = recorder.table;
+    let active = routes::active(recorder.sql, &ids)?;
 
-    let (mut claims, mut ready, mut queues) = (Vec::new(), Vec::new(), Vec::new());
+    let mut claims = Vec::new();
+    let mut ready = Vec::new();
+    let mut queues = Vec::new();
     for &(id, max_jobs, buckets) in requests {
         let Some(route) = table.get(id).filter(|_| active.contains(&id)) else {
             continue;
@@ -190,7 +193,9 @@ fn decide(
     delivery: &Delivery,
     message: &Message<'_>,
 ) -> Result<Decision, Error> {
-    let (table, channel, now_ms) = (recorder.table, delivery.source(job), recorder.now_ms);
+    let table = recorder.table;
+    let channel = delivery.source(job);
+    let now_ms = recorder.now_ms;
     let follow_up = delivery.alert().filter(|notice| !notice.reason.is_page());
     // Whoever received a page also learns how the alert ended, even after a rotation.
     let first = match follow_up {
@@ -241,7 +246,9 @@ fn find_path<'a, 'b: 'a>(
     delivery: &Delivery,
     message: &Message<'_>,
 ) -> Result<Path<'a>, Option<String>> {
-    let (channel, access, now_ms) = (delivery.source(job), recorder.access, recorder.now_ms);
+    let channel = delivery.source(job);
+    let access = recorder.access;
+    let now_ms = recorder.now_ms;
     let path = first.map(|first| Path { first, last: route });
     let reason = match path.map(|path| path.authorize(channel, access, now_ms).map(|()| path)) {
         Some(Ok(path)) => return Ok(path),

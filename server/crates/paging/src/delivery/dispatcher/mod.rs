@@ -243,7 +243,8 @@ impl Dispatcher {
 
     /// Looks for retries that have become due, and for the jobs of other servers.
     fn poll_after(&mut self, delay: Duration) {
-        let (cache, store) = (self.routes.clone(), self.engine.store.clone());
+        let cache = self.routes.clone();
+        let store = self.engine.store.clone();
         self.add_event(async move {
             rt::sleep(delay).await;
             if cache.table().is_empty() {
@@ -274,7 +275,8 @@ impl Dispatcher {
 
     /// Drops the state of idle and deleted routes.
     fn prune(&mut self) {
-        let (table, now) = (self.routes.table(), Now::read());
+        let table = self.routes.table();
+        let now = Now::read();
         self.scheduler.prune(now.instant);
         self.buckets
             .retain(|_, buckets| !buckets.are_full(now.unix_ms));
@@ -291,7 +293,8 @@ impl Dispatcher {
 
         let cache = self.routes.clone();
         self.add_event(rt::unblock(move || {
-            let (table, started) = (cache.table(), Instant::now());
+            let table = cache.table();
+            let started = Instant::now();
             let Claimed {
                 attempt,
                 notification,
@@ -353,7 +356,8 @@ impl Dispatcher {
 
         self.is_committing = true;
         let batch = Arc::new(batch);
-        let (input, cache) = (batch.clone(), self.routes.clone());
+        let input = batch.clone();
+        let cache = self.routes.clone();
         let commit = self
             .engine
             .store
@@ -412,7 +416,8 @@ impl Dispatcher {
 
         if self.trimming.insert(id) {
             self.unmeasured.remove(&id);
-            let (cache, engine) = (self.routes.clone(), self.engine.clone());
+            let cache = self.routes.clone();
+            let engine = self.engine.clone();
             let trimmed = trim_backlog(cache, engine, route, max_bytes);
             // After an error, the next new jobs trigger another attempt.
             self.add_event(trimmed.map(move |_| Event::Trimmed(id)));
@@ -427,7 +432,8 @@ async fn trim_backlog(
     route: Arc<Route>,
     max_bytes: usize,
 ) -> Result<(), ProtocolError> {
-    let (store, id) = (&engine.store, route.id);
+    let store = &engine.store;
+    let id = route.id;
     let excess = store
         .query(Tenant::default().id, move |sql| {
             routes::excess_jobs(sql, id, max_bytes)
@@ -435,7 +441,9 @@ async fn trim_backlog(
         .await?;
 
     let evict = |jobs: &[i64]| {
-        let (cache, route, jobs) = (cache.clone(), route.clone(), jobs.to_vec());
+        let cache = cache.clone();
+        let route = route.clone();
+        let jobs = jobs.to_vec();
         store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
             let table = cache.table();

@@ -178,7 +178,8 @@ impl<'a> Recorder<'a> {
     }
 
     fn record_failure(&mut self, attempt: &Attempt, outcome: &Outcome) -> Result<(), Error> {
-        let (route, error) = (attempt.route.id, outcome.response.as_str());
+        let route = attempt.route.id;
+        let error = outcome.response.as_str();
         let pause = match outcome.verdict {
             Verdict::Retry(Some(pause)) => pause,
             _ => Duration::ZERO,

@@ -245,7 +245,8 @@ impl<T> Scheduler<T> {
                     return true;
                 }
 
-                let (pool, demand) = (destination.pool(now), destination.demand(urgency, now));
+                let pool = destination.pool(now);
+                let demand = destination.demand(urgency, now);
                 let needs_thread = destination.in_flight == 0;
                 let owner = destination.profile.limited_owner;
                 if demand == 0
@@ -410,7 +411,8 @@ mod tests {
 
     #[test]
     fn hanging_destinations_exhaust_only_their_own_pools() {
-        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        let mut scheduler = Scheduler::default();
+        let now = Instant::now();
         responsive_route(&mut scheduler, 0, now);
 
         let hanging = run(&mut scheduler, 1..1_000, false, now);
@@ -429,7 +431,8 @@ mod tests {
 
     #[test]
     fn one_account_cannot_occupy_a_pool() {
-        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        let mut scheduler = Scheduler::default();
+        let now = Instant::now();
         let profile = Profile {
             limited_owner: Some(7),
             ..WEBHOOK
@@ -453,7 +456,8 @@ mod tests {
 
     #[test]
     fn sends_overlap_only_once_a_destination_falls_behind() {
-        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        let mut scheduler = Scheduler::default();
+        let now = Instant::now();
         responsive_route(&mut scheduler, 0, now);
 
         assert_eq!(run(&mut scheduler, [0], false, now).len(), 1);
@@ -464,7 +468,8 @@ mod tests {
 
     #[test]
     fn alert_overtakes_claimed_jobs() {
-        let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+        let mut scheduler = Scheduler::default();
+        let now = Instant::now();
         responsive_route(&mut scheduler, 0, now);
         let first = run(&mut scheduler, [0], false, now).remove(0);
 
@@ -478,7 +483,8 @@ mod tests {
     #[test]
     fn claimed_jobs_are_returned_when_stale_or_paused() {
         for (should_pause, wait) in [(true, Duration::ZERO), (false, MAX_WAIT)] {
-            let (mut scheduler, now) = (Scheduler::default(), Instant::now());
+            let mut scheduler = Scheduler::default();
+            let now = Instant::now();
             responsive_route(&mut scheduler, 0, now);
             let first = run(&mut scheduler, [0], false, now).remove(0);
             assert!(scheduler.take_stale(false, now).is_empty());

@@ -32,7 +32,8 @@ pub fn add(
     let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
         CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
     let row = sql.query_one(select, &[&owner])?;
-    let (owner_bytes, total_bytes) = (row.get(0)?, row.get(1)?);
+    let owner_bytes = row.get(0)?;
+    let total_bytes = row.get(1)?;
     let mut occupancy = Occupancy {
         owner,
         is_attached: false,

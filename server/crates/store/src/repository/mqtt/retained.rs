@@ -228,7 +228,8 @@ fn write(
     version: feed::Version,
     updates: &[(&str, Option<&Retained>, i64)],
 ) -> Result<(), Error> {
-    let (mut rows, mut deleted) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut deleted = Vec::new();
     let payloads: Vec<_> = updates
         .iter()
         .map(|(_, row, _)| row.map(|row| row.message.to_bytes()))
@@ -273,7 +274,8 @@ fn write(
 }
 
 fn decode(row: &Row) -> Result<Retained, Error> {
-    let (headers, reply): (Option<&str>, Option<&str>) = (row.get(2)?, row.get(3)?);
+    let headers: Option<&str> = row.get(2)?;
+    let reply: Option<&str> = row.get(3)?;
     let message = Message::from_bytes(
         row.get(4)?,
         Headers::trusted(headers),

@@ -85,7 +85,9 @@ pub fn write(
     let mut total_growth = 0;
     let mut counters = Vec::new();
     for row in &sessions {
-        let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
+        let id: i64 = row.get(0)?;
+        let owner: &str = row.get(1)?;
+        let mut position: i64 = row.get(5)?;
         missing.remove(&id);
         let Writes {
             add,
@@ -129,7 +131,8 @@ pub fn write(
             "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2",
             &rows.collect::<Vec<_>>(),
         )?;
-        let (mut queued, mut bytes) = (occupancy.queue.jobs as i64, occupancy.queue.bytes as i64);
+        let mut queued = occupancy.queue.jobs as i64;
+        let mut bytes = occupancy.queue.bytes as i64;
         if !remove.is_empty() {
             let delete = "DELETE FROM job WHERE queue = $1 AND key = ANY($2) RETURNING bytes";
             for removed in sql.query(delete, &[&id, remove])? {

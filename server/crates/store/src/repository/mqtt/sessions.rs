@@ -184,7 +184,8 @@ pub struct AttachOutcome {
 /// Creates, resumes or discards a session for a new connection. Returns `None` if the stored
 /// session does not match `request.expected`.
 pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<AttachOutcome>, Error> {
-    let (version, identity) = (feed::advance(sql, FEED)?, &request.identity);
+    let version = feed::advance(sql, FEED)?;
+    let identity = &request.identity;
     let select = "SELECT id, token, coalesce(left_ms + 1000 * expiry_s <= now_ms(), false)
         FROM mqtt_session WHERE key = $1";
     let row = sql.query_opt(select, &[&identity.key])?;
@@ -534,7 +535,8 @@ fn write_packet_ids(sql: &mut dyn Sql, changes: &[(Fence, &[Change])]) -> Result
         }
     }
 
-    let (mut received, mut released) = (Vec::new(), Vec::new());
+    let mut received = Vec::new();
+    let mut released = Vec::new();
     for ((session, packet), is_received) in latest {
         let rows = if is_received {
             &mut received

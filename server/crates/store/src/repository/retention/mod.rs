@@ -143,7 +143,8 @@ pub(crate) fn trim_now<'a>(
     channels: impl IntoIterator<Item = (&'a str, (u64, u64))>,
 ) -> Result<(), Error> {
     let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
-    let (mut rows, mut targets) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut targets = Vec::new();
     for (name, (messages, bytes)) in channels {
         if let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? {
             targets.push((row.get(0)?, messages, bytes));
@@ -408,7 +409,8 @@ fn level_largest(rows: &[Row], excess: i64) -> Result<(usize, i64), Error> {
 /// Returns the number of deleted rows, and the greatest HLC value up to which those channels had lost
 /// messages, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usize, u64), Error> {
-    let (mut purged, mut evicted_hlc) = (0, 0);
+    let mut purged = 0;
+    let mut evicted_hlc = 0;
     if excess > 0 {
         let delete = "DELETE FROM channel WHERE id IN (
                 SELECT id FROM channel

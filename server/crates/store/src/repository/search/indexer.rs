@@ -132,8 +132,10 @@ fn next_batch(
         durable,
         write_behind,
     } = watermarks;
-    let (max_messages, max_bytes) = (max_batches * BATCH_MESSAGES, max_batches * BATCH_BYTES);
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let max_messages = max_batches * BATCH_MESSAGES;
+    let max_bytes = max_batches * BATCH_BYTES;
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for select in [select_new, select_queued] {
         for row in sql.query(select, &[&durable, &write_behind, &max_messages])? {
             batch.push(decode_key(&row)?);

@@ -32,7 +32,8 @@ const MAX_TERMS: usize = 100_000;
 /// Adds or replaces the entries for these HLC values.
 pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Result<(), Error> {
     let dialect = sql.dialect();
-    let (mut hlcs, mut texts) = (Vec::new(), Vec::new());
+    let mut hlcs = Vec::new();
+    let mut texts = Vec::new();
     for (hlc, mut terms) in entries {
         terms.sort_unstable();
         terms.dedup();
@@ -199,7 +200,8 @@ impl Scan {
         let select = "SELECT place
             FROM search_window($1::text::tsquery, $2::text::tsquery, $3, $4, $5) AS place
             ORDER BY place DESC";
-        let (periods, limit) = (join(periods, " | "), MAX_WINDOW_MATCHES + 1);
+        let periods = join(periods, " | ");
+        let limit = MAX_WINDOW_MATCHES + 1;
         let started = Instant::now();
         let rows = sql.query(select, &[&periods, &query, &after, &range.before, &limit])?;
         let elapsed = started.elapsed();

@@ -31,7 +31,9 @@ pub fn count_mentions(
 ) -> Result<Vec<u64>, Error> {
     let name = fold_case(name);
     let mut tally = Tally::new(sql, markers)?;
-    let (tag, address, escape) = (format!("@{name}"), format!("{name}:"), "\\u00");
+    let tag = format!("@{name}");
+    let address = format!("{name}:");
+    let escape = "\\u00";
 
     let select_staged = concat!(
         select_documents!(),

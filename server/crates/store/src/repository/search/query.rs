@@ -123,7 +123,8 @@ impl Search<'_> {
         let mut before_id = i64::MAX;
         loop {
             let HlcRange { after, before } = self.range;
-            let (max_chars, limit) = (MAX_SEARCHED_BYTES, STEP_MESSAGES);
+            let max_chars = MAX_SEARCHED_BYTES;
+            let limit = STEP_MESSAGES;
             let rows = self.sql.query(
                 select,
                 &[&max_chars, &after, &before_id, &before, &channel, &limit],
@@ -151,7 +152,8 @@ impl Search<'_> {
                 WHERE place > $1 AND place < $2 AND channel = $4
                 ORDER BY place DESC LIMIT $3";
             self.scan(|this, HlcRange { after, before }| {
-                let (after, limit) = (after.max(start - 1), STEP_MESSAGES);
+                let after = after.max(start - 1);
+                let limit = STEP_MESSAGES;
                 let rows = match channel {
                     Some(id) => this
                         .sql
@@ -166,7 +168,8 @@ impl Search<'_> {
             WHERE place > $1 AND place < $2
             ORDER BY place DESC LIMIT $3";
         self.scan(|this, HlcRange { after, before }| {
-            let (before, limit) = (before.min(start.unwrap_or(u64::MAX)), STEP_MESSAGES);
+            let before = before.min(start.unwrap_or(u64::MAX));
+            let limit = STEP_MESSAGES;
             let rows = this.sql.query(select_queued, &[&after, &before, &limit])?;
             Candidates::from_rows(&rows, limit)
         })
@@ -202,7 +205,8 @@ impl Search<'_> {
         &mut self,
         mut step: impl FnMut(&mut Self, HlcRange) -> Result<Candidates, Error>,
     ) -> Result<(), Error> {
-        let (mut before, mut bytes) = (self.range.before, 0);
+        let mut before = self.range.before;
+        let mut bytes = 0;
         for _ in 0..MAX_STEPS {
             let after = self.range.after;
             let candidates = step(self, HlcRange { after, before })?;
@@ -225,7 +229,8 @@ impl Search<'_> {
     /// Adds the matching messages among `rows` to the result. Returns the size of their text.
     fn check(&mut self, rows: &[Row]) -> Result<usize, Error> {
         let query = self.query;
-        let (mut documents, mut bytes) = (Vec::new(), 0);
+        let mut documents = Vec::new();
+        let mut bytes = 0;
         for row in rows {
             let document = Document::decode(row)?;
             bytes += document.text_bytes();
@@ -296,7 +301,9 @@ impl Search<'_> {
             return Ok(None);
         }
 
-        let (mut ids, mut accepted, mut total) = (Vec::new(), 0, 0);
+        let mut ids = Vec::new();
+        let mut accepted = 0;
+        let mut total = 0;
         for row in rows {
             let messages: u64 = row.get(2)?;
             total += messages;
@@ -322,7 +329,8 @@ impl Search<'_> {
         });
         self.found.retain(|(id, _), _| id.hlc > self.range.after);
 
-        let (mut keys, mut bytes) = (Vec::<Key>::new(), 0);
+        let mut keys = Vec::<Key>::new();
+        let mut bytes = 0;
         for (key, size) in self.found.iter().rev() {
             bytes += size;
             if let Some((last, _)) = keys.last()

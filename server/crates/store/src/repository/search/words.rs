@@ -53,7 +53,8 @@ pub(super) fn for_each_word(text: &str, visit: &mut dyn FnMut(&str)) {
     }
 
     // The offsets of the current word, and of the previous character if it starts a bigram.
-    let (mut word, mut bigram) = (None, None);
+    let mut word = None;
+    let mut bigram = None;
     for (at, c) in folded.char_indices() {
         let is_letter = c.is_alphanumeric() || !c.is_ascii() && is_combining_mark(c);
         if is_letter && !is_unspaced(c) {
@@ -84,7 +85,9 @@ pub(super) fn for_each_word(text: &str, visit: &mut dyn FnMut(&str)) {
 /// Of objects and arrays, only the string values are kept, as in PostgreSQL's `to_tsvector`. Keys
 /// and numbers would fill the index and the results with sensor readings.
 pub(super) fn json_text(json: &str) -> String {
-    let (mut text, mut rest, mut depth) = (String::new(), json, 0_usize);
+    let mut text = String::new();
+    let mut rest = json;
+    let mut depth = 0_usize;
     while let Some(at) = rest.bytes().position(|byte| b"\"{}[]".contains(&byte)) {
         if depth == 0 {
             text.extend([&rest[..at], " "]);
@@ -127,7 +130,8 @@ fn unescape(json: &str) -> Cow<'_, str> {
     }
 
     let code_unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
-    let (mut text, mut rest) = (String::with_capacity(json.len()), json);
+    let mut text = String::with_capacity(json.len());
+    let mut rest = json;
     while let Some(at) = rest.find('\\') {
         text.push_str(&rest[..at]);
         rest = &rest[at..];

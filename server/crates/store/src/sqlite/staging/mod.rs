@@ -215,7 +215,8 @@ impl SqliteTransaction<'_> {
             let origin = self.writer.origin_id(self.connection, record.origin)?;
             let server = record.server.unwrap_or(self.writer.server);
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
-            let (hlc, seq) = (hlc as i64, seq as i64);
+            let hlc = hlc as i64;
+            let seq = seq as i64;
             id = hlc.max(id + 1);
             self.insert_staged.execute(params![
                 id,
