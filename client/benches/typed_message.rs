@@ -6,11 +6,12 @@
 
 use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
+use hubbub_shared::clock;
 use hubbub_shared::legacy::persistent::classes::DEFAULT_MODULE_PREFIX;
 use hubbub_shared::legacy::persistent::{Dialect, Message, push_request, push_response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The message size in bytes that the legacy system was benchmarked with.
 const SIZE: usize = 295_000;
@@ -193,12 +194,12 @@ fn medians<A, B>(
     let mut first_times = Vec::new();
     let mut second_times = Vec::new();
     for _ in 0..ROUNDS {
-        let start = Instant::now();
+        let start = clock::now();
         drop(black_box(first()));
-        let between = Instant::now();
+        let between = clock::now();
         drop(black_box(second()));
         first_times.push(between - start);
-        second_times.push(between.elapsed());
+        second_times.push(clock::since(between));
     }
     first_times.sort_unstable();
     second_times.sort_unstable();

@@ -10,9 +10,10 @@
 mod network;
 
 use hubbub_cluster::Load;
+use hubbub_shared::clock;
 use network::Conditions;
 use network::cluster::{SimCluster, addr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The results for one cluster size. Byte counts exclude the 46 bytes of Ethernet, IP and UDP
 /// overhead per packet.
@@ -75,7 +76,7 @@ fn measure_traffic(cluster: &mut SimCluster, seconds: u64, report_load: bool) ->
 }
 
 fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
-    let started = Instant::now();
+    let started = clock::now();
     let mut cluster = SimCluster::start_converged(1, servers, network_conditions());
     cluster.run_for(Duration::from_secs(warmup_s));
     let idle_traffic = measure_traffic(&mut cluster, seconds, /* report_load */ false);
@@ -122,7 +123,7 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
         traffic_with_load_reports,
         join_s,
         detect_s,
-        wall_s: started.elapsed().as_secs_f64(),
+        wall_s: clock::since(started).as_secs_f64(),
     }
 }
 

@@ -15,13 +15,14 @@ use hubbub_net::listener::{Listener, Port};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::supervisor;
 use hubbub_services::Services;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -154,10 +155,10 @@ fn handler_panic_closes_only_its_own_connection() {
         assert!(!received.contains("partial"), "{received}");
         assert_eq!(healthy_client.next().unwrap().unwrap(), *fault);
 
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = clock::now() + TIMEOUT;
         while writer.sockets.count() > 1 {
             assert!(
-                Instant::now() < deadline,
+                clock::now() < deadline,
                 "{fault}: the connection slot leaked"
             );
             std::thread::yield_now();

@@ -1,11 +1,12 @@
 //! Tests of `hubbubd` as a process: exit codes, files and output.
 #![allow(clippy::unwrap_used)]
 
+use hubbub_shared::clock;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Generous enough for a loaded machine; only failing tests wait this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,7 +59,7 @@ impl ServerProcess {
             .env("HUBBUB_LISTEN", "127.0.0.1:0");
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
 
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = clock::now() + TIMEOUT;
         let text = loop {
             match std::fs::read_to_string(&ready) {
                 Ok(text) => break text,
@@ -69,7 +70,7 @@ impl ServerProcess {
                 "the server exited during startup"
             );
             assert!(
-                Instant::now() < deadline,
+                clock::now() < deadline,
                 "timed out waiting for the server to start"
             );
         };
@@ -84,13 +85,13 @@ impl ServerProcess {
     }
 
     fn wait(&mut self) -> std::process::ExitStatus {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = clock::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
             assert!(
-                Instant::now() < deadline,
+                clock::now() < deadline,
                 "timed out waiting for the server to exit"
             );
             std::thread::sleep(Duration::from_millis(5));

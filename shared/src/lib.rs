@@ -1,11 +1,12 @@
 //! Protocol types shared by the Hubbub server and its clients: names and patterns, commands,
 //! replies, events, errors, limits, and the three native encodings.
 //!
-//! This crate opens no sockets, reads no clocks and spawns no tasks. Input is decoded into a
+//! This crate opens no sockets and spawns no tasks. Input is decoded into a
 //! [`Command`], and replies and events are encoded by an [`Encoding`].
 
 #![warn(missing_docs)]
 
+pub mod clock;
 pub mod config_file;
 pub mod datetime;
 pub mod duration;

@@ -3,6 +3,7 @@
 //! Each bar is erased when it is dropped.
 
 use console::{Term, measure_text_width};
+use hubbub_shared::clock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -80,14 +81,14 @@ impl Progress {
     pub(crate) fn new(enabled: bool) -> Self {
         Progress {
             enabled,
-            started: Instant::now(),
+            started: clock::now(),
             bar: None,
         }
     }
 
     /// Updates the message count. If the completed `fraction` is known, also shows a bar.
     pub(crate) fn tick(&mut self, messages: u64, fraction: Option<f64>) {
-        let elapsed = self.started.elapsed();
+        let elapsed = clock::since(self.started);
         if !self.enabled || elapsed < Self::INITIAL_DELAY {
             return;
         }

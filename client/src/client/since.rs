@@ -3,7 +3,7 @@
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::quote;
-use hubbub_shared::{ProtocolError, duration};
+use hubbub_shared::{ProtocolError, clock, duration};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
@@ -57,7 +57,7 @@ impl Since {
     pub fn to_absolute(self) -> Since {
         match self.0 {
             Point::Ago(age, created) => {
-                let time = SystemTime::now().checked_sub(age.saturating_add(created.elapsed()));
+                let time = clock::wall().checked_sub(age.saturating_add(clock::since(created)));
                 time.unwrap_or(SystemTime::UNIX_EPOCH).into()
             }
             _ => self,
@@ -95,7 +95,7 @@ impl From<SystemTime> for Since {
 /// Interprets the duration as an age, measured back from now.
 impl From<Duration> for Since {
     fn from(age: Duration) -> Self {
-        Since(Point::Ago(age, Instant::now()))
+        Since(Point::Ago(age, clock::now()))
     }
 }
 
@@ -130,7 +130,11 @@ impl fmt::Display for Since {
                 f.write_str(&time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
             }
             Point::Ago(age, created) => {
-                write!(f, "{}ms", age.saturating_add(created.elapsed()).as_millis())
+                write!(
+                    f,
+                    "{}ms",
+                    age.saturating_add(clock::since(created)).as_millis()
+                )
             }
         }
     }

@@ -25,12 +25,12 @@ use crate::transport::{addresses, http};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, pin_mut, select_biased};
 use hubbub_shared::protocol::event::{Closing, Event, Incoming};
 use hubbub_shared::protocol::reply::HelloReply;
-use hubbub_shared::{Code, ProtocolError};
+use hubbub_shared::{Code, ProtocolError, clock};
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The initial read size in bytes. It is small, to save memory in programs with thousands of idle
 /// clients. The size grows whenever a read fills the buffer, because under load, reading in 4 KiB
@@ -454,7 +454,7 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
         // under the same lock. Otherwise, the reply to a later ping could mark the rejected
         // publishes as confirmed.
         if let Some(error) = &effects.unacked_storage_error {
-            session.adopt_unconfirmed(unconfirmed, error, Instant::now());
+            session.adopt_unconfirmed(unconfirmed, error, clock::now());
         }
         AdoptionChange {
             adopts_all: effects.unacked_storage_error.is_some(),
@@ -541,7 +541,7 @@ async fn retry_loop(shared: &Shared) -> Disconnect {
             shared.send_buffer.send_now_or_adopt(|lines, unconfirmed| {
                 let mut session = shared.session.lock();
                 let released_bytes =
-                    session.expire_adopted(shared.options.command_timeout, Instant::now());
+                    session.expire_adopted(shared.options.command_timeout, clock::now());
                 is_retrying = session.write_retry_round(unconfirmed, lines);
                 AdoptionChange {
                     adopts_all: false,

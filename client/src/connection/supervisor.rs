@@ -11,9 +11,9 @@ use crate::events::Event;
 use crate::options::Options;
 use crate::rt;
 use futures::{FutureExt, TryFutureExt, pin_mut, select_biased};
-use hubbub_shared::{Code, ProtocolError};
+use hubbub_shared::{Code, ProtocolError, clock};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Opens the initial connection, trying each configured address once, in order.
 pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
@@ -131,10 +131,10 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
     let mut rounds = 0;
     loop {
         let addr = connection.addr.clone();
-        let start = Instant::now();
+        let start = clock::now();
         let disconnect = connection.run(&shared).await;
         // Reset the backoff if the connection lasted longer than the maximum backoff delay.
-        if start.elapsed() > shared.options.backoff.max {
+        if clock::since(start) > shared.options.backoff.max {
             rounds = 0;
         }
 

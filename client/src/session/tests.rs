@@ -7,9 +7,10 @@ use crate::events::Delivery;
 use crate::queue::queue;
 use futures::{FutureExt, StreamExt};
 use hubbub_shared::Op;
+use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn hello(name: &str) -> HelloReply {
     let json = format!(
@@ -300,7 +301,7 @@ fn retry_round_resends_outstanding_publishes_in_order() {
         UnackedSegment::new(0, b"{\"n\":1}\n"),
         UnackedSegment::new(1, b"{\"n\":2}\n"),
     ]);
-    session.adopt_unconfirmed(&adopted, &error, Instant::now());
+    session.adopt_unconfirmed(&adopted, &error, clock::now());
 
     let unconfirmed = VecDeque::from([UnackedSegment::new(2, b"{\"n\":3}\n")]);
     let round = r#"{"n":1,"id":2,"resume":true} {"id":1} {"n":2,"id":3} {"n":3} "#;
@@ -364,7 +365,7 @@ fn only_idempotent_commands_are_retried() {
 #[test]
 fn unacked_publish_times_out_with_accumulated_errors() {
     let (mut session, mut events) = session();
-    let now = Instant::now();
+    let now = clock::now();
     let timeout = Duration::from_secs(5);
     let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n")]);
     session.adopt_unconfirmed(

@@ -3,8 +3,9 @@
 use crate::{connect, next_deliveries, run, wait_until};
 use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Error, Event, Options, ProtocolError};
+use hubbub_shared::clock;
 use hubbub_test_server::{Hub, Relay, mock_server};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A timeout so long that the test fails if the client waits for it to expire.
 const HOUR: Duration = Duration::from_secs(3600);
@@ -368,7 +369,7 @@ fn drain_migrates_session_and_reports_gaps() {
         // Offer no other live server, because it would win the connection race if beta took more
         // than 250 ms.
         alpha.set_peers(&[beta.addr(), &closed_port()], SPARE_CAPACITY);
-        let start = Instant::now();
+        let start = clock::now();
         alpha.drain();
         let retry_ms = loop {
             if let Event::Closing(closing) = events.next().await.unwrap() {
@@ -377,7 +378,7 @@ fn drain_migrates_session_and_reports_gaps() {
         };
         assert_eq!(reconnected(&mut events).await.0, "beta");
         assert!(
-            start.elapsed() >= Duration::from_millis(retry_ms),
+            clock::since(start) >= Duration::from_millis(retry_ms),
             "the client honors the requested delay"
         );
         assert_eq!(

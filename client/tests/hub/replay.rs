@@ -3,6 +3,7 @@
 use crate::{HELLO, connect, next_deliveries, run, wait_until};
 use futures::StreamExt;
 use hubbub_client::{Backoff, Code, Delivery, Error, Event, Options};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_test_server::{Hub, mock_server};
 use std::time::Duration;
@@ -124,7 +125,7 @@ fn idle_subscription_resumes_without_loss() {
         // Message IDs from different servers are ordered only to the millisecond, so wait until the
         // clock has advanced.
         let start = busy.start_cursor().unwrap().id.unix_ms();
-        wait_until(|| chrono::Utc::now().timestamp_millis() > start).await;
+        wait_until(|| clock::unix_ms() > start).await;
         hub.publish("busy.a", "1");
         assert_eq!(next_deliveries(&mut busy, 1).await, ["busy.a: 1"]);
         let mut events = client.events();

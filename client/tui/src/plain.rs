@@ -15,6 +15,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::prompt;
 use hubbub_console::style::Style;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use rustyline_async::{Readline, ReadlineError, ReadlineEvent, SharedWriter};
 use std::collections::VecDeque;
@@ -131,9 +132,9 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
                     }
                 }
                 Ok(ReadlineEvent::Interrupted)
-                    if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) =>
+                    if interrupted_at.is_none_or(|at| clock::since(at) >= DOUBLE_INTERRUPT_WINDOW) =>
                 {
-                    interrupted_at = Some(Instant::now());
+                    interrupted_at = Some(clock::now());
                     printer.print_line(&style.dim("* press Ctrl-C again to quit"));
                 }
                 Ok(ReadlineEvent::Interrupted | ReadlineEvent::Eof) => break Exit::Success,

@@ -7,6 +7,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_store::repository::queue::{ClaimLimits, Job};
 use hubbub_store::repository::{alerts, lock_hub, monitors};
 use std::future::Future;
@@ -103,7 +104,7 @@ async fn watch_outages(engine: Engine, outage_ms: Arc<AtomicI64>) {
         if engine.store.health().is_some_and(|health| !health.writable) {
             failed_polls += 1;
             if failed_polls >= OUTAGE_POLLS {
-                outage_ms.store(Now::read().unix_ms, Ordering::Relaxed);
+                outage_ms.store(clock::unix_ms(), Ordering::Relaxed);
             }
         } else if std::mem::take(&mut failed_polls) >= OUTAGE_POLLS {
             record_outage(&engine, outage_ms.load(Ordering::Relaxed)).await;

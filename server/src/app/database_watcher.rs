@@ -4,11 +4,12 @@
 use hubbub_core::{EffectContext, PublishIncoming};
 use hubbub_hub::{Hub, Now};
 use hubbub_persistence::Store;
+use hubbub_shared::clock;
 use hubbub_store::{Error, Replication, Watch};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a database error.
@@ -49,19 +50,19 @@ struct Watcher {
 
 impl Watcher {
     fn run(mut self) {
-        let mut next_check = Instant::now() + REPLICATION_CHECK_INTERVAL;
+        let mut next_check = clock::now() + REPLICATION_CHECK_INTERVAL;
         while !self.hub.is_draining() {
             if let Err(error) =
-                self.poll_incoming(next_check.saturating_duration_since(Instant::now()))
+                self.poll_incoming(next_check.saturating_duration_since(clock::now()))
             {
                 log::debug!("cannot watch the database: {error}");
                 self.store.set_replication(Replication::Unavailable);
                 thread::sleep(RETRY_DELAY);
-                next_check = Instant::now();
+                next_check = clock::now();
             }
-            if next_check <= Instant::now() {
+            if next_check <= clock::now() {
                 self.check_replication();
-                next_check = Instant::now() + REPLICATION_CHECK_INTERVAL;
+                next_check = clock::now() + REPLICATION_CHECK_INTERVAL;
             }
         }
     }

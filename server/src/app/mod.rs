@@ -22,6 +22,7 @@ use hubbub_net::writer::Writer;
 use hubbub_paging::delivery;
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::{rt, supervisor};
+use hubbub_shared::clock;
 
 use crate::app::startup::{BoundServer, OpenDatabase};
 use hubbub_persistence::{DatabaseArchive, Store};
@@ -304,38 +305,38 @@ async fn serve(
     };
 
     systemd::notify(&[NotifyState::Stopping]);
-    let deadline = Instant::now() + drain_timeout;
+    let deadline = clock::now() + drain_timeout;
     server_manager.drain();
     protocols.announce_drain(&writer).await;
     drain(&server, &writer, deadline).await;
 
     // After a failed start, no drain has been requested, and the dispatcher keeps running.
     if server.drain_timeout().is_some() {
-        rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), dispatcher).await;
+        rt::timeout_at(deadline.max(clock::now() + MIN_FLUSH_TIMEOUT), dispatcher).await;
     }
     if let Some(groups) = groups {
         rt::timeout_at(
-            deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT),
+            deadline.max(clock::now() + MIN_FLUSH_TIMEOUT),
             groups.stop(),
         )
         .await;
     }
     rt::timeout_at(
-        deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT),
+        deadline.max(clock::now() + MIN_FLUSH_TIMEOUT),
         protocols.flush(),
     )
     .await;
     // Allow time to flush the links to other servers, even if a slow client has used up the
     // deadline.
     server_manager
-        .leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT))
+        .leave(deadline.max(clock::now() + MIN_FLUSH_TIMEOUT))
         .await;
     if let Ok(engine) = server.engine() {
         server.acl.save_token_uses(engine);
     }
 
     // Final flush, now that the state can no longer change.
-    rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
+    rt::timeout_at(clock::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
     server_manager.unregister();
     let closed = rt::unblock(move || store.close())
         .await
@@ -468,7 +469,7 @@ async fn wait_for_drain_request(server: &Server) -> Duration {
 /// Disconnects all clients and waits until their sockets are flushed and closed, or until
 /// `deadline`. Clients with requests in flight are disconnected last.
 async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
-    let timeout = deadline.saturating_duration_since(Instant::now());
+    let timeout = deadline.saturating_duration_since(clock::now());
     let clients = &server.hub.clients;
     let sockets = &writer.sockets;
     log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");

@@ -6,8 +6,9 @@ use async_signal::{Signal, Signals};
 use futures::StreamExt;
 use hubbub_core::Server;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 
 /// Registers the signal handlers. SIGHUP is left alone if the process was started with that signal
@@ -46,7 +47,7 @@ pub(super) async fn watch(
     let mut is_stopping = false;
     let mut had_terminal = has_terminal();
     loop {
-        let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
+        let signal = match rt::timeout_at(clock::now() + MAX_SLEEP, signals.next()).await {
             Some(Some(Ok(signal))) => signal,
             Some(_) => return,
             // The terminal may have closed without a SIGHUP.

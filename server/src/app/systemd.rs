@@ -1,9 +1,9 @@
 //! systemd integration: socket activation, readiness notification and the watchdog. Does nothing
 //! when not running under systemd.
 
-use chrono::Utc;
 use hubbub_hub::Hub;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use listenfd::ListenFd;
 use sd_notify::NotifyState;
 use std::io;
@@ -38,10 +38,10 @@ pub async fn report_status(hub: Arc<Hub>) {
     let interval = sd_notify::watchdog_enabled()
         .map_or(STATUS_INTERVAL, |limit| STATUS_INTERVAL.min(limit / 3));
     let mut last_messages = hub.counters.messages_in.get();
-    let mut last_report = Utc::now();
+    let mut last_report = clock::local().to_utc();
     loop {
         let messages = hub.counters.messages_in.get();
-        let now = Utc::now();
+        let now = clock::local().to_utc();
         let seconds = (now - last_report).num_milliseconds().max(1) as f64 / 1000.0;
         let rate = (messages - last_messages) as f64 / seconds;
         (last_messages, last_report) = (messages, now);

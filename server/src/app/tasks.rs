@@ -5,8 +5,9 @@ use hubbub_core::Server;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Closes provisional connections, which have not logged in yet, when their login timeout expires.
 pub(super) async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
@@ -77,9 +78,9 @@ pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
         drop(waiters);
         writer.finish_turn(turn).await;
         let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
-            Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())
+            Duration::from_millis(u64::try_from(at_ms - clock::unix_ms()).unwrap_or_default())
         });
-        rt::timeout_at(Instant::now() + remaining.min(MAX_SLEEP), changed).await;
+        rt::timeout_at(clock::now() + remaining.min(MAX_SLEEP), changed).await;
     }
 }
 

@@ -8,11 +8,11 @@
 use crate::config::ServerSelector;
 use crate::upgrade;
 use anyhow::{Context, bail};
-use hubbub_hub::Now;
 use hubbub_runtime::files;
 use hubbub_runtime::files::data_dir::{
     Flag, Location, Marker, SQLITE_FILE, has_own_database, resolve,
 };
+use hubbub_shared::clock;
 use hubbub_store::repository::{has_acl, peers};
 use hubbub_store::{CopyStats, Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::fs::{self, File};
@@ -168,7 +168,7 @@ pub fn migrate_from(
     if let Some(mut old_sqlite) = old_sqlite {
         old_sqlite.finish()?;
         drop(old_sqlite);
-        let backup = db_dir.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
+        let backup = db_dir.join(format!("hubbub.db.before-{}", clock::unix_ms()));
         fs::rename(&path, &backup).with_context(write_context)?;
         writeln!(out, "renamed the previous file to {}", backup.display())?;
     }

@@ -8,6 +8,7 @@
 use super::ReadyInfo;
 use anyhow::{Context, bail};
 use hubbub_runtime::files;
+use hubbub_shared::clock;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -15,7 +16,7 @@ use std::mem::ManuallyDrop;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a starting server waits for an exiting one to release the lock.
 const PREVIOUS_SERVER_EXIT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -69,7 +70,7 @@ impl PidFile {
             })?;
         }
         let context = || format!("cannot acquire the pid file {}", path.display());
-        let started = Instant::now();
+        let started = clock::now();
         loop {
             let file = open_to_lock(path).with_context(context)?;
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
@@ -90,7 +91,7 @@ impl PidFile {
             } else {
                 PREVIOUS_SERVER_EXIT_TIMEOUT
             };
-            if started.elapsed() >= timeout {
+            if clock::since(started) >= timeout {
                 bail!(conflict_message(path, &file));
             }
             drop(file);
@@ -135,7 +136,7 @@ impl Drop for PidFile {
 
 /// Checks whether a server holds the pid file.
 pub(super) fn probe(path: &Path) -> io::Result<PidFileState> {
-    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let deadline = clock::now() + PROBE_TIMEOUT;
     loop {
         let mut file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -162,7 +163,7 @@ pub(super) fn probe(path: &Path) -> io::Result<PidFileState> {
                 file,
             }));
         }
-        if Instant::now() >= deadline {
+        if clock::now() >= deadline {
             let message = format!("{} is locked but contains no process ID", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
@@ -179,7 +180,7 @@ impl RunningServer {
         interval: Duration,
         mut tick: impl FnMut(),
     ) -> io::Result<bool> {
-        let deadline = Instant::now() + timeout;
+        let deadline = clock::now() + timeout;
         let (sender, receiver) = mpsc::channel();
         // The lock becomes available when the process exits. `flock` has no timeout, so wait on a
         // separate thread, which is abandoned on timeout.
@@ -195,7 +196,7 @@ impl RunningServer {
                 let _ = sender.send(result);
             })?;
         loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(clock::now());
             match receiver.recv_timeout(remaining.min(interval)) {
                 Ok(result) => return result.map(|()| true).map_err(io::Error::from),
                 Err(_) if remaining.is_zero() => return Ok(false),

@@ -4,13 +4,14 @@ use super::find::{self, Target, ambiguity_message};
 use super::pid_file::{self, PidFileState, RunningServer};
 use crate::config::{DEFAULT_CLUSTER, ServerSelector};
 use anyhow::{Context, bail};
+use hubbub_shared::clock;
 use hubbub_shared::run_file::RunFile;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::fs;
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const EXIT_STOPPED: u8 = 0;
 const EXIT_NOT_RUNNING: u8 = 1;
@@ -121,17 +122,17 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     let pid = server.pid;
     send_sigterm(&server, pid_file)?;
 
-    let started = Instant::now();
+    let started = clock::now();
     let on_terminal = std::io::stderr().is_terminal();
     let exited = server.wait_for_exit(timeout, PROGRESS_INTERVAL, || {
         if on_terminal {
             eprint!(
                 "\rwaiting for hubbubd (pid {pid}) to stop… {} s",
-                started.elapsed().as_secs()
+                clock::since(started).as_secs()
             );
         }
     })?;
-    if on_terminal && started.elapsed() >= PROGRESS_INTERVAL {
+    if on_terminal && clock::since(started) >= PROGRESS_INTERVAL {
         eprintln!();
     }
 
@@ -196,9 +197,9 @@ mod tests {
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = clock::now() + Duration::from_secs(10);
         while !matches!(pid_file::probe(pid_file), Ok(PidFileState::Running(_))) {
-            assert!(Instant::now() < deadline, "the fake server did not start");
+            assert!(clock::now() < deadline, "the fake server did not start");
             std::thread::sleep(Duration::from_millis(5));
         }
         child

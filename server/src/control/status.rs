@@ -7,6 +7,7 @@ use crate::config::ServerSelector;
 use anyhow::{anyhow, bail};
 use hubbub_cluster::peer_port::on_loopback;
 use hubbub_net::tls::certificates;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::StatsReply;
@@ -217,7 +218,7 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
         message: String,
     }
 
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let deadline = clock::now() + RESPONSE_TIMEOUT;
     let no_response = |error: io::Error| match error.kind() {
         // The error kind of a socket timeout depends on the platform.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
@@ -293,7 +294,7 @@ struct DeadlineReader<'a> {
 
 impl Read for DeadlineReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let remaining = self.deadline.saturating_duration_since(clock::now());
         if remaining.is_zero() {
             return Err(ErrorKind::TimedOut.into());
         }

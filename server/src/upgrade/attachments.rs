@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 use hubbub_engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
-use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
 use hubbub_store::repository::attachment::{self, CHUNK_BYTES, NewAttachment};
 use hubbub_store::{Database, Durability, Error, Sql};
@@ -60,7 +60,9 @@ fn scan(directory: &Path) -> io::Result<Vec<LegacyFile>> {
         let (Ok(metadata), Ok(name)) = (entry.metadata(), entry.file_name().into_string()) else {
             continue;
         };
-        let age = metadata.modified()?.elapsed().unwrap_or_default();
+        let age = clock::wall()
+            .duration_since(metadata.modified()?)
+            .unwrap_or_default();
         if let Some((name, owner)) = name.split_once('@') {
             owners.extend(Tenant::parse(owner).map(|owner| (name.to_owned(), owner)));
         } else if name
@@ -94,7 +96,7 @@ fn import(database: &mut dyn Database, file: &LegacyFile, content: &[u8]) -> any
         owner: &attachments::owner(file.owner),
         // Use the current time until the import completes. An incomplete attachment with an old
         // timestamp would be deleted as an abandoned upload.
-        created_ms: Now::read().unix_ms,
+        created_ms: clock::unix_ms(),
         size: content.len(),
         charged: content.len().max(MIN_CHARGE),
     };

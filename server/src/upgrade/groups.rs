@@ -1,7 +1,8 @@
 //! Imports consumer groups from earlier versions, in which each server had its own queue per group.
 
 use hubbub_engine::{Envelope, GroupJob};
-use hubbub_hub::{Item, Now, Principal};
+use hubbub_hub::{Item, Principal};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::migrate_stored_name;
@@ -38,7 +39,7 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
             &group,
             row.get(5)?,
             after,
-            MessageId::hlc_at(Now::read().unix_ms),
+            MessageId::hlc_at(clock::unix_ms()),
         )?;
         sql.execute("DELETE FROM legacy_job WHERE queue = $1", &[&id])?;
         sql.execute("DELETE FROM legacy_queue WHERE id = $1", &[&id])?;
@@ -101,7 +102,7 @@ fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
         failure: None,
     };
     let mut job = GroupJob::encode(&migrate_stored_name(&message.channel), &envelope, item);
-    (job.due_ms, job.attempts) = (Some(at_ms.min(Now::read().unix_ms)), attempts);
+    (job.due_ms, job.attempts) = (Some(at_ms.min(clock::unix_ms())), attempts);
     Some(job)
 }
 

@@ -12,11 +12,11 @@ use hubbub_hub::{Hub, Now, Principal, Retention, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{RetentionPolicy, Store};
 use hubbub_services::Services;
-use hubbub_shared::Code;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::{Code, clock};
 use hubbub_store::repository::history;
 use hubbub_store::repository::queue::{ClaimLimits, NewJob, enqueue};
 use hubbub_store::{Record, Sqlite};
@@ -118,8 +118,8 @@ fn task_publishes_and_reads_history_in_both_directions() {
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
-    let at_ms = Now::read().unix_ms;
-    let first_hlc = MessageId::hlc_at(Now::read().unix_ms);
+    let at_ms = clock::unix_ms();
+    let first_hlc = MessageId::hlc_at(clock::unix_ms());
     // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
     // `server`.
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {

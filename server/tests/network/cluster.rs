@@ -8,6 +8,7 @@ use hubbub_cluster::Member;
 use hubbub_cluster::crypto::KeyRing;
 use hubbub_cluster::membership::{Effect, Event, Membership, Settings, State};
 use hubbub_hub::Now;
+use hubbub_shared::clock;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
@@ -69,7 +70,7 @@ impl SimCluster {
             captured: None,
             seed,
             incarnations: 0,
-            start: Instant::now(),
+            start: clock::now(),
             time: Duration::ZERO,
             deadlines: BinaryHeap::new(),
         };

@@ -19,9 +19,9 @@ mod host;
 mod network;
 mod world;
 
+use hubbub_shared::clock;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 use world::World;
 
 /// The number of seeds to simulate, unless `HUBBUB_SEEDS` is set.
@@ -78,7 +78,7 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
 
     let seeds = env_number("HUBBUB_SEEDS").unwrap_or(SEEDS);
     let next = AtomicU64::new(env_number("HUBBUB_FIRST_SEED").unwrap_or(0));
-    let started = Instant::now();
+    let started = clock::now();
     let end = next.load(Ordering::Relaxed) + seeds;
     let failed: Vec<String> = std::thread::scope(|scope| {
         let worker = || {
@@ -104,7 +104,10 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
             .collect()
     });
 
-    println!("{seeds} seeds in {:.1} s", started.elapsed().as_secs_f64());
+    println!(
+        "{seeds} seeds in {:.1} s",
+        clock::since(started).as_secs_f64()
+    );
     assert!(failed.is_empty(), "\n{}", failed.join("\n"));
 }
 

@@ -11,6 +11,7 @@ use crate::network::{Conditions, Network};
 use hubbub_cluster::link::arbiter::DialError;
 use hubbub_core::Server;
 use hubbub_hub::Now;
+use hubbub_shared::clock;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -133,7 +134,7 @@ impl World {
             },
             is_healed: false,
             incarnations: 0,
-            base: Instant::now(),
+            base: clock::now(),
             queue: BTreeMap::new(),
             last_event_id: 0,
         }

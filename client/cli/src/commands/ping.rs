@@ -7,10 +7,11 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
 use hubbub_console::units::{format_latency, parse_duration, parse_positive};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
 use std::num::NonZeroU64;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Options shared by `hubbub ping` and `hubbub legacy persistent ping`.
 #[derive(Debug, Args)]
@@ -38,9 +39,9 @@ impl PingArgs {
         let mut out = Output::lock();
         let mut times = Vec::new();
         for n in 1..=self.count.get() {
-            let start = Instant::now();
+            let start = clock::now();
             let (responder, mut fields) = ping().await?;
-            let time = start.elapsed();
+            let time = clock::since(start);
 
             if json {
                 fields["n"] = n.into();

@@ -3,13 +3,14 @@
 use async_io::Timer;
 use async_process::Child;
 use hubbub_console::exit::Failure;
+use hubbub_shared::clock;
 use hubbub_shared::run_file::ReadyInfo;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The file name of the server executable.
 pub(super) const PROGRAM: &str = "hubbubd";
@@ -68,7 +69,7 @@ pub(super) async fn wait_until_ready(
     ready_file: &Path,
     timeout: Duration,
 ) -> Result<ReadyInfo, Option<ExitStatus>> {
-    let deadline = Instant::now() + timeout;
+    let deadline = clock::now() + timeout;
     loop {
         let info = fs::read(ready_file)
             .ok()
@@ -79,7 +80,7 @@ pub(super) async fn wait_until_ready(
         if let Ok(Some(status)) = child.try_status() {
             return Err(Some(status));
         }
-        if Instant::now() >= deadline {
+        if clock::now() >= deadline {
             return Err(None);
         }
         Timer::after(POLL_INTERVAL).await;

@@ -9,12 +9,13 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
 use hubbub_console::units::{format_count, parse_count};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::json as raw_json;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A request that takes at least this long is counted as stalled by a delayed TCP ACK. This is the
 /// minimum ACK delay on Linux.
@@ -185,16 +186,16 @@ async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Res
     let mut latencies = Latencies::new();
     let mut stalls = 0_u64;
 
-    let start = Instant::now();
+    let start = clock::now();
     for _ in 0..args.msgs {
-        let sent_at = Instant::now();
+        let sent_at = clock::now();
         let _: IgnoredAny = connection.call(&args.service, &request).await?;
-        let latency = sent_at.elapsed();
+        let latency = clock::since(sent_at);
         latencies.record(latency);
         stalls += u64::from(latency >= STALL_THRESHOLD);
     }
 
-    let elapsed = start.elapsed();
+    let elapsed = clock::since(start);
     let rate = args.msgs as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let _ = connection.close().await;
 

@@ -40,10 +40,10 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use futures::lock::Mutex;
 use futures::pin_mut;
-use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::legacy::persistent::classes::{DEFAULT_MODULE_PREFIX, is_module_prefix};
 use hubbub_shared::legacy::persistent::{CLOSE, Dialect, OPEN, PING, RESERVED_NAMES, SHUTDOWN};
 use hubbub_shared::names::quote;
+use hubbub_shared::{DEFAULT_CLIENT_ADDR, clock};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -218,7 +218,7 @@ impl Options {
         let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
 
         let shared = Arc::new(Shared {
-            last_used: parking_lot::Mutex::new(Instant::now()),
+            last_used: parking_lot::Mutex::new(clock::now()),
             framed: Mutex::new(framed),
             request_timeout: self.request_timeout,
         });
@@ -382,7 +382,7 @@ impl Shared {
     {
         let exchange = async { self.framed.lock().await.exchange(name, data).await };
         let response = rt::timeout(self.request_timeout, exchange).await;
-        *self.last_used.lock() = Instant::now();
+        *self.last_used.lock() = clock::now();
         let timed_out = || ClientError::Timeout {
             operation: format!("request to {name}"),
             after: self.request_timeout,
@@ -400,7 +400,7 @@ async fn keep_alive(shared: Weak<Shared>, interval: Duration, mut stop_rx: onesh
         else {
             return;
         };
-        let remaining = due.saturating_duration_since(Instant::now());
+        let remaining = due.saturating_duration_since(clock::now());
         if remaining.is_zero() {
             let Some(shared) = shared.upgrade() else {
                 return;

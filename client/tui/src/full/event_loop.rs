@@ -26,6 +26,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_notice;
 use hubbub_console::render::label_direct_channels;
+use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -156,7 +157,7 @@ pub(crate) async fn run(
         exclusive_line: None,
         restored: false,
         dirty: true,
-        next_frame_at: Instant::now(),
+        next_frame_at: clock::now(),
     };
     event_loop.join(channels);
 
@@ -224,7 +225,7 @@ fn watch_signals() -> Result<Receiver<()>, Failure> {
 }
 
 fn now() -> i64 {
-    chrono::Utc::now().timestamp_millis()
+    clock::unix_ms()
 }
 
 fn identity(session: &Session) -> Identity {
@@ -329,7 +330,7 @@ impl EventLoop {
             if self.perform_effects()? || self.app.closed {
                 return Ok(());
             }
-            if self.dirty && Instant::now() >= self.next_frame_at {
+            if self.dirty && clock::now() >= self.next_frame_at {
                 self.draw()?;
             }
 
@@ -369,8 +370,8 @@ impl EventLoop {
             };
             self.handle_terminal_event(event?)?;
         }
-        let start = Instant::now();
-        while start.elapsed() < INCOMING_BUDGET {
+        let start = clock::now();
+        while clock::since(start) < INCOMING_BUDGET {
             let Poll::Ready(incoming) = self.session.inbox.poll(cx) else {
                 break;
             };
@@ -480,7 +481,7 @@ impl EventLoop {
             // Force a full redraw: even if the size ends up unchanged, the terminal may have
             // discarded content.
             Event::Resize(..) => {
-                self.next_frame_at = Instant::now();
+                self.next_frame_at = clock::now();
                 self.screen.invalidate();
             }
         }
@@ -488,13 +489,13 @@ impl EventLoop {
     }
 
     fn draw(&mut self) -> io::Result<()> {
-        let start = Instant::now();
+        let start = clock::now();
         self.screen.draw(&mut self.app)?;
         self.dirty = self.app.mark_frame_read();
         let frame_interval =
             Duration::from_secs(1) / u32::from(self.app.config.max_frame_rate.max(1));
         // Lower the frame rate on a slow terminal, so that drawing takes at most half of the time.
-        self.next_frame_at = start + frame_interval.max(2 * start.elapsed());
+        self.next_frame_at = start + frame_interval.max(2 * clock::since(start));
         Ok(())
     }
 

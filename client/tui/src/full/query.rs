@@ -17,11 +17,11 @@ use hubbub_client::{Client, Code, Error, Message, Since};
 use hubbub_console::ansi::plain_text;
 use hubbub_console::render::label_direct_channels;
 use hubbub_console::units::format_bytes;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::json as wire;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use std::collections::HashSet;
-use std::time::Instant;
 
 /// Maximum size of the displayed part of a retained message: more than a row can show.
 const MAX_RETAINED_BYTES: usize = 400;
@@ -44,9 +44,9 @@ pub(super) async fn run_query(client: Client, query: Query) -> QueryResult {
 async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error> {
     Ok(match query {
         Query::Ping => {
-            let start = Instant::now();
+            let start = clock::now();
             let _: IgnoredAny = command(client, "ping", json!({})).await?;
-            QueryResult::Ping(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX))
+            QueryResult::Ping(u64::try_from(clock::since(start).as_micros()).unwrap_or(u64::MAX))
         }
         Query::Servers => {
             let reply: ServersReply = command(client, "servers", json!({})).await?;

@@ -276,6 +276,7 @@ fn prune<T>(table: &mut HashMap<u64, T>, rank: impl Fn(&T) -> Instant) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     fn attempt(ip: u32, name: &str, password: &str) -> Attempt {
         Attempt::new(ip.to_be_bytes().into(), name, password, Some("hash"))
@@ -303,7 +304,7 @@ mod tests {
     #[test]
     fn backoff_doubles_despite_successful_logins() {
         let throttle = &mut Throttle::default();
-        let mut now = Instant::now();
+        let mut now = clock::now();
         let waits = (0..13).map(|n| {
             let before = now;
             assert_eq!(login(throttle, 1, "eve", "right", now), Some(true));
@@ -322,7 +323,7 @@ mod tests {
     #[test]
     fn abandoned_attempts_cannot_probe_cache() {
         let throttle = &mut Throttle::default();
-        let now = Instant::now();
+        let now = clock::now();
         login(throttle, 1, "ann", "right", now);
         let changed = Attempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
         assert_eq!(throttle.begin(&changed, now).ok(), Some(None));
@@ -340,7 +341,7 @@ mod tests {
     #[test]
     fn parallel_attempts_do_not_bypass_throttle() {
         let throttle = &mut Throttle::default();
-        let now = Instant::now();
+        let now = clock::now();
         let attempts: Vec<_> = (0..99).map(|n| attempt(1, "ann", &n.to_string())).collect();
         assert!(
             attempts
@@ -359,7 +360,7 @@ mod tests {
     #[test]
     fn spraying_is_throttled_without_blocking_known_logins() {
         let throttle = &mut Throttle::default();
-        let now = Instant::now();
+        let now = clock::now();
         login(throttle, 1, "ann", "right", now);
         assert_eq!(
             (0..99)
@@ -373,7 +374,7 @@ mod tests {
     #[test]
     fn distributed_attack_neither_evicts_buckets_nor_locks_account() {
         let throttle = &mut Throttle::default();
-        let now = Instant::now();
+        let now = clock::now();
         let guesses = |throttle: &mut Throttle, host| {
             (0..9)
                 .map_while(|n| login(throttle, host, "ann", &n.to_string(), now))

@@ -12,6 +12,7 @@ use hubbub_hub::Now;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -108,7 +109,7 @@ impl ServerManager {
     /// Gives up after `STARTUP_LINK_TIMEOUT`. When a missing link comes up later, subscribers are
     /// notified that they may have missed messages.
     pub async fn wait_for_links(&self) {
-        let deadline = Instant::now() + STARTUP_LINK_TIMEOUT;
+        let deadline = clock::now() + STARTUP_LINK_TIMEOUT;
         loop {
             let changed = self.view.peers.changed.listen();
             let peers = self.view.peers.all();

@@ -7,19 +7,19 @@ use super::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
 };
 use super::publish::{PublishFuture, parse_message};
-use chrono::{DateTime, Local};
+use chrono::DateTime;
 use hubbub_auth::records::Token;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_engine::schedules::{Envelope, Schedule, Schedules, Sender, scoped_key};
 use hubbub_hub::quota::{Tenant, network};
-use hubbub_hub::{ANONYMOUS_PREFIX, Now, Principal, Timestamp, TurnContext, check_size};
+use hubbub_hub::{ANONYMOUS_PREFIX, Principal, Timestamp, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
-use hubbub_shared::{datetime, duration};
+use hubbub_shared::{clock, datetime, duration};
 use hubbub_store::repository::queue::Lease;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     };
     let local = || {
         Some(
-            datetime::parse(text, &Local::now())
+            datetime::parse(text, &clock::local())
                 .ok()?
                 .timestamp_millis(),
         )
@@ -621,7 +621,7 @@ fn sender_principal(sender: &Sender, access: &AccessControl) -> Principal {
 }
 
 fn check_not_revoked(sender: &Sender, access: &AccessControl) -> Result<()> {
-    let now_ms = Now::read().unix_ms;
+    let now_ms = clock::unix_ms();
     match sender {
         Sender::Address(ip) => access.check_address(*ip, now_ms),
         _ => access.check_not_revoked(&sender_principal(sender, access), now_ms),

@@ -6,17 +6,17 @@ use futures::channel::oneshot;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Changes, Version};
 use hubbub_cluster::ClusterView;
-use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::acl;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 /// How long a change waits for this server's earlier changes to commit. After that, the database is
 /// presumed unavailable.
@@ -90,7 +90,7 @@ impl AclSync {
                 "the database is not accepting writes; try again later",
             )
         };
-        let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock())
+        let guard = rt::timeout_at(clock::now() + QUEUE_TIMEOUT, self.update_lock.lock())
             .await
             .ok_or_else(busy_error)?;
 
@@ -176,7 +176,7 @@ impl AclSync {
     /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
     pub fn save_token_uses(&self, engine: &Engine) {
         let mut uses = self.token_uses.lock();
-        let now_ms = Now::read().unix_ms;
+        let now_ms = clock::unix_ms();
         uses.recent
             .retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
@@ -200,7 +200,7 @@ impl AclSync {
         let stored = engine.store.query(tenant_id, move |sql| {
             acl::token_uses(sql, account.as_deref())
         });
-        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
+        let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
         for (id, at_ms) in &self.token_uses.lock().recent {
             let latest = uses.entry(id.clone()).or_default();
@@ -213,7 +213,7 @@ impl AclSync {
     /// the database is unavailable.
     pub async fn authors(&self, engine: &Engine, tenant_id: u64) -> BTreeMap<String, String> {
         let stored = engine.store.query(tenant_id, |sql| acl::authors(sql));
-        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
+        let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         stored.and_then(Result::ok).unwrap_or_default()
     }
 
@@ -229,14 +229,14 @@ impl AclSync {
     /// and first catches up. If the database does not respond in time, the cached ACLs apply.
     async fn keep_gate_open(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
         loop {
-            let mut now = SystemTime::now();
+            let mut now = clock::wall();
             if writer.input_gate.is_closed(now) {
                 let (done, caught_up) = oneshot::channel();
                 let refresh = (self.clone()).handle_refresh(engine.clone(), RefreshTrigger::Hint);
                 // A refresh must not be canceled, so it runs in a task of its own.
                 rt::spawn(async move { drop(done.send(refresh.await)) });
-                rt::timeout_at(Instant::now() + SYNC_TIMEOUT, caught_up).await;
-                now = SystemTime::now();
+                rt::timeout_at(clock::now() + SYNC_TIMEOUT, caught_up).await;
+                now = clock::wall();
             }
             writer.input_gate.open_until(now + GATE_TIMEOUT);
             rt::sleep(GATE_RENEWAL_INTERVAL).await;

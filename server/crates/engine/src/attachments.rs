@@ -8,6 +8,7 @@ use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{ClockMonitor, Now};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
 use hubbub_store::repository::attachment::{self, NewAttachment};
@@ -15,7 +16,7 @@ use hubbub_store::{Error, Sql, Transaction, repository};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
 
@@ -188,7 +189,7 @@ impl Attachments {
                 // Expiry uses the database's clock, which may be on another machine. Expire nothing
                 // if that clock has jumped recently.
                 let now = Now {
-                    instant: Instant::now(),
+                    instant: clock::now(),
                     unix_ms: now_ms,
                 };
                 if !clock

@@ -6,6 +6,7 @@ use hubbub_cluster::ClusterView;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -119,7 +120,7 @@ impl Rpc {
         timeout: Duration,
     ) -> impl Future<Output = Option<bool>> + Send + 'static {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let deadline = Instant::now() + timeout;
+        let deadline = clock::now() + timeout;
         let (sender, reply) = oneshot::channel();
         self.pending.lock().insert(id, sender);
         self.send(&to, &RpcMessage::Request(id, request));

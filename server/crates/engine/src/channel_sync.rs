@@ -9,6 +9,7 @@ use hubbub_hub::{Hub, Now, Topic};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{from_stored_retention, stored_rules};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
@@ -17,7 +18,6 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 /// A change to one channel.
 pub enum ChannelChange {
@@ -166,13 +166,13 @@ impl ChannelSync {
         engine: &Engine,
         affects_messages: bool,
     ) -> Result<(), ProtocolError> {
-        let deadline = Instant::now() + SYNC_TIMEOUT;
+        let deadline = clock::now() + SYNC_TIMEOUT;
         let barrier = &self.started().barrier;
         futures::join!(self.refresh(engine), barrier.wait(SYNC_TIMEOUT)).0?;
 
         // An unreachable peer sees the change only when it polls the database.
         if affects_messages && !self.cluster.all_targets().missing.is_empty() {
-            rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
+            rt::sleep(deadline.saturating_duration_since(clock::now())).await;
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ use hubbub_hub::{Hub, Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{FlushScope, Store, to_message};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -23,7 +24,7 @@ use hubbub_store::repository::amendments;
 use hubbub_store::{Error, Reader};
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a server tries to flush the channels that a command names.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -197,7 +198,7 @@ impl Conversations {
 
 /// Flushes this server's messages. Resolves to `false` if that fails or times out.
 fn flush_local(store: &Store, scope: &FlushScope) -> impl Future<Output = bool> + Send + use<> {
-    let deadline = Instant::now() + flush_timeout(scope);
+    let deadline = clock::now() + flush_timeout(scope);
     rt::timeout_at(deadline, store.flush(scope)).map(|is_saved| is_saved == Some(true))
 }
 

@@ -13,6 +13,7 @@ use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::{AccountId, Client, Now, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -23,7 +24,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a connection must stay open after a write for the message to count as delivered.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
@@ -242,16 +243,16 @@ async fn send(
 /// Waits until the client's outbox is empty, renewing the leases meanwhile. Returns `false` if any
 /// output was discarded.
 async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) -> bool {
-    let mut renewed_at = Instant::now();
+    let mut renewed_at = clock::now();
     while client.outbox.queued() > 0 {
-        if renewed_at.elapsed() > LEASE_DURATION / 3 {
+        if clock::since(renewed_at) > LEASE_DURATION / 3 {
             let leases = leases.to_vec();
             drop(
                 engine
                     .store
                     .transact_without_fsync(move |sql| queue::extend(sql, &leases, LEASE_DURATION)),
             );
-            renewed_at = Instant::now();
+            renewed_at = clock::now();
         }
         rt::sleep(CHECK_INTERVAL).await;
     }
@@ -260,7 +261,7 @@ async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) 
 
 /// Deletes written messages, or returns them to the inbox if the connection is reset.
 async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
-    let written_at = Instant::now();
+    let written_at = clock::now();
     let is_reset = loop {
         let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
         let delay = if client.outbox.is_open() {
@@ -268,7 +269,7 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
         } else {
             RESET_GRACE
         };
-        if is_reset || written_at.elapsed() >= delay {
+        if is_reset || clock::since(written_at) >= delay {
             break is_reset;
         }
         rt::sleep(CHECK_INTERVAL).await;

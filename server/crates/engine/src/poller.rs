@@ -9,6 +9,7 @@ use hubbub_cluster::ClusterView;
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use std::future::Future;
 use std::pin::pin;
@@ -39,7 +40,7 @@ impl Poller {
     pub fn new(engine: &Engine, hint: Hint) -> Poller {
         Poller {
             hints: engine.hints.subscribe(move |received| *received == hint),
-            poll_at: Instant::now() + POLL_INTERVAL,
+            poll_at: clock::now() + POLL_INTERVAL,
         }
     }
 
@@ -56,7 +57,7 @@ impl Poller {
             Some(Either::Left(_))
         );
 
-        let now = Instant::now();
+        let now = clock::now();
         if self.poll_at <= now {
             self.poll_at = now + POLL_INTERVAL;
             return Some(RefreshTrigger::Poll);
@@ -72,12 +73,12 @@ impl Barrier {
         &self,
         refresh: impl Future<Output = Result<(), ProtocolError>>,
     ) -> Result<(), ProtocolError> {
-        let deadline = Instant::now() + SYNC_TIMEOUT;
+        let deadline = clock::now() + SYNC_TIMEOUT;
         let (refreshed, ()) = futures::join!(refresh, self.wait(SYNC_TIMEOUT));
 
         // A server that has missed the change sees it when it next polls the database.
         if refreshed.is_err() || self.has_unreachable_peers() {
-            rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
+            rt::sleep(deadline.saturating_duration_since(clock::now())).await;
         }
         refreshed
     }

@@ -11,13 +11,14 @@ use hubbub_hub::{CloseReason, Hub, MessageBatch, Now, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Page, Record};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Maximum messages per page. Delivering a page takes a few milliseconds.
 const PAGE_SIZE: usize = 1_000;
@@ -34,7 +35,7 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
     let tail = &writer.hub.channels.tail;
     loop {
         rt::timeout_at(
-            Instant::now() + POLL_INTERVAL,
+            clock::now() + POLL_INTERVAL,
             poll_fn(|context| tail.poll_behind(context)),
         )
         .await;

@@ -8,10 +8,10 @@ use hubbub_hub::Client;
 use hubbub_hub::quota::{Lease, memory};
 use hubbub_net::connection_handler::lease_input;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// The number of body frames to read before yielding to other connections. Reading this many is
 /// estimated to take well under a millisecond.
@@ -132,7 +132,7 @@ impl Body {
 
     /// Restarts the idle timeout, and regularly yields to other connections.
     async fn record_frame(&mut self) {
-        self.activity.lock().last_progress = Instant::now();
+        self.activity.lock().last_progress = clock::now();
         self.frames_read += 1;
         if self.frames_read.is_multiple_of(FRAMES_PER_YIELD) {
             rt::acquire_time_slice().await;

@@ -10,6 +10,7 @@ use hubbub_hub::{Client, Pipe, Stream, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
 use hubbub_net::writer::{Recipient, Writer};
 use hubbub_runtime::{rt, supervisor};
+use hubbub_shared::clock;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use parking_lot::Mutex;
@@ -133,7 +134,7 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         let mut activity = self.activity.lock();
         activity.awaits_head = false;
-        activity.last_progress = Instant::now();
+        activity.last_progress = clock::now();
         let pipeline_index = activity.requests_since_read;
         activity.requests_since_read += 1;
 
@@ -310,7 +311,7 @@ impl Driver {
                 // Browsers open connections speculatively, so an idle timeout is not an error.
                 return Poll::Ready(Ok(()));
             }
-            self.activity.lock().last_progress = Instant::now();
+            self.activity.lock().last_progress = clock::now();
         }
     }
 

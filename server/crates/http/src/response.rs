@@ -6,7 +6,8 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
-use hubbub_hub::{Format, Now};
+use hubbub_hub::Format;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, json};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::reply::{PublishedReply, Reply};
@@ -172,7 +173,7 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
         }
         // A scheduled message was canceled.
         Outgoing::Ok(Some(fields), Reply::Done(_)) => {
-            let now_ms = Now::read().unix_ms;
+            let now_ms = clock::unix_ms();
             push_ntfy_reply(MessageId::last_before(now_ms), now_ms, fields, out);
         }
         Outgoing::Published(Some(fields), _, published) => {

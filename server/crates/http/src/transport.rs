@@ -4,6 +4,7 @@ use bytes::{Buf, Bytes};
 use hubbub_hub::{Client, Hub, Pipe, Stream};
 use hubbub_net::connection_handler::{classify_read_error, return_read_buffer, take_read_buffer};
 use hubbub_net::writer::Recipient;
+use hubbub_shared::clock;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, IoSlice};
@@ -72,7 +73,7 @@ impl Transport {
         unread: Vec<u8>,
     ) -> Transport {
         let activity = Activity {
-            last_progress: Instant::now(),
+            last_progress: clock::now(),
             is_write_blocked: false,
             awaits_head: true,
             requests_since_read: 0,
@@ -155,7 +156,7 @@ impl SharedSocket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = ready!(self.poll_write_op(context, |stream| stream.try_write(slices)))?;
-        self.activity.lock().last_progress = Instant::now();
+        self.activity.lock().last_progress = clock::now();
         self.hub.counters.bytes_out.add(written as u64);
         self.pipe.record_forwarded(written);
         Poll::Ready(Ok(written))
@@ -191,7 +192,7 @@ impl SharedSocket {
                 .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
             let mut activity = self.activity.lock();
             if stream.bytes_sent() != sent_before || is_blocked && !activity.is_write_blocked {
-                activity.last_progress = Instant::now();
+                activity.last_progress = clock::now();
             }
             activity.is_write_blocked = is_blocked;
             drop(activity);

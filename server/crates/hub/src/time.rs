@@ -4,8 +4,9 @@
 //! [`Now`]. This also lets tests control time.
 
 use arrayvec::ArrayString;
+use hubbub_shared::clock;
 use std::cell::Cell;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// A reading of both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -19,13 +20,9 @@ pub struct Now {
 impl Now {
     /// Reads both clocks.
     pub fn read() -> Now {
-        let since_epoch = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        let unix_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
         Now {
-            instant: Instant::now(),
-            unix_ms,
+            instant: clock::now(),
+            unix_ms: clock::unix_ms(),
         }
     }
 

@@ -9,6 +9,7 @@ use crate::outbox::PushResult;
 use crate::outbox::block::{Block, EncodedBlock};
 use crate::routing::remote::Remote;
 use crate::time::{Now, Timestamp};
+use hubbub_shared::clock;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -132,7 +133,7 @@ impl TurnContext {
         if let Some((started, _)) = self.clock {
             self.work = self
                 .work
-                .max(started.elapsed().as_nanos() as usize / NANOS_PER_WORK_UNIT);
+                .max(clock::since(started).as_nanos() as usize / NANOS_PER_WORK_UNIT);
         }
     }
 

@@ -9,18 +9,18 @@
 
 use super::HALF_CLOSE_TIMEOUT;
 use hubbub_core::{DEFAULT_DRAIN_TIMEOUT, NewRequest, Server};
-use hubbub_hub::{Client, CloseReason, Format, Now, TurnContext};
+use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_net::connection_handler::{
     CLOSED_BY_CLIENT, Detection, Input, LARGE_FRAME_THRESHOLD, Protocol,
 };
 use hubbub_runtime::logging::audit;
-use hubbub_shared::Encoding;
 use hubbub_shared::encoding::{Decoded, Decoder, Outgoing, Payload};
 use hubbub_shared::legacy::persistent::{
     CLOSE, Dialect, Message, OPEN, PING, SHUTDOWN, classes, push_error, push_response, status_code,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
+use hubbub_shared::{Encoding, clock};
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -87,7 +87,7 @@ pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detec
         dialect,
         state: State::AwaitingOpen,
         decoder: Decoder::default(),
-        last_activity: Now::read().instant,
+        last_activity: clock::now(),
         last_frame_was_large: false,
         has_buffered_input: false,
     }))

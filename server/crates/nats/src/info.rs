@@ -6,13 +6,14 @@ use hubbub_core::Server;
 use hubbub_hub::{Client, Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The nats-server version to report. Client libraries use it for feature detection.
 const VERSION: &str = "2.10.0";
@@ -108,7 +109,7 @@ impl Nats {
         self.broadcast_info(&mut turn);
         writer.finish_turn(turn).await;
 
-        let deadline = Instant::now() + GRACE_PERIOD;
+        let deadline = clock::now() + GRACE_PERIOD;
         loop {
             let disconnected = self.disconnected.listen();
             if self.info_clients.lock().is_empty()

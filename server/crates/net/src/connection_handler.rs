@@ -12,6 +12,7 @@ use hubbub_hub::quota::{Lease, memory};
 use hubbub_hub::{Client, CloseReason, Hub, Now, Stream, TurnContext};
 use hubbub_runtime::logging::audit;
 use hubbub_runtime::{rt, supervisor};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -19,7 +20,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// Bytes per read. In measurements, 4 KiB reads made fan-out 3.4 times as expensive.
 const READ_SIZE: usize = 64 << 10;
@@ -280,7 +281,7 @@ impl ConnectionHandler {
             drop(self);
 
             if !reached_eof {
-                Box::pin(linger(&client, Instant::now() + linger_timeout)).await;
+                Box::pin(linger(&client, clock::now() + linger_timeout)).await;
             }
         }
     }
@@ -319,7 +320,7 @@ impl ConnectionHandler {
                     WakeReason::Deadline
                 }
             };
-            if self.writer.input_gate.is_closed(SystemTime::now()) {
+            if self.writer.input_gate.is_closed(clock::wall()) {
                 Box::pin(self.writer.input_gate.wait()).await;
             }
             if !self.client.outbox.is_open() {
@@ -576,10 +577,10 @@ impl ConnectionHandler {
                 .await;
             let client = self.client.clone();
             let nothing_pending = || !client.is_waiting();
-            let eof_at = Instant::now();
+            let eof_at = clock::now();
             let timeout = self.protocol.half_close_timeout();
-            while client.outbox.is_open() && !nothing_pending() && eof_at.elapsed() < timeout {
-                let next_keepalive = Instant::now() + HALF_CLOSE_KEEPALIVE.min(timeout);
+            while client.outbox.is_open() && !nothing_pending() && clock::since(eof_at) < timeout {
+                let next_keepalive = clock::now() + HALF_CLOSE_KEEPALIVE.min(timeout);
                 if rt::timeout_at(next_keepalive, wait_until(&client, nothing_pending))
                     .await
                     .is_none()

@@ -8,6 +8,7 @@
 //! wall clock is set forward, the gate closes until it is next renewed.
 
 use event_listener::Event;
+use hubbub_shared::clock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -40,9 +41,9 @@ impl InputGate {
 
     /// Waits until the gate is open.
     pub async fn wait(&self) {
-        while self.is_closed(SystemTime::now()) {
+        while self.is_closed(clock::wall()) {
             let opened = self.opened.listen();
-            if self.is_closed(SystemTime::now()) {
+            if self.is_closed(clock::wall()) {
                 opened.await;
             }
         }

@@ -9,6 +9,7 @@ use super::writer::Writer;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Client, CloseReason, Format, Hub, LogLimit, Now, TurnContext};
 use hubbub_runtime::rt::{self, Acceptor, Socket};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use socket2::{Domain, TcpKeepalive, Type};
@@ -17,7 +18,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The listen backlog. With the usual value of 128, accepting 10,000 simultaneous connections took
 /// 6 s instead of 1 s.
@@ -153,7 +154,7 @@ impl Listener {
         }
 
         writer.hub.counters.clients_rejected.add(1);
-        if let Some(suppressed) = self.log_limit.try_acquire(Instant::now()) {
+        if let Some(suppressed) = self.log_limit.try_acquire(clock::now()) {
             let reason = if is_low_on_memory {
                 "low on memory"
             } else {
@@ -179,7 +180,7 @@ impl Listener {
         if self.lingering.fetch_add(1, Ordering::Relaxed) < MAX_LINGERING {
             let lingering = self.lingering.clone();
             rt::spawn(async move {
-                let deadline = Instant::now() + REJECTION_LINGER;
+                let deadline = clock::now() + REJECTION_LINGER;
                 let mut discarded = [0; 512];
                 while rt::timeout_at(deadline, socket.readable()).await.is_some() {
                     if matches!(socket.get_ref().read(&mut discarded), Ok(0)) {
@@ -283,7 +284,7 @@ async fn evict_if_full(writer: &Writer) {
             stream.shutdown(Shutdown::Both);
         }
         drop(victim);
-        rt::timeout_at(Instant::now() + ACCEPT_BACKOFF, closed).await;
+        rt::timeout_at(clock::now() + ACCEPT_BACKOFF, closed).await;
     }
 }
 

@@ -5,11 +5,12 @@
 
 use hubbub_hub::LogLimit;
 use hubbub_runtime::rt::{self, Socket};
+use hubbub_shared::clock;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a proxy may take to send the header. The specification asks for at least 3 s, which
 /// covers a TCP retransmission (§2).
@@ -55,7 +56,7 @@ impl ProxyProtocol {
     ///
     /// Returns `None` if the header is invalid or late, or if the connection ends first.
     pub(super) async fn accept(&self, socket: &Socket, proxy: SocketAddr) -> Option<SocketAddr> {
-        let header = rt::timeout_at(Instant::now() + HEADER_TIMEOUT, read_header(socket)).await;
+        let header = rt::timeout_at(clock::now() + HEADER_TIMEOUT, read_header(socket)).await;
         let error = match header.unwrap_or_else(|| Err(ErrorKind::TimedOut.into())) {
             Ok(header) => {
                 // A proxied client is not local to this server, even if it is local to the proxy or
@@ -70,7 +71,7 @@ impl ProxyProtocol {
 
         // Health checks often connect and disconnect without sending anything.
         if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut)
-            && let Some(suppressed) = self.log_limit.lock().try_acquire(Instant::now())
+            && let Some(suppressed) = self.log_limit.lock().try_acquire(clock::now())
         {
             log::warn!(
                 addr:% = proxy, error:% = error, suppressed;

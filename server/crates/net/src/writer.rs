@@ -17,6 +17,7 @@ use hubbub_hub::{
     Client, CloseReason, DirtyOutboxes, Hub, MAX_WORK, Now, Remote, Stream, TurnContext,
 };
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -215,7 +216,7 @@ impl Writer {
         loop {
             let (DirtyOutboxes { clients, peers }, started) =
                 poll_fn(|context| queue.poll_take(context)).await;
-            self.begin_cycle(Now::read().unix_ms);
+            self.begin_cycle(clock::unix_ms());
 
             // Flush to other servers first, since those messages have an extra hop ahead of them.
             for peer in &peers {
@@ -238,7 +239,7 @@ impl Writer {
                 self.hub
                     .counters
                     .delivery_latency
-                    .observe(started.elapsed());
+                    .observe(clock::since(started));
             }
         }
     }
@@ -440,7 +441,7 @@ impl Writer {
                 return;
             };
             // A closing connection has a fixed deadline that progress does not extend.
-            let deadline = close_deadline.unwrap_or_else(|| Instant::now() + stall_timeout);
+            let deadline = close_deadline.unwrap_or_else(|| clock::now() + stall_timeout);
             let writable = poll_fn(|context| stream.poll_writable(context));
             let is_writable = rt::timeout_at(deadline, writable).await.is_some();
             if chunk.remaining() > LARGE_CHUNK_BYTES {
@@ -472,7 +473,7 @@ impl Writer {
                 },
             }
             if close_deadline.is_none() && !recipient.outbox().is_open() {
-                close_deadline = Some(Instant::now() + stall_timeout);
+                close_deadline = Some(clock::now() + stall_timeout);
             }
         }
     }

@@ -4,6 +4,7 @@ use crate::address::{Network, is_public};
 use crate::endpoint::Endpoint;
 use crate::outcome::{Outcome, Verdict, redact};
 use crate::transport::TransportOptions;
+use hubbub_shared::clock;
 use hubbub_shared::message::alert::HOPS_HTTP_HEADER;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -87,7 +88,7 @@ impl HttpClient {
     /// Returns the outcome of the attempt if there was no response.
     pub(crate) fn post(&self, request: &Request<'_>) -> Result<Response, Outcome> {
         let agent = self.agent(request.network);
-        let deadline = Instant::now() + self.options.timeout;
+        let deadline = clock::now() + self.options.timeout;
         let build = || {
             let authorization = request
                 .endpoint
@@ -106,7 +107,7 @@ impl HttpClient {
             // The server may have closed a pooled connection just as it was reused.
             Err(error) if is_disconnect(&error) => build()
                 .config()
-                .timeout_global(Some(deadline.saturating_duration_since(Instant::now())))
+                .timeout_global(Some(deadline.saturating_duration_since(clock::now())))
                 .max_idle_age(Duration::ZERO)
                 .build()
                 .send(request.body),
@@ -125,8 +126,9 @@ impl HttpClient {
         let retry_after = response.headers().get("retry-after");
         Ok(Response {
             status: response.status(),
-            retry_after: retry_after
-                .and_then(|value| parse_retry_after(value.to_str().ok()?, Timestamp::now())),
+            retry_after: retry_after.and_then(|value| {
+                parse_retry_after(value.to_str().ok()?, clock::wall().try_into().ok()?)
+            }),
             redacted: redact(&String::from_utf8_lossy(&body), secrets),
             body,
         })
@@ -279,7 +281,7 @@ impl PolicyResolver {
         }
 
         let key = (host.to_owned(), port);
-        let now = Instant::now();
+        let now = clock::now();
         if let Some((expiry, addresses)) = self.cache.lock().get(&key)
             && now < *expiry
         {

@@ -10,6 +10,7 @@ use crate::outcome::redact;
 use crate::transport::TransportOptions;
 use crate::{Invalid, Outcome, Verdict};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use hubbub_shared::clock;
 use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
@@ -205,7 +206,7 @@ impl Relay {
 
     /// Submits a formatted message over a new connection. Returns within the timeout.
     pub(crate) fn send(self: &Arc<Self>, to: Address, message: Vec<u8>) -> Outcome {
-        let deadline = Instant::now() + self.options.timeout;
+        let deadline = clock::now() + self.options.timeout;
         let Some(permit) = self.acquire(deadline) else {
             return retry("all connections to the mail relay are busy");
         };
@@ -231,7 +232,7 @@ impl Relay {
         }
 
         outcome
-            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            .recv_timeout(deadline.saturating_duration_since(clock::now()))
             .unwrap_or_else(|_| self.timed_out())
     }
 
@@ -315,7 +316,7 @@ impl Relay {
             .command(Rcpt::new(to, Vec::new()))
             .map_err(|error| refusal("RCPT TO", error))?;
         // The caller will retry an abandoned session, so completing it would send a duplicate.
-        if Instant::now() >= deadline {
+        if clock::now() >= deadline {
             return Err(self.timed_out());
         }
         connection

@@ -7,6 +7,7 @@
 use super::Callback;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
+use hubbub_shared::clock;
 use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
@@ -127,18 +128,18 @@ impl HistoryWriter {
             hub: hub.clone(),
             callbacks,
             last_error: None,
-            next_flush: Instant::now(),
-            paced_until: Instant::now(),
+            next_flush: clock::now(),
+            paced_until: clock::now(),
             flush_pacer: Pacer::new(&PAUSE_FACTORS),
-            next_index: Instant::now(),
+            next_index: clock::now(),
             index_pacer: Pacer::new(&INDEX_PAUSE_FACTORS),
-            next_sweep: Instant::now(),
-            next_routine_sweep: Instant::now(),
+            next_sweep: clock::now(),
+            next_routine_sweep: clock::now(),
             unswept_bytes: Some(0),
-            next_cleanup: Instant::now(),
+            next_cleanup: clock::now(),
             cleanup_pacer: Pacer::new(&CLEANUP_PAUSE_FACTORS),
             next_sync: None,
-            next_scrub: Instant::now(),
+            next_scrub: clock::now(),
         }
     }
 
@@ -146,7 +147,7 @@ impl HistoryWriter {
     pub(super) fn tick(&mut self) -> NextTick {
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
-        if self.next_flush <= Instant::now() && self.hub.channels.history.changed_count() > 0 {
+        if self.next_flush <= clock::now() && self.hub.channels.history.changed_count() > 0 {
             self.flush_slice();
         }
         self.scrub();
@@ -176,7 +177,7 @@ impl HistoryWriter {
     /// Flushes for up to [`TIME_SLICE`], unless the load calls for a longer pause, and schedules the
     /// next flush.
     fn flush_slice(&mut self) {
-        let started = Instant::now();
+        let started = clock::now();
         if self.last_error.is_none() && self.flush_pacer.is_paused(started, &self.hub) {
             self.next_flush = self.flush_pacer.next_check();
             return;
@@ -184,7 +185,7 @@ impl HistoryWriter {
 
         let result = self.flush_until(started + TIME_SLICE);
         self.flush_pacer.pause(started, &self.hub);
-        let now = Instant::now();
+        let now = clock::now();
         let next_check = self.flush_pacer.next_check();
         self.next_flush = match result {
             Err(_) => now + RETRY_DELAY,
@@ -204,18 +205,19 @@ impl HistoryWriter {
 
     /// Removes deleted content from the database's files. What has to wait is left to a later tick.
     pub(super) fn scrub(&mut self) {
-        let started = Instant::now();
+        let started = clock::now();
         if self.next_scrub > started {
             return;
         }
         if let Err(error) = self.database.scrub() {
             log::debug!("cannot remove deleted content from the database's files: {error}");
         }
-        self.next_scrub = Instant::now() + (started.elapsed() * SCRUB_PAUSE_FACTOR).min(MAX_PAUSE);
+        self.next_scrub =
+            clock::now() + (clock::since(started) * SCRUB_PAUSE_FACTOR).min(MAX_PAUSE);
     }
 
     fn sync(&mut self) {
-        if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
+        if self.next_sync.take_if(|at| *at <= clock::now()).is_some() {
             let result = self.database.sync();
             // Record only failures. On PostgreSQL, a sync succeeds even without a connection.
             if result.is_err() {
@@ -226,7 +228,7 @@ impl HistoryWriter {
 
     /// Adds a batch of messages to the search index if that is due.
     fn index(&mut self) {
-        let started = Instant::now();
+        let started = clock::now();
         if self.next_index > started {
             return;
         }
@@ -242,7 +244,7 @@ impl HistoryWriter {
                 .inspect_err(|error| log::debug!("cannot update the search index: {error}"))
                 .unwrap_or(false);
         let pause = self.index_pacer.pause(started, &self.hub);
-        self.next_index = Instant::now()
+        self.next_index = clock::now()
             + if has_more {
                 pause
             } else {
@@ -263,7 +265,7 @@ impl HistoryWriter {
 
     /// Deletes a batch of obsolete messages if a cleanup is due.
     fn cleanup(&mut self) {
-        let started = Instant::now();
+        let started = clock::now();
         if self.next_cleanup > started {
             return;
         }
@@ -277,7 +279,7 @@ impl HistoryWriter {
             channels: limits.max_channels,
         });
         let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
-        let now = Instant::now();
+        let now = clock::now();
         if sweep.is_some() {
             self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
             let seconds = self.hub.channels.count() / SWEPT_CHANNELS_PER_SECOND;
@@ -307,7 +309,7 @@ impl HistoryWriter {
     /// Flushes everything at shutdown. On error, the remaining changes are lost.
     pub(super) fn flush_all(&mut self) -> Result<(), Error> {
         while self.hub.channels.history.changed_count() > 0 {
-            self.flush_until(Instant::now() + Duration::from_secs(60))?;
+            self.flush_until(clock::now() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {
             log::warn!("{error}; do not delete hubbub.db-wal, which is part of the database");
@@ -329,7 +331,7 @@ impl HistoryWriter {
                 break;
             }
             remaining -= count;
-            if Instant::now() > deadline {
+            if clock::now() > deadline {
                 return Ok(remaining == 0);
             }
         }
@@ -433,7 +435,7 @@ impl HistoryWriter {
         };
         self.record_growth(saved.map(disk_bytes).sum());
         self.next_sync
-            .get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
+            .get_or_insert_with(|| clock::now() + SYNC_INTERVAL);
         Ok(())
     }
 
@@ -445,7 +447,7 @@ impl HistoryWriter {
         mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut attempts = 0;
-        let started = Instant::now();
+        let started = clock::now();
         let result = loop {
             let result = self
                 .database
@@ -462,7 +464,10 @@ impl HistoryWriter {
             }
         };
 
-        self.hub.counters.commit_latency.observe(started.elapsed());
+        self.hub
+            .counters
+            .commit_latency
+            .observe(clock::since(started));
         self.hub
             .counters
             .failed_commits
@@ -530,7 +535,7 @@ struct Pacer {
 
 impl Pacer {
     fn new(factors: &'static [(f64, f64)]) -> Pacer {
-        let now = Instant::now();
+        let now = clock::now();
         Pacer {
             factors,
             last_run: now..now,
@@ -541,7 +546,7 @@ impl Pacer {
 
     /// Begins the pause after a run that has lasted from `started` until now, and returns its length.
     fn pause(&mut self, started: Instant, hub: &Hub) -> Duration {
-        let now = Instant::now();
+        let now = clock::now();
         self.last_run = started..now;
         self.sample(now, hub);
         self.pause_end() - now
@@ -680,7 +685,7 @@ mod tests {
         let hub = Hub::new("alpha", "alpha-1", Limits::default(), Vec::new());
         let mut pacer = Pacer::new(&PAUSE_FACTORS);
         hub.counters.messages_in.add(1_000_000_000);
-        let pause = pacer.pause(Instant::now() - TIME_SLICE, &hub);
+        let pause = pacer.pause(clock::now() - TIME_SLICE, &hub);
         assert!(pause >= 99 * TIME_SLICE);
 
         hub.counters.messages_in.add(1_000_000);

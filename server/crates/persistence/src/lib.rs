@@ -26,6 +26,7 @@ use hubbub_hub::quota::{Tenant, memory};
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::{Flag, Marker};
 use hubbub_services::fair_queue::{FairQueue, Flow};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
@@ -149,10 +150,7 @@ pub fn restore(
     // its position.
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
-    let current_id = hub
-        .channels
-        .history
-        .next_id(hubbub_hub::Now::read().unix_ms, 1);
+    let current_id = hub.channels.history.next_id(clock::unix_ms(), 1);
     hub.channels
         .tail
         .start(database.origin(), position, current_id.hlc);
@@ -230,7 +228,7 @@ impl Store {
             shared: shared.clone(),
             marker,
             in_doubt: Vec::new(),
-            next_flush_round: Instant::now(),
+            next_flush_round: clock::now(),
             callbacks: callbacks.clone(),
         };
 
@@ -404,7 +402,7 @@ impl WriterThread {
 
     fn run(mut self) -> Result<(), Error> {
         let mut next = NextTick {
-            at: Instant::now(),
+            at: clock::now(),
             on_change: None,
         };
         loop {
@@ -423,20 +421,20 @@ impl WriterThread {
                 self.history_writer.next_cleanup = self
                     .history_writer
                     .next_cleanup
-                    .max(Instant::now() + RECONNECT_INTERVAL);
+                    .max(clock::now() + RECONNECT_INTERVAL);
             }
 
-            if self.next_flush_round <= Instant::now() {
+            if self.next_flush_round <= clock::now() {
                 self.run_requested_flushes();
             }
-            if next.at <= Instant::now() {
+            if next.at <= clock::now() {
                 next = self.history_writer.tick();
             }
             self.shared
                 .is_failing
                 .store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
             if self.is_recovering() {
-                next.at = next.at.min(Instant::now() + RECONNECT_INTERVAL);
+                next.at = next.at.min(clock::now() + RECONNECT_INTERVAL);
             }
         }
     }
@@ -463,7 +461,7 @@ impl WriterThread {
                 next.at = next.at.min(at);
             }
             if std::mem::take(&mut queue.cleanup_requested) {
-                next.at = Instant::now();
+                next.at = clock::now();
                 self.history_writer.next_cleanup = next.at;
             }
             if !queue.flushes.is_empty() {

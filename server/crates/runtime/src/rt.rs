@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use futures::future::BoxFuture;
+use hubbub_shared::clock;
 use std::future::Future;
 use std::io;
 use std::io::Write;
@@ -106,11 +107,11 @@ pub async fn acquire_time_slice() {
     /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);
     static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
-    let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(Instant::now()));
+    let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(clock::now()));
     let mut last_yield = last_yield.lock().await;
-    if last_yield.elapsed() >= YIELD_INTERVAL {
+    if clock::since(*last_yield) >= YIELD_INTERVAL {
         yield_now().await;
-        *last_yield = Instant::now();
+        *last_yield = clock::now();
     }
 }
 

@@ -23,6 +23,7 @@ use event_listener::Event;
 use hubbub_builtin::{Builtin, Cost, Task};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::{is_system_channel, validate_channel_name};
 use hubbub_shared::protocol::access::Permission;
@@ -396,9 +397,9 @@ impl Services {
         task: &Task<'_>,
         turn: &mut TurnContext,
     ) -> Result<String, ProtocolError> {
-        let started = Instant::now();
+        let started = clock::now();
         let response = pool::catch_panic(|| (builtin.handler)(task));
-        let elapsed = started.elapsed();
+        let elapsed = clock::since(started);
         turn.consume_budget(elapsed.as_nanos() as usize / NANOS_PER_WORK_UNIT);
         let mut dispatcher = self.dispatcher.lock();
         dispatcher.requests += 1;

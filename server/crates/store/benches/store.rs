@@ -4,10 +4,11 @@
 
 #![allow(clippy::unwrap_used)]
 
+use hubbub_shared::clock;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// An arbitrary current time. A hybrid logical clock (HLC) value is such a time shifted left by 13
 /// bits.
@@ -111,9 +112,9 @@ fn measure<T>(
     let cpu = cpu_time();
     let mut times: Vec<Duration> = (0..rounds)
         .map(|_| {
-            let start = Instant::now();
+            let start = clock::now();
             round();
-            start.elapsed()
+            clock::since(start)
         })
         .collect();
 

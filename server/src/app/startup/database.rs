@@ -11,11 +11,12 @@ use hubbub_persistence::RetentionPolicy;
 use hubbub_runtime::files::data_dir::{
     Flag, Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
 };
+use hubbub_shared::clock;
 use hubbub_shared::run_file::RunFile;
 use hubbub_store::repository::has_acl;
 use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long to keep retrying while the database is unavailable or in use. It may be in use because
 /// this server's previous process is still exiting, or because another server is migrating it.
@@ -307,13 +308,13 @@ pub(crate) fn with_recovery_hint(
 
 /// Calls `open` until it succeeds, fails permanently, or [`OPEN_TIMEOUT`] elapses.
 fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-    let deadline = Instant::now() + OPEN_TIMEOUT;
+    let deadline = clock::now() + OPEN_TIMEOUT;
     let mut has_warned = false;
     loop {
         match open() {
             Err(error)
                 if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::InUse)
-                    && Instant::now() < deadline =>
+                    && clock::now() < deadline =>
             {
                 if !std::mem::replace(&mut has_warned, true) {
                     log::warn!("{error}; retrying for {} seconds", OPEN_TIMEOUT.as_secs());

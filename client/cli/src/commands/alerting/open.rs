@@ -13,10 +13,11 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_error, print_notice};
 use hubbub_console::render::pluralize;
 use hubbub_console::units::parse_timeout;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::message::alert::AlertState;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Open an alert: a message that stays open until it is resolved
 #[derive(Debug, Args)]
@@ -152,14 +153,14 @@ async fn wait(
     timeout: Duration,
 ) -> Result<AlertInfo, Failure> {
     let client = connection.client.clone();
-    let started = Instant::now();
+    let started = clock::now();
     let result = connection
         .drive(client.wait_for_alert(alert, timeout))
         .await;
     result.map_err(|failure| {
         let reason = match failure.exit {
             Exit::Timeout => "the alert is still open",
-            Exit::NoConnection if started.elapsed() >= timeout => "the hub is unreachable",
+            Exit::NoConnection if clock::since(started) >= timeout => "the hub is unreachable",
             _ => return failure,
         };
         let timeout = duration_argument(timeout);

@@ -7,6 +7,7 @@ use futures::{FutureExt, pin_mut, select_biased};
 use hubbub_client::Client;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
+use hubbub_shared::clock;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
@@ -75,7 +76,7 @@ pub(crate) async fn with_progress<T>(
 
 /// Sleeps until `deadline`, returning immediately if it has passed.
 pub(crate) async fn sleep_until(deadline: Instant) {
-    if deadline > Instant::now() {
+    if deadline > clock::now() {
         Timer::at(deadline).await;
     }
 }

@@ -18,6 +18,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_notice;
 use hubbub_console::units::{format_count, parse_count};
+use hubbub_shared::clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -103,7 +104,7 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
     }
 
     let needs_window = args.subs > 0 && args.rate.is_none();
-    let start = Instant::now();
+    let start = clock::now();
     let bench = Arc::new(Benchmark {
         start,
         schedule: Schedule::new(start, args.rate),
@@ -174,7 +175,7 @@ async fn publish(
             }
             None => {
                 limit = wait_for_window(&bench, index, number, limit, &mut events).await?;
-                Instant::now()
+                clock::now()
             }
         };
         Stamp {
@@ -185,7 +186,7 @@ async fn publish(
         let message = client.publish_with(&args.channel, &text);
         if args.ack {
             message.send().await?;
-            ack_latencies.record(sent_at.elapsed());
+            ack_latencies.record(clock::since(sent_at));
         } else {
             message.send_unacked().await?;
         }
@@ -196,7 +197,7 @@ async fn publish(
     }
 
     client.flush().await?;
-    let elapsed = bench.start.elapsed();
+    let elapsed = clock::since(bench.start);
     let _ = client.close().await;
     Ok(PublisherStats {
         elapsed,
@@ -304,7 +305,7 @@ async fn receive(
                 let Some((publisher, position)) = tally.record(&message.from, stamp) else {
                     continue;
                 };
-                last_arrival = bench.start.elapsed();
+                last_arrival = clock::since(bench.start);
                 latencies.record(
                     last_arrival.saturating_sub(stamp.map_or(last_arrival, |stamp| stamp.at)),
                 );

@@ -14,10 +14,11 @@ use hubbub_client::{Client, Error, Requests};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::units::{format_count, parse_count};
+use hubbub_shared::clock;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The number of failures after which the benchmark is aborted.
 const MAX_FAILURES: u64 = 100;
@@ -109,7 +110,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
         callers.push(client);
     }
 
-    let start = Instant::now();
+    let start = clock::now();
     let bench = Arc::new(Benchmark {
         schedule: Schedule::new(start, args.rate),
         timeout,
@@ -129,7 +130,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
         bench.succeeded.load(Ordering::Relaxed)
     })
     .await?;
-    let elapsed = start.elapsed();
+    let elapsed = clock::since(start);
 
     for client in callers.into_iter().chain(provider) {
         let _ = client.close().await;
@@ -161,7 +162,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
                 sleep_until(due).await;
                 due
             }
-            None => Instant::now(),
+            None => clock::now(),
         };
 
         Stamp {
@@ -178,7 +179,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
                     .to_owned()
             }
             Ok(_) => {
-                latencies.record(sent_at.elapsed());
+                latencies.record(clock::since(sent_at));
                 bench.succeeded.fetch_add(1, Ordering::Relaxed);
                 continue;
             }

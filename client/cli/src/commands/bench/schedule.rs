@@ -32,10 +32,11 @@ pub(super) fn client_share(total: u64, clients: u64, index: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     #[test]
     fn send_times_are_evenly_spaced_without_drift() {
-        let start = Instant::now();
+        let start = clock::now();
         let schedule = Schedule::new(start, Some(3));
         let offset_nanos = |n| schedule.send_time(n).map(|due| (due - start).as_nanos());
         assert_eq!(offset_nanos(0), Some(0));

@@ -10,6 +10,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_console::units::{format_count, parse_count};
+use hubbub_shared::clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -94,7 +95,7 @@ async fn receive(
     while stats.messages + stats.gaps < expected {
         match receiver.next().await {
             Item::Message(message) => {
-                let now = Instant::now();
+                let now = clock::now();
                 stats.first_arrival.get_or_insert(now);
                 stats.last_arrival = Some(now);
                 stats.messages += 1;

@@ -10,6 +10,7 @@ use hubbub_console::connect::state_dir;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_notice;
 use hubbub_console::private_file;
+use hubbub_shared::clock;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::ClientName;
 use serde::{Deserialize, Serialize};
@@ -270,13 +271,14 @@ impl Checkpoint {
     pub(crate) fn next_save(&self) -> Option<Instant> {
         self.is_dirty.then(|| {
             self.saved_at
-                .map_or_else(Instant::now, |at| at + SAVE_INTERVAL)
+                .map_or_else(clock::now, |at| at + SAVE_INTERVAL)
         })
     }
 
     /// Returns `true` if the save interval has elapsed.
     pub(crate) fn is_save_overdue(&self) -> bool {
-        self.saved_at.is_none_or(|at| at.elapsed() > SAVE_INTERVAL)
+        self.saved_at
+            .is_none_or(|at| clock::since(at) > SAVE_INTERVAL)
     }
 
     /// Writes the file if anything has changed. If several saves fail in a row, only the first
@@ -299,15 +301,18 @@ impl Checkpoint {
         let written = serde_json::to_vec(&saved)
             .map_err(std::io::Error::from)
             .and_then(|text| {
-                if self.synced_at.is_none_or(|at| at.elapsed() > SYNC_INTERVAL) {
+                if self
+                    .synced_at
+                    .is_none_or(|at| clock::since(at) > SYNC_INTERVAL)
+                {
                     private_file::replace_synced(&backup_path(&self.path), &text)?;
-                    self.synced_at = Some(Instant::now());
+                    self.synced_at = Some(clock::now());
                 }
                 private_file::replace(&self.path, &text)
             });
 
         self.is_dirty = written.is_err();
-        self.saved_at = Some(Instant::now());
+        self.saved_at = Some(clock::now());
         match written {
             Ok(()) => self.is_error_reported = false,
             Err(e) if !std::mem::replace(&mut self.is_error_reported, true) => {

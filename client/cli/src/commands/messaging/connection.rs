@@ -10,10 +10,11 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::known_servers;
 use hubbub_console::output::print_notice;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use std::future::Future;
 use std::io::IsTerminal;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The default timeout for connecting and for each reply. It is long enough to outlast a server
 /// restart during an upgrade.
@@ -60,7 +61,7 @@ impl RetryingConnection {
         // Detect a hung server well before the timeout, to leave time to fail over to another one.
         let options = options.idle_timeout((timeout / 3).max(MIN_IDLE_TIMEOUT));
 
-        let started = Instant::now();
+        let started = clock::now();
         let mut backoff = INITIAL_BACKOFF;
         let mut status = StatusLine::default();
         let mut is_notice_printed = false;
@@ -90,7 +91,7 @@ impl RetryingConnection {
                 _ => false,
             };
             let failure = globals.connect_failure(error);
-            if !is_transient || started.elapsed() + backoff >= timeout {
+            if !is_transient || clock::since(started) + backoff >= timeout {
                 status.clear();
                 return Err(failure);
             }
@@ -98,7 +99,7 @@ impl RetryingConnection {
             let message = format!("waiting for a hub: {}", failure.message);
             if !is_notice_printed
                 && !std::io::stderr().is_terminal()
-                && started.elapsed() >= NOTICE_DELAY
+                && clock::since(started) >= NOTICE_DELAY
             {
                 print_notice(&message);
                 is_notice_printed = true;

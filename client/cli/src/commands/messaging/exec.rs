@@ -224,7 +224,7 @@ impl From<ExecError> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Instant;
+    use hubbub_shared::clock;
 
     fn sh(command: &str, input: &str, timeout: Option<Duration>) -> Result<ExecOutput, ExecError> {
         let env = vec![
@@ -261,10 +261,10 @@ mod tests {
 
     #[test]
     fn timeout_kills_whole_pipeline() {
-        let start = Instant::now();
+        let start = clock::now();
         let output = sh("sleep 60 | cat", "", Some(Duration::from_millis(50)));
         assert!(matches!(output, Err(ExecError::Timeout(_))));
-        assert!(start.elapsed() < Duration::from_secs(30));
+        assert!(clock::since(start) < Duration::from_secs(30));
     }
 
     #[test]

@@ -10,7 +10,6 @@ use crate::commands::messaging::template::{self, TemplateContext};
 use crate::progress::Progress;
 use crate::text_args::free_text;
 use async_io::Timer;
-use chrono::Utc;
 use clap::Args;
 use clap::builder::TypedValueParser;
 use futures::FutureExt;
@@ -19,6 +18,7 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, OutputFormat};
 use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::message::notification::{self, PRIORITIES};
 use serde::Serialize;
@@ -373,7 +373,7 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
 fn template_context(count: u64) -> TemplateContext {
     TemplateContext {
         count,
-        now: Utc::now(),
+        now: clock::local().to_utc(),
     }
 }
 

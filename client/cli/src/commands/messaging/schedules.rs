@@ -9,9 +9,9 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{OutputFormat, push_payload};
 use hubbub_console::table::{Align, Table};
-use hubbub_shared::datetime;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::push_title_and_attachment;
+use hubbub_shared::{clock, datetime};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(crate) enum ScheduleTime {
 
 /// Parses the value of `--at`, rejecting times in the past.
 pub(crate) fn parse_at(text: &str) -> Result<ScheduleTime, String> {
-    let now = Local::now();
+    let now = clock::local();
     let time = datetime::parse(text, &now)?;
     if time < now {
         return Err(format!(
@@ -119,7 +119,7 @@ pub(crate) async fn schedule(
 /// Formats an RFC 3339 timestamp relative to now, in the local time zone.
 pub(crate) fn format_timestamp(at: &str) -> String {
     match DateTime::parse_from_rfc3339(at) {
-        Ok(time) => datetime::format_relative(&time.with_timezone(&Local), &Local::now()),
+        Ok(time) => datetime::format_relative(&time.with_timezone(&Local), &clock::local()),
         Err(_) => escape_text(at),
     }
 }

@@ -23,6 +23,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, OutputFormat, print_notice, raw_payload};
 use hubbub_console::render;
 use hubbub_console::units::parse_positive;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
@@ -112,7 +113,7 @@ pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Fail
         ));
     }
 
-    let deadline = globals.timeout.map(|limit| Instant::now() + limit);
+    let deadline = globals.timeout.map(|limit| clock::now() + limit);
     // `--timeout` bounds the whole subscription, and may be far too long for connecting.
     let connect_timeout = globals
         .timeout
@@ -334,7 +335,7 @@ impl Subscriber {
 
     fn is_expired(&self) -> bool {
         self.deadline
-            .is_some_and(|deadline| Instant::now() >= deadline)
+            .is_some_and(|deadline| clock::now() >= deadline)
     }
 
     fn timeout_failure(&self) -> Failure {

@@ -2,7 +2,7 @@
 
 use crate::commands::target;
 use crate::progress::Progress;
-use chrono::{DateTime, Utc};
+use chrono::DateTime;
 use clap::Args;
 use hubbub_client::reply::{HistoryReply, ImportReply};
 use hubbub_client::{Client, Code, Error};
@@ -10,6 +10,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, push_json};
 use hubbub_console::render;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::message::id::MessageId;
 use serde_json::json;
@@ -85,7 +86,7 @@ pub(crate) async fn export(
                 .and_then(|message| to_millis(&message.at))
         });
         let fraction = first_time.zip(last_time).map(|(first_time, last_time)| {
-            (last_time - first_time) / (Utc::now().timestamp_millis() as f64 - first_time).max(1.0)
+            (last_time - first_time) / (clock::unix_ms() as f64 - first_time).max(1.0)
         });
         progress.tick(count, fraction);
         // `until` is the cursor for the next page, and is absent on the last page.

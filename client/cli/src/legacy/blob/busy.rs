@@ -17,11 +17,12 @@ use hubbub_console::output::Output;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Align, Table};
 use hubbub_console::units::format_count;
+use hubbub_shared::clock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The maximum `--clients`; a larger value is probably a typo.
 const MAX_CLIENTS: u64 = 10_000;
@@ -116,7 +117,7 @@ pub(super) async fn run(
     let server = server.await?;
 
     let completed = AtomicU64::new(0);
-    let start = Instant::now();
+    let start = clock::now();
     let run_clients = async {
         let mut request_latencies = Latencies::new();
         let mut completion_times = Latencies::new();
@@ -132,7 +133,7 @@ pub(super) async fn run(
             })
             .collect();
         while let Some(result) = clients.next().await {
-            completion_times.record(start.elapsed());
+            completion_times.record(clock::since(start));
             succeeded += result.latencies_us.len() as u64;
             for us in result.latencies_us {
                 request_latencies.record(Duration::try_from_secs_f64(us / 1e6).unwrap_or_default());
@@ -153,7 +154,7 @@ pub(super) async fn run(
     let report = Report {
         clients,
         processes,
-        elapsed: start.elapsed(),
+        elapsed: clock::since(start),
         request_latencies,
         completion_times,
         succeeded,
@@ -186,12 +187,12 @@ pub(super) async fn run_child(server: &Endpoint) -> Result<(), Failure> {
 async fn run_client(server: &Endpoint) -> ClientResult {
     let mut result = ClientResult::default();
     for (request, prefix, suffix, length) in WORKLOAD {
-        let started = Instant::now();
+        let started = clock::now();
         let response = server
             .request(request)
             .await
             .map_err(|error| error.into_failure(server.addr));
-        let latency = started.elapsed();
+        let latency = clock::since(started);
         let checked = response.and_then(|response| {
             if response.len() == length
                 && response.starts_with(prefix)

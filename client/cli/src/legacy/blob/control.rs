@@ -14,12 +14,12 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::local_servers::{LiveServer, run_files};
 use hubbub_console::output::Output;
 use hubbub_console::table::format_seconds;
-use hubbub_shared::legacy;
 use hubbub_shared::run_file::RunFile;
+use hubbub_shared::{clock, legacy};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use uuid::Uuid;
 
 /// The protocol name. `hubbub legacy blob start` also uses it as the server name and the cluster
@@ -147,7 +147,7 @@ fn addr_suffix(at: Option<SocketAddr>) -> String {
 /// Runs `hubbub legacy blob status`.
 pub(super) fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure> {
     let servers = find_servers_at(globals, at);
-    let now = Local::now();
+    let now = clock::local();
 
     let mut out = Output::lock();
     if globals.json {
@@ -221,14 +221,14 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
 }
 
 async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Result<(), Failure> {
-    let started = Instant::now();
+    let started = clock::now();
     let mut status = StatusLine::default();
     // This waits in `flock`, which cannot time out. If `timeout` expires, the blocked thread is
     // abandoned and ends when this process exits.
     let exited = async_std::task::spawn_blocking(move || process.wait_for_exit()).fuse();
     pin_mut!(exited);
     loop {
-        let remaining = timeout.saturating_sub(started.elapsed());
+        let remaining = timeout.saturating_sub(clock::since(started));
         if remaining.is_zero() {
             return Err(Failure::timeout(format!(
                 "the blob server (pid {pid}) is still running {} after SIGTERM",
@@ -242,7 +242,7 @@ async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Resu
                 });
             }
             _ = FutureExt::fuse(Timer::after(remaining.min(PROGRESS_INTERVAL))) => {
-                let elapsed = format_seconds(started.elapsed().as_secs_f64());
+                let elapsed = format_seconds(clock::since(started).as_secs_f64());
                 status.show(format!("waiting for pid {pid} to stop, {elapsed}"));
             }
         }

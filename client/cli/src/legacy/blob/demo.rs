@@ -6,6 +6,7 @@ use chrono::{DateTime, Local};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -36,10 +37,10 @@ async fn send_logged(
     let mut connection = server.connect().await.map_err(into_failure)?;
     connection.send(request).await.map_err(into_failure)?;
     // Flush each line so that it appears as the event happens.
-    out.text(&log_line("Sent", request, Local::now(), json))?;
+    out.text(&log_line("Sent", request, clock::local(), json))?;
     out.flush()?;
     let response = connection.receive().await.map_err(into_failure)?;
-    out.text(&log_line("Received", &response, Local::now(), json))?;
+    out.text(&log_line("Received", &response, clock::local(), json))?;
     out.flush()?;
     Ok(response)
 }

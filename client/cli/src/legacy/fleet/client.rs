@@ -20,6 +20,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::units::parse_timeout;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use indicatif::ProgressBar;
 use std::path::PathBuf;
@@ -196,7 +197,7 @@ async fn run_test(
         quiet: args.quiet,
         coordinator,
         bar: None,
-        next_heartbeat: Instant::now() + HEARTBEAT_INTERVAL,
+        next_heartbeat: clock::now() + HEARTBEAT_INTERVAL,
         files: 0,
         bytes: 0,
         memory_samples: Vec::new(),
@@ -236,13 +237,13 @@ impl Session<'_> {
         let sizes = format!("file_stats:{}:{}", self.plan.chunk_mb, self.plan.file_mb);
         self.coordinator.send(&sizes).await?;
         self.coordinator.send("ready").await?;
-        self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+        self.next_heartbeat = clock::now() + HEARTBEAT_INTERVAL;
         self.wait_for_run_tests(signals, timeout).await?;
 
         self.coordinator.send("start").await?;
         self.coordinator.stage = Stage::Writing;
         let mut monitor = writer.start_writing().await?;
-        let started = Instant::now();
+        let started = clock::now();
         let runtime = humantime::format_duration(self.plan.runtime);
         self.log(&format!(
             "started: writing to {} for {runtime}",
@@ -291,8 +292,8 @@ impl Session<'_> {
         queue_timeout: Option<Duration>,
     ) -> Result<String, Abort> {
         self.coordinator.send("get_cid").await?;
-        let deadline = queue_timeout.map(|limit| Instant::now() + limit);
-        let mut notice_at = Some(Instant::now() + QUEUED_NOTICE_DELAY);
+        let deadline = queue_timeout.map(|limit| clock::now() + limit);
+        let mut notice_at = Some(clock::now() + QUEUED_NOTICE_DELAY);
         loop {
             let due = [deadline, notice_at].into_iter().flatten().min();
             let response = match due {
@@ -315,7 +316,7 @@ impl Session<'_> {
                     return Ok(id.to_owned());
                 }
                 Some((other, None)) => return Err(self.coordinator.not_a_coordinator_error(other)),
-                None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
+                None if deadline.is_some_and(|deadline| clock::now() >= deadline) => {
                     let message = "timed out waiting for a free slot";
                     return Err(Failure::timeout(message).into());
                 }
@@ -369,7 +370,7 @@ impl Session<'_> {
     }
 
     async fn heartbeat_if_due(&mut self) -> Result<(), Abort> {
-        let now = Instant::now();
+        let now = clock::now();
         if now >= self.next_heartbeat {
             // Schedule from the previous deadline instead of from now, to avoid drift.
             self.next_heartbeat = (self.next_heartbeat + HEARTBEAT_INTERVAL).max(now);
@@ -392,7 +393,7 @@ impl Session<'_> {
         let mut next_stats = started + STATS_INTERVAL;
         let mut next_redraw = started;
         loop {
-            let now = Instant::now();
+            let now = clock::now();
             self.heartbeat_if_due().await?;
             if now >= next_stats {
                 // Schedule from the previous deadline, unless a whole interval was missed.
@@ -420,7 +421,7 @@ impl Session<'_> {
                 }
             };
             match event {
-                Event::Tick if Instant::now() >= deadline => {
+                Event::Tick if clock::now() >= deadline => {
                     return Err(hang_error("its run time ended"));
                 }
                 Event::Tick => {}
@@ -450,7 +451,7 @@ impl Session<'_> {
         self.coordinator
             .send(&format!("send_stats:{cpu:.2}:{memory:.3}"))
             .await?;
-        let seconds = started.elapsed().as_secs_f64().round();
+        let seconds = clock::since(started).as_secs_f64().round();
         self.log(&format!(
             "after {seconds} s: cpu {cpu:.1} %, memory {memory:.2} %"
         ));
@@ -479,7 +480,7 @@ impl Session<'_> {
         signals: &mut Signals,
         timeout: Duration,
     ) -> Result<(), Abort> {
-        let deadline = Instant::now() + timeout;
+        let deadline = clock::now() + timeout;
         loop {
             let line = {
                 let line = self.coordinator.lines.next();

@@ -22,6 +22,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::units::parse_timeout;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Event, Report};
 use hubbub_shared::run_file::ReadyInfo;
@@ -165,7 +166,7 @@ async fn run_demo(
         children.push(child);
     }
 
-    let deadline = Instant::now() + args.runtime + TIMEOUT;
+    let deadline = clock::now() + args.runtime + TIMEOUT;
     let mut last_draw = None;
     let report = loop {
         // The first child is the hub, and the rest are the clients.
@@ -181,14 +182,14 @@ async fn run_demo(
         {
             break Ok(report);
         }
-        if Instant::now() >= deadline {
+        if clock::now() >= deadline {
             break Err(Failure::timeout("timed out waiting for the run to finish").into());
         }
         if all_exited && monitor.rows.is_empty() {
             break Err(local_error("no client ran"));
         }
-        if last_draw.is_none_or(|last_draw: Instant| last_draw.elapsed() >= REFRESH_INTERVAL) {
-            last_draw = Some(Instant::now());
+        if last_draw.is_none_or(|last_draw: Instant| clock::since(last_draw) >= REFRESH_INTERVAL) {
+            last_draw = Some(clock::now());
             monitor.draw(args.runtime);
         }
         select_biased! {
@@ -398,7 +399,7 @@ impl RunMonitor {
                     (row.chunk_mb, row.file_mb) = (chunk_mb as u32, file_mb as u32)
                 });
             }
-            Event::Started { id } => self.update_row(id, |row| row.started = Some(Instant::now())),
+            Event::Started { id } => self.update_row(id, |row| row.started = Some(clock::now())),
             Event::Stats {
                 id, cpu_percent, ..
             } => self.update_row(id, |row| row.cpu = Some(cpu_percent)),
@@ -432,7 +433,7 @@ impl ClientRow {
         let total = runtime.mul_f64(settings.map_or(1.0, |(fraction, ..)| *fraction));
         let elapsed = self
             .started
-            .map_or(Duration::ZERO, |started| started.elapsed());
+            .map_or(Duration::ZERO, |started| clock::since(started));
         let progress = if self.status.is_some() {
             1.0
         } else {

@@ -1,5 +1,6 @@
 //! Sampling of a process's CPU and memory usage from `/proc`.
 
+use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -33,7 +34,7 @@ impl ProcessMonitor {
             pid,
             initial_ticks: ticks,
             last_ticks: ticks,
-            last_sampled_at: Instant::now(),
+            last_sampled_at: clock::now(),
             total_memory,
         })
     }
@@ -48,13 +49,13 @@ impl ProcessMonitor {
     }
 
     pub(super) fn time_since_last_sample(&self) -> Duration {
-        self.last_sampled_at.elapsed()
+        clock::since(self.last_sampled_at)
     }
 
     /// Samples the current memory usage and the CPU usage since the previous sample.
     pub(super) fn sample(&mut self) -> io::Result<Sample> {
         let (ticks, pages) = read_stat(self.pid)?;
-        let now = Instant::now();
+        let now = clock::now();
         let cpu = cpu_percent(
             ticks.saturating_sub(self.last_ticks),
             now.saturating_duration_since(self.last_sampled_at),
@@ -109,12 +110,12 @@ mod tests {
     #[test]
     fn current_process_reports_nonzero_usage() {
         let mut monitor = ProcessMonitor::new(std::process::id()).unwrap();
-        let started = Instant::now();
+        let started = clock::now();
         // Spin until CPU time has accumulated. On a loaded machine, spinning for a fixed duration
         // might not consume any.
         while read_stat(monitor.pid).unwrap().0 < monitor.initial_ticks + 6 {
             assert!(
-                started.elapsed() < Duration::from_secs(60),
+                clock::since(started) < Duration::from_secs(60),
                 "the CPU time does not advance"
             );
         }

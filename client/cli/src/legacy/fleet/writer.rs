@@ -23,6 +23,7 @@ use async_signal::{Signal, Signals};
 use clap::Args;
 use futures::StreamExt;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_shared::clock;
 use rustix::process::set_parent_process_death_signal;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, ErrorKind, Read, Write};
@@ -73,9 +74,9 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     let mut writer = Writer::new(args);
     let mut stdin = io::stdin().lock();
     let result = (|| {
-        let started = Instant::now();
+        let started = clock::now();
         writer.write_chunk(args.chunk_bytes.min(args.file_bytes), None)?;
-        let elapsed = started.elapsed();
+        let elapsed = clock::since(started);
         writer.discard_trial()?;
         report_to_parent(&format!("trial {}", elapsed.as_micros()))?;
 
@@ -85,10 +86,10 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
         }
         drop(stdin);
 
-        let started = Instant::now();
+        let started = clock::now();
         let acks = spawn_ack_reader(args.dir.clone())?;
         writer.write_until(started + Duration::from_micros(args.runtime_us), &acks)?;
-        report_to_parent(&format!("over {}", started.elapsed().as_micros()))?;
+        report_to_parent(&format!("over {}", clock::since(started).as_micros()))?;
         // Stay alive until stdin closes, so that the parent can sample this process's resource
         // usage one last time.
         while acks.recv().is_ok() {}
@@ -182,7 +183,7 @@ impl<'a> Writer<'a> {
         loop {
             unacked -= acks.try_iter().count().min(unacked);
             if unacked == MAX_UNACKED_CHUNKS {
-                match acks.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                match acks.recv_timeout(deadline.saturating_duration_since(clock::now())) {
                     Ok(()) => unacked -= 1,
                     Err(RecvTimeoutError::Timeout) => return Ok(()),
                     // Stdin has closed, so the process is about to exit.
@@ -232,7 +233,7 @@ impl<'a> Writer<'a> {
         };
         let mut remaining = bytes;
         while remaining > 0 {
-            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            if deadline.is_some_and(|deadline| clock::now() >= deadline) {
                 return Ok(false);
             }
             // Make each block unique, so that the storage cannot deduplicate it.

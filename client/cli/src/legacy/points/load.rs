@@ -5,11 +5,12 @@ use super::response::fetch_points;
 use crate::commands::bench::report::Latencies;
 use crate::legacy::connection::{CLOSED_MESSAGE, RequestError};
 use futures::stream::{FuturesUnordered, StreamExt};
+use hubbub_shared::clock;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Why a client was not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,13 +144,15 @@ pub(super) async fn run_load(
     let in_flight = Cell::new(0);
     let peak = Cell::new(0);
     let run_client = || async {
-        let start = Instant::now();
+        let start = clock::now();
         let _guard = InFlightGuard::new(&in_flight, &peak);
-        fetch_points(addr, timeout).await.map(|_| start.elapsed())
+        fetch_points(addr, timeout)
+            .await
+            .map(|_| clock::since(start))
     };
 
     let mut result = LoadResult::new(clients);
-    let start = Instant::now();
+    let start = clock::now();
     let mut running: FuturesUnordered<_> = (0..concurrency.min(clients))
         .map(|_| run_client())
         .collect();
@@ -166,7 +169,7 @@ pub(super) async fn run_load(
         }
     }
 
-    result.elapsed = start.elapsed();
+    result.elapsed = clock::since(start);
     result.peak_concurrency = peak.get();
     result
 }

@@ -4,6 +4,7 @@
 use super::*;
 use crate::full::input::keys::KeyAction;
 use crate::tests::check_guide_section;
+use hubbub_shared::clock;
 use proptest::prelude::*;
 
 #[test]
@@ -324,7 +325,7 @@ proptest! {
     ) {
         if let Ok(config) = parse(&text) {
             // An accepted format must not panic when used.
-            let _ = chrono::Local::now().format(&config.time_format).to_string();
+            let _ = clock::local().format(&config.time_format).to_string();
         }
     }
 }

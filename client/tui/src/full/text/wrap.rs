@@ -150,8 +150,9 @@ fn skip_spaces(text: &str, mut pos: usize, rest: Cells<'_>) -> Option<usize> {
 mod tests {
     use super::super::sanitize::{sanitize, width};
     use super::*;
+    use hubbub_shared::clock;
     use proptest::prelude::*;
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     fn wrapped(text: &str, first: usize, rest: usize) -> Vec<&str> {
         wrap(text, first, rest)
@@ -231,13 +232,13 @@ mod tests {
                 (1, 1 << 20, 1 << 17),
             ] {
                 let text = text.repeat(length / text.len());
-                let start = Instant::now();
+                let start = clock::now();
                 assert_ne!(count_rows(&text, first, rest), 0);
                 // A quadratic algorithm would take hours.
                 assert!(
-                    start.elapsed() < Duration::from_secs(30),
+                    clock::since(start) < Duration::from_secs(30),
                     "{:?}",
-                    start.elapsed()
+                    clock::since(start)
                 );
             }
         }

@@ -9,6 +9,7 @@ use crate::driver::Driver;
 use hubbub_hub::quota::Tenant;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::peers::{self, Peer};
 use std::collections::HashMap;
@@ -89,7 +90,7 @@ impl PeerRegistry {
 
     /// Contacts the registered servers and keeps the registration alive, until the server drains.
     pub(crate) async fn run(mut self, driver: Arc<Driver>) {
-        let mut next_renewal = Instant::now() + RENEW_INTERVAL;
+        let mut next_renewal = clock::now() + RENEW_INTERVAL;
         let mut unregistered = driver.unregistered_peer.listen();
         while !driver.hub.is_draining() {
             for peer in &self.peers {
@@ -98,22 +99,22 @@ impl PeerRegistry {
                 }
             }
 
-            let is_renewal_due = next_renewal <= Instant::now();
+            let is_renewal_due = next_renewal <= clock::now();
             if is_renewal_due {
-                next_renewal = Instant::now() + RENEW_INTERVAL;
+                next_renewal = clock::now() + RENEW_INTERVAL;
             }
             if !self.is_registered || is_renewal_due && !self.peers.is_empty() {
                 // The write may block for seconds. Do not wait for it, because this loop must keep
                 // admitting new servers.
                 rt::timeout_at(
-                    Instant::now() + MIN_INTERVAL,
+                    clock::now() + MIN_INTERVAL,
                     self.register(self.is_registered),
                 )
                 .await;
             }
 
             rt::sleep(MIN_INTERVAL).await;
-            rt::timeout_at(Instant::now() + POLL_INTERVAL, unregistered).await;
+            rt::timeout_at(clock::now() + POLL_INTERVAL, unregistered).await;
             unregistered = driver.unregistered_peer.listen();
             let previous = self.peers.clone();
             if self.refresh().await.is_ok() {
@@ -146,7 +147,7 @@ impl PeerRegistry {
         });
         let (mut rows, secrets) = query.await?;
 
-        let now = Instant::now();
+        let now = clock::now();
         self.last_seen.extend(
             rows.iter()
                 .filter_map(|peer| Some((peer.id.parse::<Uuid>().ok()?, now))),

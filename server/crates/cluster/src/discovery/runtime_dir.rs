@@ -7,13 +7,14 @@
 //! All functions in this module block.
 
 use hubbub_runtime::files;
+use hubbub_shared::clock;
 use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use uuid::Uuid;
 
 /// The file that is locked while a server chooses its name, ports and data directory. It is never
@@ -89,14 +90,14 @@ impl RuntimeDir {
         let flags =
             OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
-        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let deadline = clock::now() + LOCK_TIMEOUT;
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
                 Ok(()) => {
                     return Ok(DirLock { _file: file });
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
-                Err(_) if Instant::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
+                Err(_) if clock::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 Err(_) => {
                     let message = format!(
                         "{} has been locked for {} s: another server is stuck or suspended during \

@@ -5,9 +5,10 @@ use super::{Driver, member_statuses};
 use crate::Load;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The interval between heartbeats and load measurements.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
 /// Sends heartbeats, closes dead links and updates the load once per [`HEARTBEAT_INTERVAL`]. Never
 /// returns.
 pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
-    let mut last_tick = Instant::now();
+    let mut last_tick = clock::now();
     let mut last_cpu = cpu_time();
     loop {
         rt::sleep(HEARTBEAT_INTERVAL).await;

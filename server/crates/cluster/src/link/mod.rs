@@ -15,6 +15,7 @@ use super::rpc::responses;
 use hubbub_hub::{Hub, Now, Remote, Stream, TurnContext};
 use hubbub_net::tcp::Tcp;
 use hubbub_runtime::rt::{self, Socket};
+use hubbub_shared::clock;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -22,7 +23,7 @@ use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use uuid::Uuid;
 
 /// Allows for several round trips on a slow network.
@@ -43,7 +44,7 @@ const MAX_BYTES_PER_TURN: usize = 4 << 20;
 /// is the run ID that the server is expected to have; a restarted server has a different one.
 pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
     let report_failure = |error| driver.on_dial_failed(to, error);
-    let socket = match rt::timeout_at(Instant::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
+    let socket = match rt::timeout_at(clock::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
         Some(Ok(socket)) => socket,
         Some(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
             return report_failure(DialError::ConnectionRefused);
@@ -67,7 +68,7 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
         Ok((session, received))
     };
 
-    match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await {
+    match rt::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, exchange).await {
         Some(Ok((session, early_data))) => {
             run(
                 driver.clone(),
@@ -126,7 +127,7 @@ pub async fn accept(
         Ok((session, received))
     };
 
-    match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await? {
+    match rt::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, exchange).await? {
         Ok((session, early_data)) => Some((session, socket, early_data)),
         Err(handshake::HandshakeError::Rejected(_, message)) => {
             log::info!(addr:% = addr; "rejected a peer: {message}");

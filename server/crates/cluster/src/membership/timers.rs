@@ -229,6 +229,7 @@ pub(super) fn token(timer: &Timer<Identity>) -> Option<TimerToken> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     fn drain_expired(timers: &mut Timers, now: Instant) -> Vec<String> {
         let name = |kind| {
@@ -243,7 +244,7 @@ mod tests {
     #[test]
     fn simultaneous_timers_fire_in_foca_order() {
         let mut timers = Timers::default();
-        let now = Instant::now();
+        let now = clock::now();
         let probed_id = Identity::placeholder(SocketAddr::from(([127, 0, 0, 1], 1)));
         timers.add(now, TimerKind::ContactSeeds);
         timers.add(now, TimerKind::Foca(Timer::PeriodicGossip(1)));
@@ -272,7 +273,7 @@ mod tests {
     #[test]
     fn suspension_postpones_all_timers() {
         let mut timers = Timers::default();
-        let start = Instant::now();
+        let start = clock::now();
         timers.add(start, TimerKind::ContactSeeds);
         timers.add(start + Duration::from_secs(3), TimerKind::BroadcastLoad);
         let resumed = start + Duration::from_secs(60);
@@ -289,7 +290,7 @@ mod tests {
     #[test]
     fn timers_fire_despite_constant_lag() {
         let mut timers = Timers::default();
-        let mut now = Instant::now();
+        let mut now = clock::now();
         let mut fired = 0;
         timers.add(now, TimerKind::ContactSeeds);
         for _ in 0..30 {

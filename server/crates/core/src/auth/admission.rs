@@ -10,6 +10,7 @@
 use crate::context::{Caller, Result, Server};
 use hubbub_hub::quota::{self, Admission, Lease, Resource, Tenant, Tier, network};
 use hubbub_hub::{Client, CloseReason, Login, Principal, TurnContext};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, Ipv4Addr};
@@ -106,7 +107,7 @@ impl Server {
     pub fn revoke_public_admission(&self, client: &Arc<Client>) {
         let was_public = std::mem::take(&mut client.admission.lock().is_public);
         if was_public {
-            self.reassign_tenant(client, Instant::now());
+            self.reassign_tenant(client, clock::now());
         }
     }
 
@@ -114,7 +115,7 @@ impl Server {
     #[inline]
     pub fn require_admitted(&self, client: Option<&Arc<Client>>) -> Result<()> {
         match client.filter(|client| client.is_over_quota.load(Ordering::Relaxed)) {
-            Some(client) => self.assign_tenant(client, client.login().as_deref(), Instant::now()),
+            Some(client) => self.assign_tenant(client, client.login().as_deref(), clock::now()),
             None => Ok(()),
         }
     }

@@ -24,8 +24,9 @@ use hubbub_auth::{
     AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
 };
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Now, Principal, Timestamp};
+use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal, Timestamp};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
@@ -730,7 +731,7 @@ fn build_list(
                 .map(|issuer| issuer.name.to_string()),
         });
     }
-    let now_ms = Now::read().unix_ms;
+    let now_ms = clock::unix_ms();
     for (target, Ban { until_ms, reason }) in cache.bans() {
         if !is_included(target) || cache.check_not_banned(target, now_ms).is_ok() {
             continue;

@@ -6,10 +6,11 @@ use hubbub_auth::verify_password;
 use hubbub_hub::Client;
 use hubbub_runtime::logging::audit;
 use hubbub_services::pool::{Priority, WorkerPool};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Maximum number of passwords that are hashed concurrently. Each hash needs 19 MiB of memory.
 const MAX_THREADS: usize = 4;
@@ -65,7 +66,7 @@ impl PasswordVerifier {
         // No account can have this name.
         let attempt = Attempt::new(client.ip(), "$invitation", secret, None);
         let mut throttle = self.throttle.lock();
-        let now = Instant::now();
+        let now = clock::now();
         let admitted = match checked {
             Ok(()) => throttle.begin(&attempt, now).map(drop),
             Err(_) => throttle.finish(&attempt, false, now),
@@ -83,7 +84,7 @@ impl PasswordVerifier {
         let result = self
             .url_throttle
             .lock()
-            .finish(&attempt, false, Instant::now());
+            .finish(&attempt, false, clock::now());
         let wrong = ProtocolError::new(Code::NotAllowed, "wrong secret in the URL");
         audit::login_failed(client, "url", None, result.as_ref().err().unwrap_or(&wrong));
         result
@@ -113,7 +114,7 @@ impl PasswordVerifier {
         };
         let wrong_password = || ProtocolError::new(Code::NotAllowed, "wrong name or password");
 
-        let cached_is_correct = throttle.lock().begin(&attempt, Instant::now());
+        let cached_is_correct = throttle.lock().begin(&attempt, clock::now());
         match cached_is_correct.inspect_err(&log_failure)? {
             Some(true) => return Ok(None),
             Some(false) => {
@@ -128,15 +129,15 @@ impl PasswordVerifier {
             None => {}
         }
 
-        let is_suspect = throttle.lock().is_suspect(&attempt, Instant::now());
+        let is_suspect = throttle.lock().is_suspect(&attempt, clock::now());
         let verify = move || {
             // Attempts ahead in the queue may have filled the cache or started a backoff.
-            if let Some(is_correct) = throttle.lock().begin(&attempt, Instant::now())? {
+            if let Some(is_correct) = throttle.lock().begin(&attempt, clock::now())? {
                 return is_correct.then_some(()).ok_or_else(wrong_password);
             }
             if is_suspect {
                 std::thread::sleep(TARPIT_DELAY);
-            } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
+            } else if throttle.lock().is_suspect(&attempt, clock::now()) {
                 // The attack began after this attempt was queued on the normal pool. Make the
                 // client retry, so that its next attempt goes to the tarpit thread.
                 let message = "too many failed logins to this account; try again in a second";
@@ -144,9 +145,7 @@ impl PasswordVerifier {
                     .retry_after(Duration::from_secs(1)));
             }
             let is_correct = verify_password(&password, hash.as_deref());
-            throttle
-                .lock()
-                .finish(&attempt, is_correct, Instant::now())?;
+            throttle.lock().finish(&attempt, is_correct, clock::now())?;
             is_correct.then_some(()).ok_or_else(wrong_password)
         };
         let pool = if is_suspect { &self.tarpit } else { &self.pool };

@@ -11,6 +11,7 @@ use hubbub_hub::{Retention, Timestamp, retention};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
 use hubbub_services::DATABASE_SOURCE;
+use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
@@ -19,7 +20,7 @@ use hubbub_store::repository::channels::{self, Summary};
 use hubbub_store::repository::conversations;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long `channels` waits for the database before it replies with only the in-memory channels.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,7 +91,7 @@ fn gather_channels(
         conversations::follower_counts(sql, MAX_LIST_ROWS, |name| filter.accepts(name))
     });
     let stored = try_join(query.run(store, tenant), followers);
-    let stored = rt::timeout_at(Instant::now() + STORE_TIMEOUT, stored);
+    let stored = rt::timeout_at(clock::now() + STORE_TIMEOUT, stored);
     spawn_then(ctx, stored, |ctx, stored| {
         finish(ctx, stored.and_then(Result::ok))
     })

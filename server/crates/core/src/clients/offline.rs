@@ -8,13 +8,13 @@ use hubbub_hub::Item;
 use hubbub_hub::quota::Tenant;
 use hubbub_paging::delivery::job::message_job_key;
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Message;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::inbox::{self, Envelope, Usage};
 use hubbub_store::repository::{lock_hub, queue};
-use std::time::Instant;
 
 /// Maximum payload size, in bytes.
 const MAX_BYTES: usize = 16 << 10;
@@ -122,7 +122,7 @@ pub(super) fn store(
     let stored = async move {
         routes.wake(transaction.await??);
         if let Some(key) = idempotency_key {
-            hub.record_direct_key(&key, Instant::now());
+            hub.record_direct_key(&key, clock::now());
         }
         engine.hints.broadcast(hint);
         Ok(())

@@ -6,9 +6,10 @@ use hubbub_cluster::peers::hints::Hint;
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_engine::{Engine, FlushScope, POLL_INTERVAL};
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
-use hubbub_hub::{Now, Principal, PrivateChannels};
+use hubbub_hub::{Principal, PrivateChannels};
 use hubbub_runtime::rt;
 use hubbub_services::GatheredResponses;
+use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
@@ -210,7 +211,7 @@ impl PendingJoin {
 fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<Outcome> {
     spawn_then(
         ctx,
-        rt::sleep(deadline.saturating_duration_since(Instant::now())),
+        rt::sleep(deadline.saturating_duration_since(clock::now())),
         move |ctx, ()| join(ctx),
     )
 }
@@ -287,7 +288,7 @@ impl CreateGroups {
             });
         }
 
-        let now_ms = Now::read().unix_ms + self.id_clock_offset_ms;
+        let now_ms = clock::unix_ms() + self.id_clock_offset_ms;
         let mut backfills = Vec::new();
         for (pattern, name) in absent {
             let row = groups::create(

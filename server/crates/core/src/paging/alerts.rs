@@ -9,10 +9,11 @@ use crate::publish::effects::AlertAuthor;
 use crate::publish::{PublishFuture, parse_headers};
 use hubbub_auth::AccessControl;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Login, Now, TurnContext};
+use hubbub_hub::{Login, TurnContext};
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
 use hubbub_paging::delivery::{RouteTable, Routes, authorize_ack};
 use hubbub_runtime::logging::audit::Actor;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
@@ -120,7 +121,7 @@ impl Viewer {
 pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize) -> AlertInfo {
     let text = transition::payload(alert).to_text();
     let end = text.floor_char_boundary(max_text_bytes);
-    let silenced_until = table.silenced_until(&alert.channel, Now::read().unix_ms);
+    let silenced_until = table.silenced_until(&alert.channel, clock::unix_ms());
     AlertInfo {
         id: alert.id as u64,
         channel: alert.channel.clone(),
@@ -395,7 +396,7 @@ fn reply_after(
                 return Ok(None);
             };
             let table = viewer.routes.table();
-            let now_ms = Now::read().unix_ms;
+            let now_ms = clock::unix_ms();
             Ok(Some(AlertReply {
                 targets: table.alert_target_count(
                     &alert.channel,

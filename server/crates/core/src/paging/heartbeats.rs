@@ -6,11 +6,12 @@ use crate::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_th
 use hubbub_auth::{AccessControl, Visibility, new_ping_key};
 use hubbub_engine::Hint;
 use hubbub_hub::quota::{Tenant, exceeded};
-use hubbub_hub::{Hub, Login, Now, Principal};
+use hubbub_hub::{Hub, Login, Principal};
 use hubbub_paging::alerts::schedule::CronSchedule;
 use hubbub_paging::alerts::{make_durable, monitor};
 use hubbub_paging::delivery::hours::time_zone;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
@@ -247,7 +248,7 @@ fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
     CronSchedule::validate(
         monitor.cron.as_deref().unwrap_or_default(),
         zone,
-        Now::read().unix_ms,
+        clock::unix_ms(),
     )?;
     Ok(Monitor {
         tz: Some(name),

@@ -5,10 +5,11 @@
 
 use super::alerts::{Change, describe};
 use crate::context::{Outcome, RequestContext, Result, Server, reply_done, spawn_then};
-use hubbub_hub::{Login, Now};
+use hubbub_hub::Login;
 use hubbub_notify::LinkKey;
 use hubbub_paging::delivery::authorize_ack;
 use hubbub_runtime::logging::audit::Actor;
+use hubbub_shared::clock;
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
@@ -48,7 +49,7 @@ impl Server {
                 let key = table.link_key.as_ref();
                 if !key.is_some_and(|key| key.verify(&token, &context))
                     || route
-                        .authorize(Some(&row.channel), &access, Now::read().unix_ms)
+                        .authorize(Some(&row.channel), &access, clock::unix_ms())
                         .is_err()
                 {
                     return Ok(None);

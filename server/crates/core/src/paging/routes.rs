@@ -4,12 +4,13 @@ use super::{arguments, lists, route_test};
 use crate::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
 use hubbub_auth::AccessControl;
 use hubbub_engine::{Engine, Hint};
-use hubbub_hub::{Login, Now, Principal, is_server_local};
+use hubbub_hub::{Login, Principal, is_server_local};
 use hubbub_notify::{Network, new_signing_secret};
 use hubbub_paging::delivery::hours::{Hours, time_zone};
 use hubbub_paging::delivery::{Endpoint, Route, RouteTable, Routes, SigningKeys, Source, Wakeups};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, fold_case, is_inbox, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -191,7 +192,7 @@ fn describe(
         };
         let mut status = stored.status;
         // A route without permission or a target makes no attempts, so it has no stored error.
-        let now_ms = Now::read().unix_ms;
+        let now_ms = clock::unix_ms();
         if !stored.definition.is_ended
             && let Err(reason) = table.check_route(route, access, now_ms)
         {
@@ -499,7 +500,7 @@ impl NewRoute {
         access: &AccessControl,
     ) -> std::result::Result<Result<(RouteId, bool)>, Error> {
         lock_hub(sql)?;
-        if let Err(error) = access.validate_login(&self.login, None, Now::read().unix_ms) {
+        if let Err(error) = access.validate_login(&self.login, None, clock::unix_ms()) {
             return Ok(Err(error));
         }
         if let Some((name, serial)) = &self.person
@@ -627,7 +628,7 @@ fn is_timed(conditions: &RouteConditions) -> bool {
 
 /// Explains why a new route cannot reach anyone yet.
 fn warning(route: &Route, table: &RouteTable, access: &AccessControl) -> Option<String> {
-    if let Err(reason) = route.authorize_source(access, Now::read().unix_ms) {
+    if let Err(reason) = route.authorize_source(access, clock::unix_ms()) {
         return Some(format!("{reason}, so the route sends nothing"));
     }
     for (prefix, url) in [

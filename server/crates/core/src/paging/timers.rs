@@ -11,6 +11,7 @@ use hubbub_paging::alerts::escalation::{Pager, expiry_ms};
 use hubbub_paging::alerts::monitor::{self, Step};
 use hubbub_paging::alerts::transition;
 use hubbub_paging::delivery::Wakeups;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
@@ -20,7 +21,7 @@ use hubbub_store::repository::monitors::{self, Monitor};
 use hubbub_store::repository::queue::{self, Job};
 use hubbub_store::repository::{self, lock_hub};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long one batch of alert timers may occupy the database. The rest return to their queue.
 const TIME_BUDGET: Duration = Duration::from_millis(20);
@@ -53,9 +54,9 @@ impl Server {
             };
 
             let mut messages = Vec::new();
-            let started = Instant::now();
+            let started = clock::now();
             for timer in &timers {
-                if started.elapsed() > TIME_BUDGET {
+                if clock::since(started) > TIME_BUDGET {
                     queue::release(pager.sql, &[timer.lease])?;
                     continue;
                 }

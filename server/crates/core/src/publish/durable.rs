@@ -13,10 +13,11 @@ use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{
-    AcceptedBatch, Channel, Client, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item, Now,
+    AcceptedBatch, Channel, Client, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item,
     PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp, TurnContext,
 };
 use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::ClientName;
@@ -438,11 +439,8 @@ impl WriteOp for DurableBatch {
         let history = &hub.channels.history;
         let mut previous_position = transaction.last_position()?;
         history.observe(previous_position.max(transaction.channel_last_hlc(name)?));
-        self.first_id = MessageId::durable(
-            history
-                .next_id(Now::read().unix_ms, self.messages.len())
-                .hlc,
-        );
+        self.first_id =
+            MessageId::durable(history.next_id(clock::unix_ms(), self.messages.len()).hlc);
         // A database failover may have lost messages that were already delivered. Do not reuse
         // their sequence numbers.
         let mut min_seq = self.channel.durable_seq();

@@ -10,6 +10,7 @@ use hubbub_paging::alerts::transition::{self, AlertMessage};
 use hubbub_paging::alerts::{make_durable, monitor};
 use hubbub_paging::delivery::{Routes, Wakeups, enqueue_messages, enqueue_stored_direct};
 use hubbub_runtime::logging::audit::Actor;
+use hubbub_shared::clock;
 use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::is_direct_channel;
@@ -19,7 +20,6 @@ use hubbub_store::repository::channels::StoredChannel;
 use hubbub_store::repository::{self, alerts, conversations, lock_hub};
 use hubbub_store::{Error, Transaction};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// A check that runs in the transaction of an alert's message, under the hub lock. If it returns
 /// `false`, nothing is published.
@@ -304,7 +304,7 @@ impl Effects {
         }
         if let Some(tenant) = self.alerts.as_deref().and_then(|(_, author)| author.tenant) {
             let quotas = &self.context.quotas;
-            quotas.charge(tenant, self.snoozes, self.added_bytes, Instant::now());
+            quotas.charge(tenant, self.snoozes, self.added_bytes, clock::now());
         }
         if let Some(settings) = &self.new_settings {
             self.context.channel_sync.announce((**settings).clone());

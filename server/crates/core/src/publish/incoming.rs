@@ -10,11 +10,11 @@ use super::durable::{DurableBatch, InDoubtCommit};
 use super::effects::{AlertAuthor, EffectContext};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
-    AcceptedBatch, Channel, DeliveryScope, Hub, Item, Now, Principal, Publisher, Timestamp,
-    TurnContext,
+    AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
 };
 use hubbub_persistence::WriteOp;
 use hubbub_runtime::logging::audit::Actor;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::message::headers::{Headers, RESERVED};
@@ -78,7 +78,7 @@ impl WriteOp for PublishIncoming {
             ..
         } = self;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
-        let at = Timestamp::from_unix_ms(Now::read().unix_ms);
+        let at = Timestamp::from_unix_ms(clock::unix_ms());
         batches.clear();
         let mut add_batch = |name: &str, record: Record<'_>| {
             let channel = channels.iter().find(|channel| *channel.name == *name);

@@ -31,6 +31,7 @@ use hubbub_services::{
     DATABASE_SOURCE, DATABASE_TIMEOUT, GatherOutcome, GatherRequest, GatherTargets,
     GatheredResponses, Lookup, Page, ReplyTo, database_read_error, message_bytes,
 };
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
@@ -601,7 +602,7 @@ pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
     let read = engine.store.query(server.tenant_of(caller).id, |sql| {
         history::last_position(sql).map(drop)
     });
-    rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read)
+    rt::timeout_at(clock::now() + DATABASE_TIMEOUT, read)
         .await
         .unwrap_or_else(|| Err(database_read_error()))
 }

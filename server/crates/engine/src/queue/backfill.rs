@@ -7,8 +7,9 @@
 use super::group_job::{Failure, GroupJob};
 use crate::{Engine, HistoryEntry, Seek};
 use hubbub_cluster::peers::hints::Hint;
+use hubbub_hub::PrivateChannels;
 use hubbub_hub::groups::ConsumerGroup;
-use hubbub_hub::{Now, PrivateChannels};
+use hubbub_shared::clock;
 use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -43,7 +44,7 @@ impl Engine {
         };
 
         let mut jobs = Vec::new();
-        let now_ms = Now::read().unix_ms;
+        let now_ms = clock::unix_ms();
         for HistoryEntry {
             channel,
             envelope,

@@ -10,11 +10,12 @@ use super::{Engine, POLL_INTERVAL};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
 use hubbub_hub::quota::Tenant;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::lock_hub;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long to wait after another server has claimed the due jobs first. This is roughly the
 /// duration of that server's transaction.
@@ -183,7 +184,7 @@ impl Consumer {
                 Ok(ClaimOutcome::NotDue(delay)) => delay.min(POLL_INTERVAL),
                 Ok(ClaimOutcome::Empty) | Err(_) => POLL_INTERVAL,
             };
-            rt::timeout_at(Instant::now() + pause, self.wakeups.next()).await;
+            rt::timeout_at(clock::now() + pause, self.wakeups.next()).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! Encodes messages and stream events in ntfy's JSON format, in which a channel is called a
 //! *topic*.
 
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{Action, Attachment, Notification};
@@ -126,7 +127,7 @@ pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 /// Returns the timestamp embedded in `id`, in Unix milliseconds. It is capped at the current time,
 /// because the clock that generates ids may run ahead of the system clock.
 pub(crate) fn published_at_ms(id: MessageId) -> i64 {
-    id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
+    id.unix_ms().min(clock::unix_ms())
 }
 
 /// A stream event other than a message.
@@ -201,7 +202,7 @@ fn push_with_current_time(id: MessageId, content: Content<'_>, out: &mut Vec<u8>
     push_json(
         &JsonEvent {
             id,
-            time: hubbub_hub::Now::read().unix_ms / 1000,
+            time: clock::unix_ms() / 1000,
             content,
         },
         out,

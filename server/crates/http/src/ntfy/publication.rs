@@ -7,7 +7,7 @@ use crate::error::HttpError;
 use crate::request::{Request, check_json_size, is_truthy};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::{DueTime, parse_due};
-use hubbub_hub::Now;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{self, Attachment};
@@ -397,7 +397,7 @@ fn build<'a>(
                 "a delayed message must be stored, so it cannot use Cache: no",
             ));
         }
-        let due = parse_due(&at, Now::read().unix_ms);
+        let due = parse_due(&at, clock::unix_ms());
         publication.due = Some(due.map_err(|error| HttpError::new(40004, error.message))?);
     }
 

@@ -15,15 +15,15 @@ use hubbub_core::{
     replay_latest, run_bulk_read,
 };
 use hubbub_hub::quota::Lease;
-use hubbub_hub::{Client, CloseReason, Format, Hub, Now, Subscription, TurnContext};
+use hubbub_hub::{Client, CloseReason, Format, Hub, Subscription, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::websocket::{self, Decoded};
-use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::{LENGTH, MessageId};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
+use hubbub_shared::{clock, duration};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -231,7 +231,7 @@ impl StreamRequest {
             .collect::<Result<_, hubbub_shared::ProtocolError>>()?;
         server.authorize_subscribe(client, &subscriptions)?;
         let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
-        let since = parse_since(request, is_poll, Now::read().unix_ms, &server.hub)?;
+        let since = parse_since(request, is_poll, clock::unix_ms(), &server.hub)?;
         Ok(StreamRequest {
             kind,
             topics: topics.to_owned(),

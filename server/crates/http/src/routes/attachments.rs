@@ -15,6 +15,7 @@ use hubbub_engine::attachments::{
 use hubbub_hub::Now;
 use hubbub_net::connection_handler::wait_until;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::is_system_channel;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
@@ -24,7 +25,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The response to an upload.
 #[derive(serde::Serialize, schemars::JsonSchema)]
@@ -133,7 +134,7 @@ impl Session {
             // The number of unfinished uploads is limited. Without a deadline, a slow sender could
             // hold one of those slots indefinitely.
             let deadline =
-                Instant::now() + Duration::from_millis(UPLOAD_IDLE_TIMEOUT_MS.unsigned_abs());
+                clock::now() + Duration::from_millis(UPLOAD_IDLE_TIMEOUT_MS.unsigned_abs());
             let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
             let chunk =
                 chunk.ok_or_else(|| HttpError::new(40000, "upload timed out; please retry"))??;
@@ -174,7 +175,7 @@ impl Session {
             let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
             // The condition is never true, so this resolves only if the client is closed.
             let closed = wait_until(&self.client, || false);
-            self.wait_for(rt::timeout_at(Instant::now() + wait, closed))
+            self.wait_for(rt::timeout_at(clock::now() + wait, closed))
                 .await;
             self.require_open()?;
         }

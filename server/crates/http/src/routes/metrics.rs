@@ -5,6 +5,7 @@ use hubbub_core::Server;
 use hubbub_hub::{Hub, Traffic};
 use hubbub_runtime::logging::audit;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::reply::StatsReply;
 use hubbub_store::repository::{alerts, monitors, queue, routes, schedule};
 use hubbub_store::{Error, Sql};
@@ -17,7 +18,7 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -276,7 +277,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
 
     let counts = store.query(tenant, |sql| StoredCounts::read(sql));
     // The series are omitted while the database is unavailable.
-    let counts = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, counts)
+    let counts = rt::timeout_at(clock::now() + DATABASE_TIMEOUT, counts)
         .await
         .and_then(Result::ok)
         .unwrap_or_default();

@@ -34,7 +34,6 @@ use hubbub_engine::attachments::RETENTION_MS;
 use hubbub_hub::{DeliveryScope, Now, TurnContext};
 use hubbub_net::connection_handler::{Protocol, wait_until};
 use hubbub_runtime::rt;
-use hubbub_shared::Op;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::validate_channel_name;
@@ -42,6 +41,7 @@ use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
 use hubbub_shared::protocol::command::{COMMANDS, Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Reply, StatsReply};
+use hubbub_shared::{Op, clock};
 use hyper::body::Incoming;
 use hyper::{StatusCode, header};
 use serde_json::json;
@@ -421,7 +421,7 @@ impl Session {
                 let files = shared.files.clone().ok_or_else(|| {
                     HttpError::new(40401, "attachments are disabled on this server")
                 })?;
-                server.admit_public(&self.client, Now::read().instant)?;
+                server.admit_public(&self.client, clock::now())?;
                 let file = self
                     .wait_for(files.find((*name).to_owned(), self.client.tenant().id))
                     .await?;
@@ -588,7 +588,7 @@ impl Session {
         if let Some(name) = &filename {
             if due
                 .as_ref()
-                .is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS)
+                .is_some_and(|due| due.at_ms >= clock::unix_ms() + RETENTION_MS)
             {
                 return Err(HttpError::new(
                     40015,

@@ -8,13 +8,12 @@ use crate::request::Request;
 use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::Session;
 use hubbub_core::{Call, RequestContext};
-use hubbub_hub::Now;
-use hubbub_shared::Op;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Headers, Message, alert};
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Value;
+use hubbub_shared::{Op, clock};
 use hyper::{StatusCode, header};
 
 /// How much of a ping's body is published, in bytes. The rest is discarded.
@@ -101,7 +100,7 @@ impl Session {
             PingCredential::Key(key) => {
                 let owner = self.wait_for(server.monitor_owner(channel, key, tenant));
                 let owner = owner.await?.ok_or_else(not_found)?;
-                server.admit_public(&self.client, Now::read().instant)?;
+                server.admit_public(&self.client, clock::now())?;
                 Some(owner)
             }
             PingCredential::Token(_) => {

@@ -12,6 +12,7 @@ use super::request::Request;
 use super::response::{self, Response};
 use super::routes::metrics::Metrics;
 use super::transport::Activity;
+use hubbub_shared::clock;
 
 use crate::WebConfig;
 use hubbub_core::{Caller, CommandSlot, Outcome, PendingLogin, Server};
@@ -299,11 +300,7 @@ impl Session {
         }
 
         if self.is_forwarded {
-            server.assign_tenant(
-                &self.client,
-                self.caller.login.as_deref(),
-                Now::read().instant,
-            )?;
+            server.assign_tenant(&self.client, self.caller.login.as_deref(), clock::now())?;
             self.caller.refresh();
         }
         server.require_admitted(Some(&self.client))?;
@@ -325,7 +322,7 @@ impl Session {
     pub(super) fn release_quota(&self) {
         self.shared.server.revoke_public_admission(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
-            self.shared.server.park(&self.client, Now::read().instant);
+            self.shared.server.park(&self.client, clock::now());
         }
     }
 

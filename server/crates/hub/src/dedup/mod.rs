@@ -402,6 +402,7 @@ impl DedupCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
     use hubbub_shared::message::id::MessageId;
     use proptest::prelude::*;
 
@@ -463,7 +464,7 @@ mod tests {
     #[test]
     fn consecutive_keys_share_one_entry() {
         let mut cache = DedupCache::default();
-        let now = Instant::now();
+        let now = clock::now();
         let mut keys = key("a8", 0);
         assert!(keys.try_extend(&key("a9", 1)) && keys.try_extend(&key("a10", 2)));
         assert!(!keys.try_extend(&key("a12", 3)) && !keys.try_extend(&key("b11", 3)));
@@ -498,7 +499,7 @@ mod tests {
     #[test]
     fn keys_are_evicted_by_age_and_count() {
         let mut cache = DedupCache::default();
-        let start = Instant::now();
+        let start = clock::now();
         assert_eq!(publish(&mut cache, "a", 1, start), (1, true));
         assert_eq!(
             publish(&mut cache, "a", 2, start + DEDUP_WINDOW),
@@ -518,7 +519,7 @@ mod tests {
     #[test]
     fn renewed_key_stays_cached_while_retries_continue() {
         let mut cache = DedupCache::default();
-        let mut now = Instant::now();
+        let mut now = clock::now();
         publish(&mut cache, "a1", 1, now);
         for _ in 0..100 {
             now += DEDUP_WINDOW / 2;
@@ -534,7 +535,7 @@ mod tests {
     #[test]
     fn response_cache_is_bounded_by_size() {
         let mut cache = DedupCache::default();
-        let now = Instant::now();
+        let now = clock::now();
         let error = ProtocolError::bad_argument("no");
         cache.record_response("a", Ok("1"), now);
         cache.record_response("b", Err(&error), now);
@@ -565,7 +566,7 @@ mod tests {
         /// outcome.
         #[test]
         fn agrees_with_hash_map_model(texts in prop::collection::vec("[ab]?[0-2]{0,3}", 1..200)) {
-            let (mut cache, now) = (DedupCache::default(), Instant::now());
+            let (mut cache, now) = (DedupCache::default(), clock::now());
             let mut model = HashMap::new();
             for (seq, text) in (1..).zip(texts.iter().filter(|text| !text.is_empty())) {
                 let first = *model.entry(text).or_insert(seq);
@@ -577,7 +578,7 @@ mod tests {
     #[test]
     fn scope_cannot_evict_keys_of_other_scopes() {
         let mut cache = DedupCache::default();
-        let now = Instant::now();
+        let now = clock::now();
         let keys = |key: String| [IdempotencyKeys::split(key.into(), 0)];
         cache.record("ops", &keys("bob\tjob".into()), &receipt(1), now);
         cache.record_response("bob\tjob", Ok("paid"), now);

@@ -17,6 +17,7 @@ use crate::channel::manager::ChannelManager;
 use crate::turn::TurnContext;
 use event_listener::EventListener;
 use group::Activity;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -202,7 +203,7 @@ impl Groups {
         let group = Arc::new(ConsumerGroup::new(
             id,
             key.clone(),
-            Instant::now(),
+            clock::now(),
             self.activity.clone(),
         ));
         *group.owner.lock() = owner;

@@ -53,11 +53,12 @@ impl LogLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     #[test]
     fn excess_lines_are_suppressed_and_counted() {
         let mut limit = LogLimit::default();
-        let now = Instant::now();
+        let now = clock::now();
         let logged = (0..1000)
             .filter(|_| limit.try_acquire(now).is_some())
             .count();

@@ -375,6 +375,7 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     fn quotas() -> Arc<Quotas> {
         Quotas::new(
@@ -387,7 +388,7 @@ mod tests {
     }
 
     fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<Lease> {
-        let quota = quotas.for_tenant(Tenant { id, tier }, Instant::now());
+        let quota = quotas.for_tenant(Tenant { id, tier }, clock::now());
         (0..100)
             .map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok())
             .collect()

@@ -128,11 +128,12 @@ impl<T> State<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     #[test]
     fn largest_network_is_evicted_first() {
         let registry = ProvisionalConnections::default();
-        let now = Instant::now();
+        let now = clock::now();
         let connections = [10_u8, 20, 21, 22, 30].map(Arc::new);
         let register = |n: &Arc<u8>| registry.register(n, [10, 0, 0, **n / 10].into(), now);
         let mut entries: Vec<_> = connections.iter().map(register).collect();

@@ -119,10 +119,11 @@ impl RateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     #[test]
     fn burst_is_followed_by_steady_rate() {
-        let start = Instant::now();
+        let start = clock::now();
         let limiter = RateLimiter::new(
             TenantLimits {
                 messages: 10,

@@ -50,11 +50,12 @@ impl WindowQuota {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     #[test]
     fn limit_applies_per_account_and_window() {
         let window = Duration::from_secs(60);
-        let start = Instant::now();
+        let start = clock::now();
         let quota = WindowQuota::new(10, window);
         assert_eq!(
             [6, 6, 4, 1].map(|amount| quota.consume("eve", amount, start)),

@@ -10,7 +10,8 @@ use super::packet::{PUBLISH, reason_code};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_core::translate::{HeadersBuilder, TOPICS, original_header_name};
 use hubbub_hub::outbox::format::ZeroCopyEncoder;
-use hubbub_hub::{Format, Item, Now};
+use hubbub_hub::{Format, Item};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::headers::MQTT_ATTEMPTS;
 use hubbub_shared::message::{Headers, Message, TRANSIENT_SEQ, unpack};
@@ -265,7 +266,7 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
             let remaining_ms = value
                 .parse()
                 .unwrap_or(i64::MAX)
-                .saturating_sub(Now::read().unix_ms)
+                .saturating_sub(clock::unix_ms())
                 .max(0) as u64;
             out.extend(u32_property(
                 MESSAGE_EXPIRY,

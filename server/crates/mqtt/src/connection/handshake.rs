@@ -13,6 +13,7 @@ use hubbub_core::translate::TOPICS;
 use hubbub_core::{Caller, ClientTask, PendingLogin};
 use hubbub_hub::{Client, CloseReason, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SESSION_EXPIRY_S;
@@ -54,7 +55,7 @@ impl Handshake {
                 is_v5: false,
                 is_websocket,
             },
-            started_at: Instant::now(),
+            started_at: clock::now(),
             pending_login: None,
             opening: None,
             successor: None,

@@ -20,6 +20,7 @@ use super::sessions::index::filter_bytes;
 use hubbub_core::{Caller, PublishBatch, Server};
 use hubbub_hub::{Client, CloseReason, CommitReceipt, MAX_WORK, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_PENDING_COMMANDS, MAX_SESSION_EXPIRY_S};
 use hubbub_store::repository::mqtt::sessions::Change;
@@ -520,7 +521,7 @@ impl Connection {
             }
         }
         if self.session.is_deferring.load(Ordering::Relaxed) {
-            self.next_scan = Instant::now() + SCAN_PAUSE;
+            self.next_scan = clock::now() + SCAN_PAUSE;
         }
     }
 

@@ -4,6 +4,7 @@ use super::super::quota::Usage;
 use super::index::{ChannelMap, index_bytes};
 use crate::codec::message::MessageAttributes;
 use hubbub_hub::quota::Tenant;
+use hubbub_shared::clock;
 use hubbub_shared::message::Message;
 use hubbub_store::repository::mqtt::retained::Retained;
 use std::collections::{BTreeSet, HashMap};
@@ -29,7 +30,7 @@ impl RetainedMessage {
             expires_ms: MessageAttributes::from_headers(content.headers.as_json()).expires_ms,
             content,
             owner,
-            seen_at: Instant::now(),
+            seen_at: clock::now(),
         })
     }
 
@@ -242,7 +243,7 @@ mod tests {
     fn rollback_restores_latest_remaining_state() {
         let mut cache = Cache::default();
         let channel = Arc::from("a");
-        let now = Instant::now();
+        let now = clock::now();
         let latest = |cache: &Cache| {
             let message = cache.messages.get("a").expect("a message is retained");
             message.content.to_bytes().into_owned()

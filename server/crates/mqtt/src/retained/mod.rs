@@ -34,6 +34,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::message::Message;
 use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::SubjectKind;
@@ -123,7 +124,7 @@ impl Completion for StagedUpdate {
             state.cache.commit(&update.channel, update.number, 0);
         } else {
             state.awaited.push(update);
-            state.save_within(Duration::ZERO, Instant::now());
+            state.save_within(Duration::ZERO, clock::now());
             store.wake.notify(1);
         }
         store.unstaged.notify(usize::MAX);
@@ -275,7 +276,7 @@ impl RetainedStore {
         if self.barrier.get().is_none() {
             state.cache.put_stored(&channel, message);
         } else if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
-            let now = Instant::now();
+            let now = clock::now();
             let is_large = is_large(message.as_deref());
             state.cache.replace(&channel, message, now);
             if state.save_in_background(is_large, now) {
@@ -298,7 +299,7 @@ impl RetainedStore {
         let channel = Arc::from(channel);
         let message = to_retained(message, owner);
         let mut state = self.state.lock();
-        let number = state.cache.push(&channel, message, Instant::now());
+        let number = state.cache.push(&channel, message, clock::now());
         state.staged.insert(number);
         CommitReceipt::with_completion(StagedUpdate(
             self.clone(),
@@ -341,7 +342,7 @@ impl RetainedStore {
             let _pending = pending;
             this.clone().flush_all_servers().await;
 
-            let start = Instant::now();
+            let start = clock::now();
             let last_seen_at = this.state.lock().cache.last_seen_at;
             if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
                 return;
@@ -350,11 +351,7 @@ impl RetainedStore {
             // copies that it sent earlier.
             this.flush_peers().await;
             let timeout = this.server.cluster.peer_timeout / 4;
-            rt::timeout_at(
-                Instant::now() + timeout.max(REFRESH_TIMEOUT),
-                stored_messages,
-            )
-            .await;
+            rt::timeout_at(clock::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
             let mut state = this.state.lock();
             state.settled_at = state.settled_at.max(Some(start));
         });
@@ -364,7 +361,7 @@ impl RetainedStore {
     async fn synchronize(&self) {
         let refreshed = self.state.lock().add_waiter();
         self.wake.notify(1);
-        if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed)
+        if rt::timeout_at(clock::now() + REFRESH_TIMEOUT, refreshed)
             .await
             .is_none()
         {
@@ -515,7 +512,7 @@ impl SyncTask {
         let store = &self.engine.store;
         let (updates, awaited) = {
             let state = &mut *retained.state.lock();
-            let now = Instant::now();
+            let now = clock::now();
             (state.save_at, state.saved_at) = (None, Some(now));
             state.save_large_at.take_if(|at| *at <= now);
             let awaited = std::mem::take(&mut state.awaited);
@@ -587,7 +584,7 @@ impl SyncTask {
                 for update in &awaited {
                     state.reject(update, &error);
                 }
-                state.save_within(POLL_INTERVAL, Instant::now());
+                state.save_within(POLL_INTERVAL, clock::now());
             }
         }
     }

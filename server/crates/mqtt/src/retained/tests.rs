@@ -10,6 +10,7 @@ use hubbub_cluster::ClusterView;
 use hubbub_hub::Hub;
 use hubbub_persistence::Store;
 use hubbub_services::Services;
+use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_store::Sqlite;
 
@@ -52,7 +53,7 @@ fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
 /// Stages an update that was published `age_s` seconds ago, and returns its number.
 fn stage(task: &SyncTask, text: &'static str, age_s: u64) -> u64 {
     let mut state = task.retained.state.lock();
-    let at = Instant::now() - Duration::from_secs(age_s);
+    let at = clock::now() - Duration::from_secs(age_s);
     let number = state.cache.push(&CHANNEL.into(), message(text), at);
     state.staged.insert(number);
     number
@@ -88,7 +89,7 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
                 &[Update {
                     channel: CHANNEL,
                     message,
-                    at: Instant::now(),
+                    at: clock::now(),
                     not_before_ms: 0,
                 }],
             )
@@ -111,7 +112,7 @@ fn delayed_update_does_not_outlive_newer_message_that_expired() {
     let peer_update = task.engine.store.transact(|sql| {
         let mut row = message("newer").unwrap().to_row();
         row.expires_ms = Some(1);
-        retained::import(sql, CHANNEL, Some(&row), Now::read().unix_ms - 30_000)?;
+        retained::import(sql, CHANNEL, Some(&row), clock::unix_ms() - 30_000)?;
         retained::delete_expired(sql)
     });
     block_on(peer_update).unwrap();

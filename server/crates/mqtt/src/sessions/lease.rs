@@ -15,8 +15,9 @@ use super::{Backend, Mqtt};
 use futures::future::join_all;
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long the index is valid after a refresh begins. This is one and a half times the interval
 /// between periodic refreshes.
@@ -31,7 +32,7 @@ impl Mqtt {
         let Backend {
             sync_rpc, push_rpc, ..
         } = self.backend();
-        let expiry = Instant::now() + INDEX_LEASE;
+        let expiry = clock::now() + INDEX_LEASE;
         let update = |peer: Arc<str>| async move {
             let is_synced = sync_rpc.call(peer.clone(), (), self.timeout()).await == Some(true);
             if is_synced || !self.has_shared_database {
@@ -46,7 +47,7 @@ impl Mqtt {
                 .iter()
                 .any(|reply| *reply != Some(true))
             {
-                rt::sleep(expiry.saturating_duration_since(Instant::now())).await;
+                rt::sleep(expiry.saturating_duration_since(clock::now())).await;
             }
         };
         join_all(self.server.cluster.peers.origins().into_iter().map(update)).await;
@@ -62,7 +63,7 @@ impl Mqtt {
         let Some(expiry) = self
             .index_expiry
             .lock()
-            .filter(|expiry| *expiry <= Instant::now())
+            .filter(|expiry| *expiry <= clock::now())
         else {
             return false;
         };
@@ -70,7 +71,7 @@ impl Mqtt {
         let pending = PendingCommand::new(client);
         let refreshed = self.buffer.sync();
         rt::spawn(async move {
-            if rt::timeout_at(Instant::now() + this.timeout(), refreshed).await != Some(Ok(())) {
+            if rt::timeout_at(clock::now() + this.timeout(), refreshed).await != Some(Ok(())) {
                 this.index_expiry
                     .lock()
                     .take_if(|current| *current == expiry);

@@ -39,6 +39,7 @@ use hubbub_hub::quota::{Tenant, Tier, exceeded};
 use hubbub_hub::{Client, CloseReason, LogLimit, Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::session_queue;
@@ -444,7 +445,7 @@ impl Mqtt {
             let is_revoked = |old: &Arc<StoredSession>| {
                 self.server
                     .access
-                    .check_not_revoked(&old.login.principal, Now::read().unix_ms)
+                    .check_not_revoked(&old.login.principal, clock::unix_ms())
                     .is_err()
             };
             let store = &self.backend().engine.store;

@@ -9,11 +9,11 @@ use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
 use crate::session::Session;
 use hubbub_hub::{CommitReceipt, Completion, PendingCommand};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 /// The QoS 2 packet IDs of one batch.
 pub(crate) struct PacketIds {
@@ -96,7 +96,7 @@ impl Completion for PacketIds {
         let changes = ids.into_iter().map(change).collect();
         buffer.push(
             SessionWrite::Change(key, fence, changes, Some(publisher)),
-            Instant::now(),
+            clock::now(),
         );
     }
 }

@@ -16,13 +16,14 @@ use crate::codec::message::{self, MessageAttributes};
 use hubbub_engine::Hint;
 use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::names::RELAY_SENDER;
 use hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS;
 use hubbub_store::repository::mqtt::redeliveries;
 use hubbub_store::repository::queue::Job;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long redelivery pauses once a member's queue is half full. Without the pause, the backlog of
 /// a slow member would overwhelm the member that inherits it.
@@ -72,7 +73,7 @@ impl Mqtt {
         if messages == 0 {
             return;
         }
-        if let Some(suppressed) = self.log_limit.lock().try_acquire(Instant::now()) {
+        if let Some(suppressed) = self.log_limit.lock().try_acquire(clock::now()) {
             log::warn!(
                 messages, reason, suppressed;
                 "dropped unacknowledged messages of a shared subscription"

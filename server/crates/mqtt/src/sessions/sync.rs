@@ -19,6 +19,7 @@ use hubbub_engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{CloseReason, Login, Now, PendingCommand, Principal, TurnContext};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::Transaction;
@@ -143,7 +144,7 @@ impl SyncTask {
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
             let waiters = buffer.take_waiters();
-            let now = Instant::now();
+            let now = clock::now();
             let is_awaited = !waiters.is_empty();
 
             let mut turn = TurnContext::new(Now::read());
@@ -188,7 +189,7 @@ impl SyncTask {
     async fn commit_buffer(&mut self, is_forced: bool) {
         let mqtt = self.mqtt.clone();
         let engine = &mqtt.backend().engine;
-        let mut transactions = mqtt.buffer.take_writes((!is_forced).then(Instant::now));
+        let mut transactions = mqtt.buffer.take_writes((!is_forced).then(clock::now));
         while let Some(writes) = transactions.pop_front() {
             // Writes for connected sessions skip the fsync. They still survive a process crash,
             // though not a power failure.
@@ -327,7 +328,7 @@ impl SyncTask {
         });
         let retries: Vec<_> = retries.collect();
         self.is_failing = !retries.is_empty();
-        mqtt.buffer.retry(retries, Instant::now() + POLL_INTERVAL);
+        mqtt.buffer.retry(retries, clock::now() + POLL_INTERVAL);
         let _ = mqtt.backend().writer.submit(turn);
     }
 
@@ -370,9 +371,7 @@ impl SyncTask {
         let backend = mqtt.backend();
         let since = self.cursor;
         let origin = mqtt.server.hub.origin.clone();
-        let expiry = mqtt
-            .has_shared_database
-            .then(|| Instant::now() + INDEX_LEASE);
+        let expiry = mqtt.has_shared_database.then(|| clock::now() + INDEX_LEASE);
         let read = backend
             .engine
             .store
@@ -667,7 +666,7 @@ impl SyncTask {
             let due = self
                 .unverified_principals
                 .iter()
-                .filter(|(_, since)| since.elapsed() >= GRACE_PERIOD)
+                .filter(|(_, since)| clock::since(**since) >= GRACE_PERIOD)
                 .map(|(key, _)| *key);
             let due: Vec<SessionKey> = due.collect();
             let sessions: Vec<_> = due
@@ -700,12 +699,12 @@ impl SyncTask {
         {
             session.was_valid.store(true, Ordering::Relaxed);
         } else if session.was_valid.load(Ordering::Relaxed)
-            || self
-                .unverified_principals
-                .entry(session.key)
-                .or_insert(now.instant)
-                .elapsed()
-                >= GRACE_PERIOD
+            || clock::since(
+                *self
+                    .unverified_principals
+                    .entry(session.key)
+                    .or_insert(now.instant),
+            ) >= GRACE_PERIOD
         {
             let delete =
                 SessionWrite::Change(session.key, session.fence, vec![Change::Delete], None);
@@ -720,7 +719,7 @@ impl SyncTask {
     /// that server was merely partitioned, it reattaches its sessions later.
     fn detach_orphans(&mut self) {
         let mqtt = &self.mqtt;
-        let now = Instant::now();
+        let now = clock::now();
         let own_id = &mqtt.server.hub.origin;
         let peers = &mqtt.server.cluster.peers;
         let sessions_per_server = mqtt.index.read().sessions_per_server();

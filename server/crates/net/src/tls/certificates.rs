@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail};
 use hubbub_runtime::files::write_atomic;
+use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::RootCertStore;
@@ -18,7 +19,6 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::SubjectAltName;
@@ -305,7 +305,7 @@ fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let validity = certificate.tbs_certificate().validity();
     let from = validity.not_before.to_system_time();
     let until = validity.not_after.to_system_time();
-    let now = SystemTime::now();
+    let now = clock::wall();
     if until < now {
         Some(format!(
             "the certificate expired at {}",

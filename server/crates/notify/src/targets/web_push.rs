@@ -14,7 +14,7 @@ use aws_lc_rs::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::agreement::{self, ECDH_P256, ParsedPublicKey, PrivateKey, UnparsedPublicKey};
 use aws_lc_rs::error::Unspecified;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use jiff::Timestamp;
+use hubbub_shared::clock;
 use serde_json::json;
 use std::sync::Arc;
 use url::{Url, form_urlencoded};
@@ -119,7 +119,7 @@ impl Notifier for Device {
             vapid,
             self.endpoint.origin(),
             subject,
-            Timestamp::now().as_second(),
+            clock::unix_ms() / 1000,
         );
         let credentials = format!("t={jwt}, k={}", vapid.public_key());
         let endpoint = self

@@ -5,6 +5,7 @@ use crate::endpoint::Endpoint;
 use crate::keys::sign_webhook;
 use crate::sender::Attempt;
 use crate::{Kind, Notification, Outcome, Verdict};
+use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::delivery::DeliveryReason;
 use jiff::Timestamp;
@@ -33,7 +34,7 @@ impl Notifier for Webhook {
                 )
             })?;
 
-        let now = Timestamp::now().as_second();
+        let now = clock::unix_ms() / 1000;
         let signature = attempt
             .context
             .signing_secret

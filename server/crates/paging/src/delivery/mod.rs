@@ -30,9 +30,10 @@ use hubbub_auth::{AccessControl, changes_channel};
 use hubbub_cluster::ClusterView;
 use hubbub_engine::{Barrier, Engine};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Channel, Hub, Item, Now};
+use hubbub_hub::{Channel, Hub, Item};
 use hubbub_net::writer::Writer;
 use hubbub_notify::{Sender, Settings};
+use hubbub_shared::clock;
 use hubbub_shared::message::mentions;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::routes;
@@ -223,7 +224,7 @@ impl Routes {
                 return false;
             }
             let table = self.table();
-            let now_ms = Now::read().unix_ms;
+            let now_ms = clock::unix_ms();
             table.silenced_until(channel, now_ms).is_none()
                 && !enqueue::mentioned_paths(&table, &self.access, channel, &names, now_ms)
                     .is_empty()

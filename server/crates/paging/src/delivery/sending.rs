@@ -6,7 +6,7 @@ use super::table::RouteTable;
 use hubbub_auth::AccessControl;
 use hubbub_notify::{Context, Notification, Outcome, Sender, Verdict};
 use hubbub_runtime::supervisor;
-use std::time::Instant;
+use hubbub_shared::clock;
 
 /// Sends a notification to a route's target, with the permissions that the route's owner has now.
 /// Blocks for up to [`hubbub_notify::SEND_TIMEOUT`].
@@ -23,7 +23,7 @@ pub fn send(
         vapid: table.vapid_key.as_deref(),
     };
 
-    let started = Instant::now();
+    let started = clock::now();
     let outcome = route
         .endpoint
         .target()
@@ -33,6 +33,10 @@ pub fn send(
             response: "internal error; see the server's log".to_owned(),
             moved_to: None,
         });
-    metrics::record(route.endpoint.kind(), outcome.verdict, started.elapsed());
+    metrics::record(
+        route.endpoint.kind(),
+        outcome.verdict,
+        clock::since(started),
+    );
     outcome
 }

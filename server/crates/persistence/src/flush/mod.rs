@@ -8,6 +8,7 @@ use super::history_writer::{HistoryWriter, MAX_STAGED_CHANNELS, RETRY_DELAY};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use hubbub_hub::Channel;
+use hubbub_shared::clock;
 use hubbub_store::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -79,15 +80,15 @@ impl Store {
 /// Runs one round, and returns the earliest time for the next. Unfinished requests remain in
 /// `requests`.
 pub(super) fn serve(writer: &mut HistoryWriter, requests: &mut Vec<FlushRequest>) -> Instant {
-    let started = Instant::now();
+    let started = clock::now();
     let pause = match run_round(writer, requests, started + MAX_ROUND) {
-        Ok(()) => (started.elapsed() * PAUSE_FACTOR).min(RETRY_DELAY),
+        Ok(()) => (clock::since(started) * PAUSE_FACTOR).min(RETRY_DELAY),
         Err(_) => {
             respond(requests, false, |_| true);
             RETRY_DELAY
         }
     };
-    Instant::now() + pause
+    clock::now() + pause
 }
 
 fn run_round(
@@ -103,7 +104,7 @@ fn run_round(
     let mut seen = HashSet::new();
 
     let has_channels = |request: &FlushRequest| !request.channels.is_empty();
-    while requests.iter().any(has_channels) && Instant::now() < deadline {
+    while requests.iter().any(has_channels) && clock::now() < deadline {
         let mut unsaved = requests
             .iter_mut()
             .flat_map(|request| std::iter::from_fn(|| request.channels.pop()))

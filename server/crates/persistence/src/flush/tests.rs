@@ -4,6 +4,7 @@
 
 use super::*;
 use hubbub_hub::{DeliveryScope, Hub, Item, Now, Publisher, TurnContext};
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::Sqlite;
@@ -36,7 +37,7 @@ fn concurrent_requests_share_one_transaction() {
                 (request, result)
             })
             .unzip();
-        let deadline = Instant::now() + Duration::from_secs(600);
+        let deadline = clock::now() + Duration::from_secs(600);
         run_round(&mut writer, &mut requests, deadline).unwrap();
 
         for mut result in results {

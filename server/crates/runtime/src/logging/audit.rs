@@ -1,6 +1,7 @@
 //! Audit logging of failed logins, and of changes to access and paging. Secrets are never logged.
 
 use hubbub_hub::{Client, LogLimit, Principal};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -8,7 +9,6 @@ use prometheus_client::metrics::family::Family;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::LazyLock;
-use std::time::Instant;
 
 /// The length of the window in which each rate limiter below counts log lines, in seconds.
 const BURST_SECS: u32 = 60;
@@ -46,7 +46,7 @@ pub fn login_failed(
         .lock()
         .entry((method, is_throttled))
         .or_insert_with(|| LogLimit::with_burst(BURST_SECS))
-        .try_acquire(Instant::now())
+        .try_acquire(clock::now())
     else {
         return;
     };

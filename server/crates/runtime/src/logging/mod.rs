@@ -17,7 +17,7 @@ mod render;
 
 pub use render::LogFormat;
 
-use chrono::Utc;
+use hubbub_shared::clock;
 use log::LevelFilter;
 use parking_lot::Mutex;
 use render::{Event, Level, Style};
@@ -147,7 +147,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 }
 
 fn now_ms() -> i64 {
-    Utc::now().timestamp_millis()
+    clock::unix_ms()
 }
 
 /// Runs the reader thread, which renders events and queues the lines without blocking.

@@ -4,6 +4,7 @@ use super::connection::Connection;
 use super::url::PostgresUrl;
 use crate::sql::Dialect;
 use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Row, Sql, ToParam};
+use hubbub_shared::clock;
 use std::time::{Duration, Instant};
 
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
@@ -40,11 +41,11 @@ impl PostgresReader {
         if self.connection.is_none()
             && self
                 .connect_failed_at
-                .is_none_or(|at| at.elapsed() > RECONNECT_DELAY)
+                .is_none_or(|at| clock::since(at) > RECONNECT_DELAY)
         {
             self.connection = Some(
                 Connection::open(&self.url)
-                    .inspect_err(|_| self.connect_failed_at = Some(Instant::now()))?,
+                    .inspect_err(|_| self.connect_failed_at = Some(clock::now()))?,
             );
             self.generation += 1;
         }

@@ -4,6 +4,7 @@
 //! That thread would be woken for every database response and every new timeout.
 
 use super::url::Host;
+use hubbub_shared::clock;
 use rustix::event::{self, PollFd, PollFlags, Timespec};
 use socket2::{Domain, SockAddr, TcpKeepalive, Type};
 use std::future::Future;
@@ -70,7 +71,7 @@ impl Socket {
         timeout: Duration,
         future: impl Future<Output = T>,
     ) -> Option<T> {
-        let deadline = Instant::now() + timeout;
+        let deadline = clock::now() + timeout;
         let waker = Waker::from(self.0.clone());
         let mut future = pin!(future);
         loop {
@@ -96,7 +97,7 @@ impl Socket {
         interest.set(PollFlags::IN, wants_read.load(Relaxed));
         interest.set(PollFlags::OUT, wants_write.load(Relaxed));
 
-        let timeout = Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok();
+        let timeout = Timespec::try_from(deadline.saturating_duration_since(clock::now())).ok();
         if interest.is_empty()
             || event::poll(&mut [PollFd::new(socket, interest)], timeout.as_ref()) == Ok(0)
         {

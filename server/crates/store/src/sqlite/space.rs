@@ -4,6 +4,7 @@
 //! after a checkpoint.
 
 use super::files::Files;
+use hubbub_shared::clock;
 use rusqlite::{Connection, Result};
 use std::fs;
 use std::time::{Duration, Instant};
@@ -79,11 +80,11 @@ impl SpaceLimit {
         if self.pages.is_none()
             && self
                 .measured_at
-                .is_some_and(|at| at.elapsed() < RECHECK_INTERVAL)
+                .is_some_and(|at| clock::since(at) < RECHECK_INTERVAL)
         {
             return;
         }
-        self.measured_at = Some(Instant::now());
+        self.measured_at = Some(clock::now());
 
         let length = |path| fs::metadata(path).map_or(0, |file| file.len());
         self.pages = rustix::fs::statvfs(&files.database).ok().and_then(|disk| {

@@ -1,9 +1,10 @@
 //! Tests for folding and expanding JSON payloads.
 
 use super::*;
+use hubbub_shared::clock;
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn fold(raw: &str) -> String {
     folded(raw).text
@@ -155,14 +156,14 @@ fn deep_and_large_payloads_stay_bounded() {
         quotes,
         marks,
     ] {
-        let start = Instant::now();
+        let start = clock::now();
         assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);
         assert!(expanded(&raw).text.lines().count() <= MAX_EXPANDED_LINES + 1);
         // A quadratic algorithm would take hours.
         assert!(
-            start.elapsed() < Duration::from_secs(30),
+            clock::since(start) < Duration::from_secs(30),
             "{:?}",
-            start.elapsed()
+            clock::since(start)
         );
     }
 }

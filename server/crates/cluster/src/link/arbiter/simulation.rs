@@ -6,6 +6,7 @@
 
 use super::*;
 use fastrand::Rng;
+use hubbub_shared::clock;
 use std::collections::BTreeSet;
 
 /// The time at which fault injection stops. The links must then converge by [`CONVERGED_BY_MS`] and
@@ -90,7 +91,7 @@ struct World {
 impl World {
     fn new(seed: u64, count: usize) -> Self {
         let mut world = World {
-            start: Instant::now(),
+            start: clock::now(),
             now: 0,
             rng: Rng::with_seed(seed),
             events: BTreeMap::new(),

@@ -4,6 +4,7 @@
 //! server 2. It therefore selects the link to server 3, whereas server 1 selects the link to it.
 
 use super::*;
+use hubbub_shared::clock;
 
 const OUTBOUND: bool = true;
 const INBOUND: bool = false;
@@ -62,7 +63,7 @@ fn suspect(server: u128) -> Action {
 impl Fixture {
     fn new() -> Self {
         Fixture {
-            start: Instant::now(),
+            start: clock::now(),
             arbiter: LinkArbiter::new(id(2)),
         }
     }

@@ -16,6 +16,7 @@ use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, Leased
 use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
@@ -162,7 +163,7 @@ impl Dispatcher {
     }
 
     fn mark_due(&mut self, hints: BTreeSet<Hint>) {
-        let now = Instant::now();
+        let now = clock::now();
         for hint in hints {
             if let Hint::Queue(group) = hint {
                 // If the group is already due, keep its earlier time, so that it does not lose its
@@ -354,7 +355,7 @@ impl Dispatcher {
                 Duration::ZERO
             };
             match next_due {
-                Some(delay) => self.due.insert(group.id, Instant::now() + delay.max(pause)),
+                Some(delay) => self.due.insert(group.id, clock::now() + delay.max(pause)),
                 None => self.due.remove(&group.id),
             };
             for job in &jobs {

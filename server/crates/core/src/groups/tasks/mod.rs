@@ -17,6 +17,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::Code;
 use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
@@ -138,7 +139,7 @@ impl GroupTasks {
 impl TaskContext {
     /// Reloads the group cache and re-authorizes the members of groups whose owner changed.
     async fn reload(&self) -> Result<()> {
-        let read_at = Instant::now();
+        let read_at = clock::now();
         // Read the version first. If the rows are newer, the next poll reloads them.
         let read = self.engine.store.query(Tenant::default().id, |sql| {
             Ok((
@@ -212,7 +213,7 @@ impl TaskContext {
                 }
             }
 
-            use_stored_at.retain(|_, at| at.elapsed() < EXPIRY_INTERVAL);
+            use_stored_at.retain(|_, at| clock::since(*at) < EXPIRY_INTERVAL);
             let not_recently_stored = cache
                 .all()
                 .into_iter()
@@ -222,7 +223,7 @@ impl TaskContext {
                 .map(|group| group.id)
                 .collect();
             if !used.is_empty() {
-                use_stored_at.extend(used.iter().map(|group| (*group, Instant::now())));
+                use_stored_at.extend(used.iter().map(|group| (*group, clock::now())));
                 drop(store.transact_without_fsync(move |sql| groups::touch(sql, &used)));
             }
             poller.wait(None, pending::<()>()).await;
@@ -241,13 +242,8 @@ impl TaskContext {
     async fn maintain_once(&self) -> Result<bool> {
         let store = &self.engine.store;
         let tenant = Tenant::default().id;
-        let now_hlc = MessageId::hlc_at(
-            self.server
-                .hub
-                .channels
-                .history
-                .clock_ms(Now::read().unix_ms),
-        );
+        let now_hlc =
+            MessageId::hlc_at(self.server.hub.channels.history.clock_ms(clock::unix_ms()));
         let backfills = store
             .query(tenant, move |sql| groups::backfills(sql, now_hlc))
             .await?;

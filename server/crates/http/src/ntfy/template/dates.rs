@@ -12,7 +12,7 @@ use chrono::{
     DateTime, Datelike, FixedOffset, Local, NaiveDate, TimeDelta, TimeZone, Timelike, Utc,
 };
 use gtmpl_ng::{Func, Value};
-use hubbub_shared::duration;
+use hubbub_shared::{clock, duration};
 
 type Time = DateTime<FixedOffset>;
 
@@ -254,7 +254,7 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
 }
 
 fn now() -> Time {
-    Local::now().fixed_offset()
+    clock::local().fixed_offset()
 }
 
 fn time_to_value(time: Time) -> Result {

@@ -11,6 +11,7 @@ use super::{dates, functions, regex};
 use crate::error::HttpError;
 use crate::ntfy::publication::MAX_TEXT;
 use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
+use hubbub_shared::clock;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,7 @@ thread_local! {
     /// which cannot capture state.
     static BUDGET: Cell<usize> = const { Cell::new(0) };
     /// The instant at which [`MAX_TIME`] expires.
-    static DEADLINE: Cell<Instant> = Cell::new(Instant::now());
+    static DEADLINE: Cell<Instant> = Cell::new(clock::now());
 }
 
 /// The data and limits shared by the templates of one message. Each thread may use only one sandbox
@@ -48,7 +49,7 @@ impl Sandbox {
     /// Creates a sandbox, resetting this thread's deadline and memory budget.
     pub(super) fn new(data: serde_json::Value) -> Sandbox {
         BUDGET.set(MAX_COPIED);
-        DEADLINE.set(Instant::now() + MAX_TIME);
+        DEADLINE.set(clock::now() + MAX_TIME);
         Sandbox {
             data: Context::from(functions::from_json(data)),
         }
@@ -64,7 +65,7 @@ impl Sandbox {
         // them.
         let limits = Limits::unlimited()
             .with_total_iterations(MAX_ITERATIONS)
-            .with_deadline(DEADLINE.get().saturating_duration_since(Instant::now()));
+            .with_deadline(DEADLINE.get().saturating_duration_since(clock::now()));
         let mut template = Template::with_limits(limits);
         for functions in [functions::FUNCTIONS, dates::FUNCTIONS, regex::FUNCTIONS] {
             template.add_funcs(functions);
@@ -101,7 +102,7 @@ pub(super) fn charge(bytes: usize) -> Result<(), FuncError> {
 
 /// Fails if the deadline has passed. gtmpl does not check it while a function is running.
 pub(super) fn check_deadline() -> Result<(), FuncError> {
-    if Instant::now() > DEADLINE.get() {
+    if clock::now() > DEADLINE.get() {
         return Err(FuncError::Generic("the template takes too long".to_owned()));
     }
     Ok(())

@@ -11,7 +11,7 @@ use crate::request::{MAX_HEAD, Request};
 use crate::response::{self, Response};
 use crate::session::Session;
 use hubbub_core::{LinkedAlert, RequestContext};
-use hubbub_hub::Now;
+use hubbub_shared::clock;
 
 impl Session {
     /// Shows the alert that `token` refers to. Acknowledges it first unless the method is `GET` or
@@ -24,7 +24,7 @@ impl Session {
     ) -> Result<Response, HttpError> {
         let mut link = self.find_link(token).await?;
         let server = &self.shared.server;
-        server.admit_public(&self.client, Now::read().instant)?;
+        server.admit_public(&self.client, clock::now())?;
         body.discard_if_unread(MAX_HEAD).await;
 
         if request.method != "GET" {
@@ -40,7 +40,7 @@ impl Session {
             response::into_result(acknowledged.await?).await?;
             link = self.find_link(token).await?;
         }
-        Ok(page::alert(&link, Now::read().unix_ms))
+        Ok(page::alert(&link, clock::unix_ms()))
     }
 
     async fn find_link(&self, token: &str) -> Result<LinkedAlert, HttpError> {

@@ -1,4 +1,5 @@
 use super::*;
+use hubbub_shared::clock;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,7 @@ struct Fleet {
 impl Fleet {
     fn new() -> Fleet {
         let now = Now {
-            instant: Instant::now(),
+            instant: clock::now(),
             unix_ms: 1_777_627_800_000,
         };
         Fleet {

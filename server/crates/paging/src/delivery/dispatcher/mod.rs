@@ -21,6 +21,7 @@ use hubbub_hub::Now;
 use hubbub_hub::quota::Tenant;
 use hubbub_notify::{Outcome, Verdict};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
 use hubbub_store::repository::lock_hub;
@@ -147,8 +148,8 @@ pub async fn run(
         pending: Batch::default(),
         leases: BTreeSet::new(),
         is_committing: false,
-        commit_at: Instant::now(),
-        renew_at: Instant::now(),
+        commit_at: clock::now(),
+        renew_at: clock::now(),
         buckets: HashMap::new(),
         unmeasured: HashMap::new(),
         trimming: HashSet::new(),
@@ -165,7 +166,7 @@ pub async fn run(
 impl Dispatcher {
     async fn run(mut self) {
         loop {
-            let now = Instant::now();
+            let now = clock::now();
             for Claimed { attempt, .. } in self.scheduler.take_stale(self.is_stopping, now) {
                 self.pending.released.push(attempt.lease);
                 if attempt.alert.is_some() {
@@ -269,7 +270,7 @@ impl Dispatcher {
                 limited_owner: owner.filter(|_| !is_admin).map(|account| account.serial),
             };
             self.scheduler
-                .mark_due(id, profile, is_urgent, Instant::now());
+                .mark_due(id, profile, is_urgent, clock::now());
         }
     }
 
@@ -287,14 +288,14 @@ impl Dispatcher {
 
     fn start_send(&mut self, Start { pool, job }: Start<Claimed>) {
         if self.leases.is_empty() {
-            self.renew_at = Instant::now() + RENEWAL_INTERVAL;
+            self.renew_at = clock::now() + RENEWAL_INTERVAL;
         }
         self.leases.insert(job.attempt.lease);
 
         let cache = self.routes.clone();
         self.add_event(rt::unblock(move || {
             let table = cache.table();
-            let started = Instant::now();
+            let started = clock::now();
             let Claimed {
                 attempt,
                 notification,
@@ -306,7 +307,7 @@ impl Dispatcher {
                 &attempt.route,
                 &notification,
             );
-            Event::Sent(attempt, pool, outcome, started.elapsed())
+            Event::Sent(attempt, pool, outcome, clock::since(started))
         }));
     }
 
@@ -314,7 +315,7 @@ impl Dispatcher {
         let route = &attempt.route;
         let should_pause = matches!(outcome.verdict, Verdict::Retry(Some(_)) | Verdict::Gone);
         self.scheduler
-            .finish(route.id, pool, latency, should_pause, Instant::now());
+            .finish(route.id, pool, latency, should_pause, clock::now());
         self.leases.remove(&attempt.lease);
 
         if outcome.verdict == Verdict::Accepted {
@@ -367,7 +368,7 @@ impl Dispatcher {
 
     fn finish_commit(&mut self, batch: &Batch, result: Result<BatchOutput, ProtocolError>) {
         self.is_committing = false;
-        let now = Instant::now();
+        let now = clock::now();
         let Ok(output) = result else {
             // Keep the results, so that accepted jobs are not sent again. The poll finds the routes
             // that were to be claimed.

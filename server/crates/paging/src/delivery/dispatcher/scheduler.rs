@@ -371,6 +371,7 @@ impl<T> Scheduler<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::clock;
 
     const WEBHOOK: Profile = Profile {
         max_concurrency: 8,
@@ -412,7 +413,7 @@ mod tests {
     #[test]
     fn hanging_destinations_exhaust_only_their_own_pools() {
         let mut scheduler = Scheduler::default();
-        let now = Instant::now();
+        let now = clock::now();
         responsive_route(&mut scheduler, 0, now);
 
         let hanging = run(&mut scheduler, 1..1_000, false, now);
@@ -432,7 +433,7 @@ mod tests {
     #[test]
     fn one_account_cannot_occupy_a_pool() {
         let mut scheduler = Scheduler::default();
-        let now = Instant::now();
+        let now = clock::now();
         let profile = Profile {
             limited_owner: Some(7),
             ..WEBHOOK
@@ -457,7 +458,7 @@ mod tests {
     #[test]
     fn sends_overlap_only_once_a_destination_falls_behind() {
         let mut scheduler = Scheduler::default();
-        let now = Instant::now();
+        let now = clock::now();
         responsive_route(&mut scheduler, 0, now);
 
         assert_eq!(run(&mut scheduler, [0], false, now).len(), 1);
@@ -469,7 +470,7 @@ mod tests {
     #[test]
     fn alert_overtakes_claimed_jobs() {
         let mut scheduler = Scheduler::default();
-        let now = Instant::now();
+        let now = clock::now();
         responsive_route(&mut scheduler, 0, now);
         let first = run(&mut scheduler, [0], false, now).remove(0);
 
@@ -484,7 +485,7 @@ mod tests {
     fn claimed_jobs_are_returned_when_stale_or_paused() {
         for (should_pause, wait) in [(true, Duration::ZERO), (false, MAX_WAIT)] {
             let mut scheduler = Scheduler::default();
-            let now = Instant::now();
+            let now = clock::now();
             responsive_route(&mut scheduler, 0, now);
             let first = run(&mut scheduler, [0], false, now).remove(0);
             assert!(scheduler.take_stale(false, now).is_empty());

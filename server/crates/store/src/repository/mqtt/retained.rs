@@ -6,6 +6,7 @@
 use crate::repository::feed::{self, Changes, FeedCursor};
 use crate::repository::lock_hub;
 use crate::{Error, Param, Reader, Row, Sql, ToParam};
+use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, Message};
 use std::collections::HashMap;
 use std::ops::Range;
@@ -72,7 +73,7 @@ pub struct Summary {
 /// Applies updates, each to a different channel. Skips an update if a later one is already stored.
 pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
     lock_hub(sql)?;
-    let now = Instant::now();
+    let now = clock::now();
     let version = feed::advance(sql, FEED)?;
     // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
     let published_ms = |update: &Update<'_>| {

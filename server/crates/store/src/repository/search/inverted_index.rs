@@ -8,8 +8,9 @@
 use super::terms::{Term, join};
 use crate::sql::Dialect;
 use crate::{Error, HlcRange, Row, Sql};
+use hubbub_shared::clock;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The lengths of the periods, as bits of an HLC value: from 4 seconds to 2 years.
 const PERIOD_SHIFTS: [u32; 7] = [25, 29, 33, 37, 41, 45, 49];
@@ -202,9 +203,9 @@ impl Scan {
             ORDER BY place DESC";
         let periods = join(periods, " | ");
         let limit = MAX_WINDOW_MATCHES + 1;
-        let started = Instant::now();
+        let started = clock::now();
         let rows = sql.query(select, &[&periods, &query, &after, &range.before, &limit])?;
-        let elapsed = started.elapsed();
+        let elapsed = clock::since(started);
         self.elapsed += elapsed;
         let is_over_budget = self.elapsed > WINDOWS_BUDGET;
         if rows.len() == limit {
