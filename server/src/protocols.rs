@@ -74,19 +74,19 @@ impl Protocols {
 
     /// Loads stored protocol state and starts the background tasks.
     ///
-    /// `addr_of` maps a protocol name to the address that clients of that protocol connect to.
+    /// `nats_addr` is the address that NATS clients connect to, if there is one.
     ///
     /// # Errors
     /// Returns a `storage` error if the database cannot be read.
     pub async fn start(
         &self,
         writer: &Arc<Writer>,
-        addr_of: impl Fn(&str) -> Option<SocketAddr>,
+        nats_addr: Option<SocketAddr>,
     ) -> Result<(), ProtocolError> {
         if let Some(attachments) = self.attachments.clone() {
             rt::spawn(async move { attachments.run_cleanup().await });
         }
-        self.nats.start(addr_of("nats"), writer);
+        self.nats.start(nats_addr, writer);
         self.mqtt.start(writer).await
     }
 

@@ -7,21 +7,21 @@
 mod database;
 mod locate;
 
-pub(crate) use database::{OpenDatabase, load_retention, with_recovery_hint};
+pub(crate) use database::{load_retention, with_recovery_hint};
 
+use super::Resources;
 use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
 use crate::control::{PidFile, ReadyInfo, describe_port_owner};
 use anyhow::{Context, bail};
 use hubbub_auth::operator::OperatorToken;
 use hubbub_auth::{AccessControl, AnonymousPolicy};
-use hubbub_cluster::ClusterView;
 use hubbub_cluster::discovery::runtime_dir::{Registration, RuntimeDir};
+use hubbub_cluster::membership::member::origin;
 use hubbub_cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
-use hubbub_hub::Now;
 use hubbub_net::listener::Listener;
 use hubbub_net::proxy_protocol::ProxyProtocol;
 use hubbub_net::tls::certificates::{self, TlsFiles};
-use hubbub_services::Services;
+use hubbub_runtime::files::data_dir::Marker;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::run_file::RunFile;
@@ -35,8 +35,6 @@ use uuid::Uuid;
 
 /// A server whose listeners are bound but not yet accepting connections.
 pub(crate) struct BoundServer {
-    pub cluster: Arc<ClusterView>,
-    pub services: Arc<Services>,
     /// The main client listener.
     pub listener: Listener,
     /// The listeners on protocol-specific ports, including legacy ones, each with its protocol
@@ -44,8 +42,8 @@ pub(crate) struct BoundServer {
     pub extra_listeners: Vec<(&'static str, Listener)>,
     pub peer_port: PeerPort,
     pub runtime_dir: RuntimeDir,
-    pub data_dir: PathBuf,
-    pub database: OpenDatabase,
+    /// The directory of the database's marker file, which error messages refer to.
+    pub database_dir: PathBuf,
     pub ready_info: ReadyInfo,
     pub guards: Guards,
 }
@@ -67,8 +65,7 @@ pub(crate) struct Guards {
 pub(crate) fn start(
     config: &Config,
     sockets: Vec<TcpListener>,
-    now: Now,
-) -> anyhow::Result<BoundServer> {
+) -> anyhow::Result<(Resources, BoundServer)> {
     let context = || {
         format!(
             "cannot use the runtime directory {}",
@@ -178,7 +175,6 @@ pub(crate) fn start(
     let token = OperatorToken::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
-    let services = Arc::<Services>::default();
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();
     // Loopback listeners alone do not make a server private: behind a reverse proxy, remote clients
     // connect from loopback too.
@@ -191,27 +187,31 @@ pub(crate) fn start(
     } else {
         AnonymousPolicy::Closed
     };
-    let mut access = AccessControl::new(token, anonymous);
-    access.allow_shutdown = config.allow_shutdown;
-    access.quota = config.tenant_limits;
-    let mut cluster = ClusterView::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
-    cluster.peer_timeout = config.peer_timeout;
-    let cluster = Arc::new(cluster);
-    cluster.set_addrs(client_addr, Some(peer_port.addr));
+    let resources = Resources {
+        name: name.clone(),
+        id: Uuid::now_v7(),
+        access: AccessControl::new(token, anonymous),
+        database: database.database,
+        marker: database.marker_dir.as_deref().map(Marker::new),
+        data_dir: data_dir.clone(),
+        client_addr,
+        nats_addr: ports.get("nats").copied(),
+        tls: listener.tls.clone(),
+    };
 
     let ready_info = ReadyInfo {
         pid: std::process::id(),
+        origin: origin(&name, resources.id),
         name,
-        origin: cluster.origin.clone(),
         client_addr,
         peer_addr: Some(peer_port.addr),
         legacy: legacy_addrs,
         ports,
         tls: certificate,
-        database: database.description.clone(),
+        database: database.description,
     };
     let run_file = RunFile {
-        id: cluster.id.to_string(),
+        id: resources.id.to_string(),
         cluster: config.cluster.name.clone(),
         ready: ready_info.clone(),
         data_dir: absolute_utf8(&data_dir)?,
@@ -227,18 +227,16 @@ pub(crate) fn start(
         pid_file,
     };
     drop(startup_lock);
-    Ok(BoundServer {
-        cluster,
-        services,
+    let bound = BoundServer {
         listener,
         extra_listeners,
         peer_port,
         runtime_dir,
-        data_dir,
-        database,
+        database_dir: database.marker_dir.unwrap_or(data_dir),
         ready_info,
         guards,
-    })
+    };
+    Ok((resources, bound))
 }
 
 /// Enables TLS on `listener` and returns the path of the certificate file.
