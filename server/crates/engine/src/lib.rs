@@ -13,9 +13,10 @@ pub mod schedules;
 mod tail;
 
 pub use acl_sync::AclSync;
-pub use barrier::{Barrier, Rpc};
+pub use barrier::Barrier;
 pub use history::{HistoryEntry, Page, Seek};
 pub use hubbub_cluster::peers::hints::Hint;
+pub use hubbub_cluster::rpc::Rpc;
 pub use hubbub_persistence::{CommitHook, FlushScope, WriteOp};
 pub use inbox::Inboxes;
 pub use poller::{Poller, RefreshTrigger};

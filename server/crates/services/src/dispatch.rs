@@ -293,6 +293,7 @@ pub(super) fn reply(
                     .fetch_sub(charged_bytes, Ordering::Release);
             }
             ReplyTo::Server(server, id) => push_reply(server, *id, result, turn),
+            ReplyTo::Nobody => {}
         },
         PendingKind::ScatterGather(gather) => {
             let outcome = result.map_err(Clone::clone).and_then(|_| {

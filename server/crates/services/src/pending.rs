@@ -23,14 +23,17 @@ pub enum ReplyTo {
     Client(Arc<Client>, Option<Box<str>>),
     /// The peer that forwarded the request, and the ID that the peer assigned to the request.
     Server(Arc<dyn RemoteServer>, u64),
+    /// This server has sent a query on its own behalf.
+    Nobody,
 }
 
 impl ReplyTo {
-    /// Returns the key of the client or peer.
+    /// Returns the key of the client or peer, or else a key that none of them has.
     pub fn key(&self) -> u64 {
         match self {
             ReplyTo::Client(client, _) => client.key,
             ReplyTo::Server(server, _) => server.key(),
+            ReplyTo::Nobody => super::POOL_KEY,
         }
     }
 }

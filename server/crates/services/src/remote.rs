@@ -261,7 +261,7 @@ impl Services {
                 client.tenant().id,
                 Some(PendingCommand::new(client)),
             ),
-            ReplyTo::Server(server, _) => (server.name().to_string(), server.key(), None),
+            _ => ("server".to_owned(), 0, None),
         };
 
         let key_and_name = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());

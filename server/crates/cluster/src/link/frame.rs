@@ -144,9 +144,6 @@ pub enum Control {
     Changed(Vec<Hint>),
     /// The address of the sender's NATS listener.
     NatsAddr(SocketAddr),
-    /// A message between the protocol adapters of two servers, such as their MQTT adapters. The
-    /// fields are the name of the message handler and a JSON body.
-    Protocol(String, String),
     /// The sender is shutting down and will close the link once its queued frames are delivered.
     Leaving,
 }

@@ -19,6 +19,7 @@ use self::peer::{Peer, Replicas, TableKind};
 use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, Table};
 use super::link::frame::{self, Control, Frame, MAX_ROWS, Row};
+use super::rpc::procedure::CallHandler;
 use super::rpc::responses;
 use event_listener::Event;
 use hubbub_auth::AccessControl;
@@ -35,8 +36,6 @@ use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name}
 use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -51,12 +50,12 @@ const MAX_GAP_NOTICES: usize = 10_000;
 
 /// The cost of sending or applying one row, which takes roughly two microseconds. It is charged to
 /// the work budget of the current turn (one scheduling slice of a task).
-const ROW_COST: usize = 512;
+pub(crate) const ROW_COST: usize = 512;
 
 /// The peers that have an active link.
 pub struct Peers {
-    services: Arc<Services>,
-    access: Arc<AccessControl>,
+    pub(crate) services: Arc<Services>,
+    pub(crate) access: Arc<AccessControl>,
     started: Now,
     /// Only written while `local_tables` is locked.
     has_links: AtomicBool,
@@ -77,12 +76,8 @@ pub struct Peers {
     /// The address of this server's NATS listener. Must be set before the first link is
     /// established.
     pub nats_addr: OnceLock<SocketAddr>,
-    protocol_handlers: RwLock<HashMap<&'static str, ProtocolHandler>>,
+    pub(crate) procedures: RwLock<HashMap<&'static str, CallHandler>>,
 }
-
-/// A handler for [`Control::Protocol`], called with the sender's origin and the JSON body. An
-/// origin is the string that identifies a server process in messages.
-type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut TurnContext) + Send + Sync>;
 
 /// This server's tables as replicated to its peers. Maintained only while at least one link is
 /// active.
@@ -107,7 +102,7 @@ impl Peers {
             changed: Event::new(),
             hints: Arc::default(),
             nats_addr: OnceLock::new(),
-            protocol_handlers: RwLock::default(),
+            procedures: RwLock::default(),
         }
     }
 
@@ -148,41 +143,6 @@ impl Peers {
     /// Returns `true` if the server with this origin is linked.
     pub fn is_linked(&self, origin: &str) -> bool {
         self.has_links() && self.list.read().iter().any(|peer| *peer.origin == *origin)
-    }
-
-    /// Registers a handler for messages between the protocol adapters (such as MQTT's) of different
-    /// servers. The handler is passed the sender's origin and must not block.
-    pub fn on_protocol_message<T: DeserializeOwned>(
-        &self,
-        handler_name: &'static str,
-        handle: impl Fn(&Arc<str>, T, &mut TurnContext) + Send + Sync + 'static,
-    ) {
-        let handler: ProtocolHandler = Box::new(move |from, body, turn| {
-            if let Ok(message) = serde_json::from_str(body) {
-                handle(from, message, turn);
-            }
-        });
-        self.protocol_handlers.write().insert(handler_name, handler);
-    }
-
-    /// Sends a message to the named handler on the server whose origin is `to`. Drops the message
-    /// if that server is not linked.
-    pub fn send_protocol_message(
-        &self,
-        to: &str,
-        handler_name: &str,
-        message: &impl Serialize,
-        turn: &mut TurnContext,
-    ) {
-        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else {
-            return;
-        };
-        let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
-        send(
-            &peer,
-            &Control::Protocol(handler_name.to_owned(), body),
-            turn,
-        );
     }
 
     /// Locks the directory of remote clients.
@@ -460,7 +420,7 @@ impl Peers {
             Frame::Adopt => {}
             Frame::Messages(batch) => deliver(hub, peer, &batch, turn),
             Frame::Request(request) if request.service == PEER_QUERY_SERVICE => {
-                responses::handle_request(hub, &self.services, &self.access, peer, &request, turn)
+                responses::handle_request(hub, self, peer, &request, turn)
             }
             Frame::Request(request) => {
                 let server: Arc<dyn RemoteServer> = peer.clone();
@@ -483,12 +443,6 @@ impl Peers {
             Frame::Control(Control::NatsAddr(addr)) => {
                 let _ = peer.nats_addr.set(addr);
                 self.changed.notify(usize::MAX);
-            }
-            Frame::Control(Control::Protocol(handler_name, body)) => {
-                turn.consume_budget(ROW_COST + body.len());
-                if let Some(handle) = self.protocol_handlers.read().get(&*handler_name) {
-                    handle(&peer.origin, &body, turn);
-                }
             }
             Frame::Control(Control::SnapshotBegin) => {
                 peer.replicas.lock().snapshot = Some(HashSet::new());

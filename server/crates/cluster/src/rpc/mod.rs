@@ -6,7 +6,10 @@
 
 pub mod cache_scan;
 pub mod lists;
+pub(crate) mod procedure;
 pub(crate) mod responses;
+
+pub use procedure::Rpc;
 
 use self::lists::Listing;
 use hubbub_auth::{AccessControl, Visibility};
@@ -87,6 +90,8 @@ pub enum PeerRequest {
     },
     /// A barrier. The response confirms that all earlier frames were processed.
     Sync,
+    /// Calls the [`Rpc`] with this name. The second field is its argument, as JSON.
+    Call(String, String),
     /// A list request whose rows are filtered by a principal's ACLs.
     Filtered(Principal, Box<PeerRequest>),
 }
@@ -178,6 +183,11 @@ impl Kick {
 }
 
 impl PeerRequest {
+    /// Encodes the request for the link.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("peer requests serialize to JSON")
+    }
+
     /// Wraps the request in the caller's ACL filter, so that the peer filters the list before
     /// truncating it.
     pub fn filtered(self, visibility: &Visibility) -> PeerRequest {
@@ -249,8 +259,8 @@ pub(crate) fn dispatch(
         request => (request, Visibility::default()),
     };
     Ok(match request {
-        PeerRequest::Filtered(..) => {
-            return Err(ProtocolError::bad_argument("a list has at most one filter"));
+        PeerRequest::Filtered(..) | PeerRequest::Call(..) => {
+            return Err(ProtocolError::bad_argument("unsupported request"));
         }
         PeerRequest::Clients {
             state,

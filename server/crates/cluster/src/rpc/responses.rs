@@ -6,7 +6,7 @@
 use super::{PeerRequest, ResponseBuilder};
 use crate::link::frame;
 use crate::peers::peer::Peer;
-use hubbub_auth::AccessControl;
+use crate::peers::{Peers, ROW_COST};
 use hubbub_hub::{Hub, Remote, TurnContext};
 use hubbub_services::{RemoteRequest, Services};
 use hubbub_shared::encoding::Payload;
@@ -43,8 +43,7 @@ impl ResponseQueue {
 /// Handles a peer's request. Small responses are sent immediately; large ones are queued.
 pub(crate) fn handle_request(
     hub: &Hub,
-    services: &Services,
-    access: &Arc<AccessControl>,
+    peers: &Peers,
     peer: &Arc<Peer>,
     request: &RemoteRequest<'_>,
     turn: &mut TurnContext,
@@ -56,6 +55,16 @@ pub(crate) fn handle_request(
             format!("{} cannot decode the request: {e}", hub.name),
         )
     });
+    if let Ok(PeerRequest::Call(name, argument)) = &parsed
+        && let Some(serve) = peers.procedures.read().get(name.as_str())
+    {
+        turn.consume_budget(ROW_COST + argument.len());
+        return serve(peer.clone(), request.id, argument, turn);
+    }
+
+    let Peers {
+        services, access, ..
+    } = peers;
     let deadline = turn.now.instant + request.timeout;
     let is_large = parsed.as_ref().is_ok_and(PeerRequest::has_large_response);
     match parsed.and_then(|parsed| super::dispatch(parsed, &peer.origin, access)) {
@@ -105,7 +114,12 @@ pub(crate) fn is_congested(peer: &Peer) -> bool {
     peer.outbox.queued() > CONGESTION_THRESHOLD
 }
 
-fn send(peer: &Arc<Peer>, id: u64, response: Result<&str, &ProtocolError>, turn: &mut TurnContext) {
+pub(super) fn send(
+    peer: &Arc<Peer>,
+    id: u64,
+    response: Result<&str, &ProtocolError>,
+    turn: &mut TurnContext,
+) {
     // The response is JSON but is sent as a text payload, because the receiver validates JSON
     // payloads. A message that is already at the maximum nesting depth would fail that validation
     // when wrapped in a list.

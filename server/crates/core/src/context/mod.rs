@@ -628,10 +628,8 @@ pub(super) fn scatter_gather(
         return finish(responses).map(Outcome::Reply);
     }
 
-    let json = serde_json::to_string(request)
-        .map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
     let timeout = request.timeout(ctx.server.cluster.peer_timeout);
-    send_peer_request(ctx, &json, targets, timeout, |responses| {
+    send_peer_request(ctx, request, targets, timeout, |responses| {
         finish(responses).map(GatherOutcome::Reply)
     })?;
     Ok(Outcome::Deferred)
@@ -649,10 +647,9 @@ pub(super) fn scatter_gather_then<T: Send + 'static>(
     collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let request = serde_json::to_string(request).expect("peer requests serialize to JSON");
     let output = Arc::new(Mutex::new(None));
     let slot = output.clone();
-    send_peer_request(ctx, &request, targets, timeout, move |responses| {
+    send_peer_request(ctx, request, targets, timeout, move |responses| {
         let value = collect(responses);
         *slot.lock() = Some(value);
         Ok(GatherOutcome::Deferred)
@@ -662,7 +659,7 @@ pub(super) fn scatter_gather_then<T: Send + 'static>(
 
 fn send_peer_request(
     ctx: RequestContext<'_>,
-    request: &str,
+    request: &PeerRequest,
     targets: GatherTargets,
     timeout: Duration,
     finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
@@ -683,7 +680,7 @@ fn send_peer_request(
     server.services.scatter_gather(
         &server.hub,
         GatherRequest {
-            query: request,
+            query: &request.to_json(),
             targets,
             timeout,
             reply_to,
