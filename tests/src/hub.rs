@@ -3,14 +3,17 @@
 use crate::client::Client;
 use crate::client::socket::Socket;
 use crate::process::{Process, binaries};
-use crate::{port, prerequisite, wait};
+use crate::{port, wait};
 use hubbub_shared::Encoding;
 use rustix::process::Signal;
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
+
+/// The address from which [`Hub::remote_socket`] poses as a proxy.
+const PROXY: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// Configures and starts a [`Hub`].
 pub struct Builder {
@@ -94,6 +97,11 @@ impl Builder {
     pub fn in_memory(self) -> Self {
         self.args(["--store", "memory"])
             .env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster")
+    }
+
+    /// Lets [`Hub::remote_socket`] connect.
+    pub fn allow_remote_clients(self) -> Self {
+        self.args(["--insecure", "--proxy-protocol", &PROXY.to_string()])
     }
 
     /// Sets the server's name.
@@ -401,17 +409,20 @@ impl Hub {
         client
     }
 
-    /// Connects a named client from a non-loopback address.
-    ///
-    /// Returns `None` if the machine has no such address and the test is skipped. See
-    /// [`prerequisite`].
-    pub fn remote_client(&self, encoding: Encoding, name: &str) -> Option<Client> {
-        prerequisite::external_ip()?;
-        let socket = Socket::connect_non_loopback(self.addr)
+    /// Opens a connection that has a non-loopback address, by means of the PROXY protocol.
+    /// Requires [`Builder::allow_remote_clients`].
+    pub fn remote_socket(&self) -> Socket {
+        let mut socket = Socket::connect_from(PROXY.into(), self.addr)
             .unwrap_or_else(|e| panic!("connecting to {}: {e}", self.addr));
-        let mut client = Client::from_socket(socket, encoding);
+        socket.send("PROXY TCP4 192.0.2.1 198.51.100.1 4711 7411\r\n");
+        socket
+    }
+
+    /// Connects a named client through [`Hub::remote_socket`].
+    pub fn remote_client(&self, encoding: Encoding, name: &str) -> Client {
+        let mut client = Client::from_socket(self.remote_socket(), encoding);
         client.call(&format!("name {name}")).ok();
-        Some(client)
+        client
     }
 
     /// Connects a JSON client that is authenticated as the operator.

@@ -1,5 +1,6 @@
 //! Runs the documentation's examples against a real hub, and checks its links.
 
+#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::prerequisite::program;
@@ -324,12 +325,8 @@ fn run_shell_example(section: &str) {
 /// Saves the two programs in `section` of [`EXAMPLES_PAGE`] as files, and runs them with
 /// `interpreter`.
 fn run_script_example(section: &str, language: &str, interpreter: &str, extension: &str) {
-    let Some(mut subscribe) = program(interpreter) else {
-        return;
-    };
-    let Some(mut publish) = program(interpreter) else {
-        return;
-    };
+    let mut subscribe = program(interpreter);
+    let mut publish = program(interpreter);
     let directory = tempfile::tempdir().unwrap();
     let save = |name: &str, source: &str| {
         let path = directory.path().join(name).with_extension(extension);
@@ -350,18 +347,19 @@ fn hubbub_example_delivers_message() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn curl_example_delivers_message() {
-    if program("curl").is_some() {
-        run_shell_example("with-curl");
-    }
+    run_shell_example("with-curl");
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn python_example_delivers_message() {
     run_script_example("python", "python", "python3", "py");
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn javascript_example_delivers_message() {
     run_script_example("javascript", "js", "node", "mjs");
 }

@@ -4,6 +4,7 @@
 //! `tests/interop/install` installs them, and `tests/interop/paging` holds the scripts that drive
 //! them.
 
+#![cfg(feature = "system")]
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::client::http;
@@ -17,9 +18,7 @@ use tempfile::TempDir;
 
 #[test]
 fn alert_pages_firefox_escalates_by_mail_and_resolves() {
-    let Some(mut relay) = MailRelay::start() else {
-        return;
-    };
+    let mut relay = MailRelay::start();
     let addr = port::reserve();
     let base_url = format!("http://{addr}");
     let builder = hub::builder()
@@ -28,17 +27,13 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
         .args(["--smtp-from", "hub@example.org"])
         .env("SSL_CERT_FILE", relay.certificate.to_str().unwrap());
     let (hub, token) = with_accounts(builder.start());
-    let Some(alertmanager) = Alertmanager::start(json!({
+    let alertmanager = Alertmanager::start(json!({
         "webhook_configs": [{
             "url": format!("{base_url}/v1/alertmanager/ops"),
             "http_config": {"authorization": {"credentials": token}},
         }],
-    })) else {
-        return;
-    };
-    let Some(mut firefox) = Firefox::start(&base_url) else {
-        return;
-    };
+    }));
+    let mut firefox = Firefox::start(&base_url);
     for mut route in [
         json!({"source": "ops", "target": "person:ann", "repeat": "30s"}),
         json!({"source": "ops", "target": "person:bob", "after": "1s"}),
@@ -124,16 +119,14 @@ fn alert_pages_firefox_escalates_by_mail_and_resolves() {
 #[test]
 fn alertmanager_opens_and_resolves_alert_in_pagerduty_format() {
     let (hub, token) = with_accounts(Hub::start());
-    let Some(alertmanager) = Alertmanager::start(json!({
+    let alertmanager = Alertmanager::start(json!({
         "pagerduty_configs": [{
             "url": format!("http://{}/v1/pagerduty/ops", hub.addr()),
             "routing_key": token,
             "description": "{{ .CommonAnnotations.summary }}",
             "severity": "critical",
         }],
-    })) else {
-        return;
-    };
+    }));
 
     alertmanager.fire();
     let opened = only_alert(&hub, "unresolved");
@@ -150,15 +143,13 @@ fn alertmanager_opens_and_resolves_alert_in_pagerduty_format() {
 #[test]
 fn alertmanager_publishes_in_slack_format() {
     let (hub, token) = with_accounts(Hub::start());
-    let Some(alertmanager) = Alertmanager::start(json!({
+    let alertmanager = Alertmanager::start(json!({
         "slack_configs": [{
             "api_url": format!("http://{}/v1/slack/ops/{token}", hub.addr()),
             "text": "{{ .CommonAnnotations.summary }}",
             "send_resolved": true,
         }],
-    })) else {
-        return;
-    };
+    }));
     let mut operator = hub.operator();
     operator.call("subscribe ops").ok();
     let mut expect_message = |status: &str| {
@@ -176,9 +167,7 @@ fn alertmanager_publishes_in_slack_format() {
 
 #[test]
 fn standardwebhooks_verifies_signature() {
-    let Some(mut receiver) = python("paging/verify_webhook.py", &[]) else {
-        return;
-    };
+    let mut receiver = python("paging/verify_webhook.py", &[]);
     let url = next_report(&mut receiver)["url"].take();
     let hub = Hub::start();
     let route = add_route(&hub, "builds", url.as_str().unwrap());
@@ -200,9 +189,7 @@ fn standardwebhooks_verifies_signature() {
 fn http_ece_decrypts_push_of_maximum_size() {
     let (hub, _) = with_accounts(Hub::start());
     let key = call(&hub, "pushkey", json!({}))["key"].take();
-    let Some(mut device) = python("paging/decrypt_push.py", &[key.as_str().unwrap()]) else {
-        return;
-    };
+    let mut device = python("paging/decrypt_push.py", &[key.as_str().unwrap()]);
     let target = next_report(&mut device)["target"].take();
     add_route(&hub, "person:ann", target.as_str().unwrap());
     add_route(&hub, "ops", "person:ann");
@@ -225,9 +212,7 @@ fn ntfy_upstream_relays_poll_request_for_ios_app() {
     // The topic that the app listens to: `printf https://hub.example.org/ops | sha256sum`.
     const TOPIC: &str = "20fdf7e42571dbefa1ae1fbecac93bd9aa007932881418da06646efb9f4b58eb";
 
-    let Some(mut ntfy) = program("ntfy/bin/ntfy") else {
-        return;
-    };
+    let mut ntfy = program("ntfy/bin/ntfy");
     let addr = port::reserve();
     ntfy.args(["serve", "--config", "/dev/null", "--log-level", "error"])
         .args(["--listen-http", &addr.to_string()]);
@@ -353,9 +338,9 @@ struct Alertmanager {
 }
 
 impl Alertmanager {
-    /// Starts Alertmanager, and waits until it listens. Returns `None` if the test is skipped.
-    fn start(mut receiver: Value) -> Option<Alertmanager> {
-        let mut command = program("alertmanager/usr/bin/prometheus-alertmanager")?;
+    /// Starts Alertmanager, and waits until it listens.
+    fn start(mut receiver: Value) -> Alertmanager {
+        let mut command = program("alertmanager/usr/bin/prometheus-alertmanager");
         let addr = port::reserve();
         let dir = tempfile::tempdir().unwrap();
         receiver["name"] = json!("hubbub");
@@ -378,11 +363,11 @@ impl Alertmanager {
             .arg("--cluster.listen-address=");
         let mut program = Program::start(command);
         program.wait_for_stderr("Listening on");
-        Some(Alertmanager {
+        Alertmanager {
             addr,
             _program: program,
             _dir: dir,
-        })
+        }
     }
 
     fn fire(&self) {
@@ -417,10 +402,9 @@ struct Firefox {
 }
 
 impl Firefox {
-    /// Logs in to the web client, enables push and closes the tab. Returns `None` if the test is
-    /// skipped.
-    fn start(hub_url: &str) -> Option<Firefox> {
-        let firefox = program("firefox-esr")?;
+    /// Logs in to the web client, enables push and closes the tab.
+    fn start(hub_url: &str) -> Firefox {
+        let firefox = program("firefox-esr");
         let profile = tempfile::tempdir().unwrap();
         let args = [
             firefox.get_program().to_str().unwrap(),
@@ -429,12 +413,12 @@ impl Firefox {
             "ann",
             "correct-horse",
         ];
-        let mut script = python("paging/firefox.py", &args)?;
+        let mut script = python("paging/firefox.py", &args);
         while next_report(&mut script)["step"] != "closed the tab" {}
-        Some(Firefox {
+        Firefox {
             script,
             _profile: profile,
-        })
+        }
     }
 
     /// Waits for Firefox to display a notification, and returns its title and body.
@@ -461,8 +445,8 @@ struct MailRelay {
 }
 
 impl MailRelay {
-    /// Starts the server. Returns `None` if the test is skipped.
-    fn start() -> Option<MailRelay> {
+    /// Starts the server.
+    fn start() -> MailRelay {
         let dir = tempfile::tempdir().unwrap();
         let certificate = dir.path().join("cert.pem");
         let key = dir.path().join("key.pem");
@@ -476,14 +460,14 @@ impl MailRelay {
             "hub@example.org",
             "p@ss:word",
         ];
-        let mut script = python("paging/smtp_server.py", &args)?;
+        let mut script = python("paging/smtp_server.py", &args);
         let port = next_report(&mut script)["port"].take();
-        Some(MailRelay {
+        MailRelay {
             url: format!("smtp://hub%40example.org:p%40ss%3Aword@127.0.0.1:{port}?tls=required"),
             certificate,
             script,
             _dir: dir,
-        })
+        }
     }
 
     fn next_mail(&mut self) -> Value {

@@ -1,5 +1,6 @@
 //! Tests for running several unconfigured servers on one machine: their default names, ports and
 //! data directories, how `status` and `shutdown` find them, and cleanup after a crash.
+#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::process::{binaries, program};
@@ -189,25 +190,19 @@ fn registered_servers(user: &User) -> usize {
 /// Re-runs the current test in a child process with its own network namespace, where the default
 /// ports are free.
 ///
-/// Returns `Some` in the child, which should run the test body. Returns `None` in the parent once
-/// the child has passed, or if namespaces are unavailable.
-fn rerun_in_network_namespace() -> Option<()> {
+/// Returns `true` in the child, which should run the test body. Returns `false` in the parent once
+/// the child has passed.
+fn rerun_in_network_namespace() -> bool {
     const CHILD: &str = "STARTUP_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
-        return Some(());
+        return true;
     }
 
-    let mut unshare = prerequisite::program("unshare")?;
-    let ip = prerequisite::program("ip")?;
+    let mut unshare = prerequisite::program("unshare");
+    let ip = prerequisite::program("ip");
     unshare
         .args(["-rn", "sh", "-c", r#""$0" link set lo up && exec "$@""#])
         .arg(ip.get_program());
-    prerequisite::require(
-        "user namespaces",
-        prerequisite::ROOT,
-        prerequisite::succeeds(&mut unshare),
-    )?;
-
     unshare
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", std::thread::current().name().unwrap()]);
@@ -215,16 +210,17 @@ fn rerun_in_network_namespace() -> Option<()> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
         output.status.success() && stdout.contains("1 passed"),
-        "{stdout}"
+        "{output:?}"
     );
-    None
+    false
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn second_server_gets_own_name_ports_and_directory() {
-    let Some(()) = rerun_in_network_namespace() else {
+    if !rerun_in_network_namespace() {
         return;
-    };
+    }
     let user = User::new();
     let first = user.start(&[]);
     let second = user.start(&[]);
@@ -279,10 +275,11 @@ fn second_server_gets_own_name_ports_and_directory() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn busy_port_is_skipped_unless_explicitly_configured() {
-    let Some(()) = rerun_in_network_namespace() else {
+    if !rerun_in_network_namespace() {
         return;
-    };
+    }
     let user = User::new();
     // Occupy the default client port and peer port. The peer port must be free for both TCP and
     // UDP, so binding only UDP is enough to block it.
@@ -545,28 +542,31 @@ fn cli_finds_operator_token_of_target_server() {
 
 #[test]
 fn cli_finds_operator_token_for_wildcard_listener() {
+    assert_cli_finds_operator_token("0.0.0.0:0", "127.0.0.1");
+}
+
+#[test]
+#[cfg(feature = "system")]
+fn cli_finds_operator_token_over_ipv6() {
+    assert_cli_finds_operator_token("[::]:0", "127.0.0.1");
+    assert_cli_finds_operator_token("[::]:0", "[::1]");
+    assert_cli_finds_operator_token("[::1]:0", "[::1]");
+}
+
+fn assert_cli_finds_operator_token(listen: &str, host: &str) {
     let user = User::new();
-    for (listen, host) in [
-        ("0.0.0.0:0", "127.0.0.1"),
-        ("[::]:0", "127.0.0.1"),
-        ("[::]:0", "[::1]"),
-    ] {
-        if listen.starts_with('[') && prerequisite::ipv6().is_none() {
-            return;
-        }
-        let server = user.start(&[
-            "--listen",
-            listen,
-            "--peer-listen",
-            "127.0.0.1:0",
-            "--insecure",
-        ]);
-        let addr = format!("{host}:{}", server.addr("client_addr").port());
-        user.set_welcome(&addr, "run").ok();
-        // The token must also be found if the runtime directories differ, as they do when the
-        // server is a system service that lacks the user's environment.
-        user.set_welcome(&addr, "absent").ok();
-    }
+    let server = user.start(&[
+        "--listen",
+        listen,
+        "--peer-listen",
+        "127.0.0.1:0",
+        "--insecure",
+    ]);
+    let addr = format!("{host}:{}", server.addr("client_addr").port());
+    user.set_welcome(&addr, "run").ok();
+    // The token must also be found if the runtime directories differ, as they do when the
+    // server is a system service that lacks the user's environment.
+    user.set_welcome(&addr, "absent").ok();
 }
 
 #[test]

@@ -317,10 +317,9 @@ fn sqlite_data_survives_upgrade() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn postgres_data_survives_upgrade() {
-    let Some(postgres) = postgres::shared() else {
-        return;
-    };
+    let postgres = postgres::shared();
     for version in VERSIONS {
         let fixture = Fixture::with_version(version, "postgres");
         let url = postgres.create_database();
@@ -423,10 +422,9 @@ fn diverged_databases_merge_in_either_direction_and_preserve_deletions() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn diverged_databases_are_merged_into_postgres() {
-    let Some(postgres) = postgres::shared() else {
-        return;
-    };
+    let postgres = postgres::shared();
     let fixture = Fixture::open("cluster");
     let url = postgres.create_database();
     fixture.load_sqlite("alpha");

@@ -235,18 +235,10 @@ mod tests {
             register(dir.path(), "2", pid, "relative"),
         ];
         fs::write(dir.path().join("4.json"), "not JSON").unwrap();
-        for listen in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
-            if listen.starts_with('[') && hubbub_testkit::prerequisite::ipv6().is_none() {
-                return;
-            }
+        for listen in ["127.0.0.1:0", "0.0.0.0:0"] {
             let listener = TcpListener::bind(listen).unwrap();
             let port = listener.local_addr().unwrap().port();
-            let host = if listen == "[::1]:0" {
-                "::1"
-            } else {
-                "127.0.0.1"
-            };
-            let client = TcpStream::connect((host, port)).unwrap();
+            let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
             let accepted = listener.accept().unwrap();
             let addrs = (client.local_addr().unwrap(), client.peer_addr().unwrap());
             let lookup = || data_dir_of_connected_server(dir.path(), None, addrs);

@@ -187,13 +187,12 @@ mod tests {
     /// Spawns a process that locks its pid file as a server does. `setup` is shell code to run
     /// first.
     fn spawn_fake_server(pid_file: &Path, setup: &str) -> Child {
+        let file = std::fs::File::create(pid_file).unwrap();
+        file.lock().unwrap();
         // The builtin `read` blocks without forking a child, which would inherit the lock.
-        let script = format!(
-            "{setup} exec 9>{}; flock 9; echo $$ >&9; read line",
-            pid_file.display()
-        );
-        let child = Command::new("bash")
-            .args(["-c", &script])
+        let child = Command::new("sh")
+            .args(["-c", &format!("{setup} echo $$; read line")])
+            .stdout(file)
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();

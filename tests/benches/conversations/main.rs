@@ -67,7 +67,7 @@ fn main() -> ExitCode {
 
 fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
     report.section(backend, &format!("Indexing {messages} messages"));
-    let storage = backend.storage().context("PostgreSQL is not installed")?;
+    let storage = backend.storage();
     let history = History::load(&mut *storage.open("alpha"), messages)?;
     let hub = storage.hub().try_start().map_err(anyhow::Error::msg)?;
     let started = Instant::now();
@@ -84,7 +84,7 @@ fn run(backend: Backend, messages: usize, report: &mut Report) -> Result<()> {
     if let Some(url) = storage.postgres_url() {
         // A year's messages have arrived within minutes, so autovacuum and the checkpointer would
         // otherwise run during the measurements.
-        let server = postgres::shared().context("PostgreSQL is not installed")?;
+        let server = postgres::shared();
         server.sql(url, "VACUUM ANALYZE");
         server.sql(url, "CHECKPOINT");
     }

@@ -15,7 +15,7 @@ mod publish;
 mod report;
 mod throughput;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Parser, ValueEnum, value_parser};
 use hubbub_tests::hub::Builder;
 use hubbub_tests::{Backend, Hub, Storage};
@@ -116,7 +116,7 @@ impl Server {
     }
 
     fn start_with(backend: Backend, configure: impl FnOnce(Builder) -> Builder) -> Result<Server> {
-        let storage = backend.storage().context("PostgreSQL is not installed")?;
+        let storage = backend.storage();
         let hub = configure(storage.hub()).try_start();
         Ok(Server {
             hub: hub.map_err(anyhow::Error::msg)?,

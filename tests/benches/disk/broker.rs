@@ -1,6 +1,6 @@
 //! Starts the servers, and reads how much they have written.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use hubbub_tests::client::brokers::{Mqtt, packet, text};
 use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::{Hub, Program, Socket, hub, port, prerequisite, wait};
@@ -54,7 +54,7 @@ impl Broker {
         let mut postgres = None;
         if kind == Kind::HubbubPostgres {
             // All databases of a server share its write-ahead log.
-            let server = Postgres::start(&[]).context("PostgreSQL is not installed")?;
+            let server = Postgres::start(&[]);
             let url = server.create_database();
             builder = builder.args(["--store", &url]);
             postgres = Some(Box::new((server, url)));
@@ -100,7 +100,7 @@ impl Broker {
 }
 
 pub(crate) fn is_mosquitto_installed() -> bool {
-    prerequisite::program("mosquitto").is_some()
+    hubbub_tests::process::third_party::find("mosquitto").is_some()
 }
 
 fn start_mosquitto() -> Result<Broker> {
@@ -116,7 +116,7 @@ fn start_mosquitto() -> Result<Broker> {
     let path = dir.path().join("mosquitto.conf");
     std::fs::write(&path, config)?;
 
-    let mut command = prerequisite::program("mosquitto").context("Mosquitto is not installed")?;
+    let mut command = prerequisite::program("mosquitto");
     command.arg("-c").arg(path);
     Ok(Broker::Mosquitto {
         program: Box::new(Program::start(command)),

@@ -109,8 +109,8 @@ fn run_sweep(sweep: Sweep, store: Store, options: &Options, results: &mut Result
         Store::Sqlite => Backend::Sqlite,
         Store::Postgres => Backend::Postgres,
     };
-    let storage = backend.storage().context("PostgreSQL is not installed")?;
-    let server = storage.postgres_url().and_then(|_| postgres::shared());
+    let storage = backend.storage();
+    let server = storage.postgres_url().map(|_| postgres::shared());
     let (smallest, largest) = match sweep {
         Sweep::Messages => (10_000, options.max_messages as usize),
         Sweep::Channels => (100, options.max_channels as usize),

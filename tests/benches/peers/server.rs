@@ -303,7 +303,7 @@ pub(crate) fn start_postgres() -> Result<[Postgres; 2]> {
     both.set(LOAD_CORE);
     sched_setaffinity(None, &both)?;
 
-    let primary = Postgres::start(&[]).context("PostgreSQL is not installed")?;
+    let primary = Postgres::start(&[]);
     let replica = primary.replica(&[]);
     primary.enable_synchronous_replication();
     Ok([primary, replica])

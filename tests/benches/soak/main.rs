@@ -87,7 +87,7 @@ fn soak(options: &Options) -> Result<Report> {
         Backend::Sqlite
     };
     let mut rng = Rng::with_seed(options.seed);
-    let mut rig = Rig::start(backend.storage().context("PostgreSQL is not installed")?);
+    let mut rig = Rig::start(backend.storage());
     let run = Arc::new(Run::new(rig.addrs));
     run.log(rig.describe());
     workloads::start(&run, &mut rig.steady_server().operator(), &mut rng);

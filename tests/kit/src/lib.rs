@@ -2,4 +2,3 @@
 //! use it. The end-to-end harness re-exports it.
 
 pub mod port;
-pub mod prerequisite;

@@ -25,11 +25,6 @@ impl Socket {
         Socket::try_connect(addr).unwrap_or_else(|e| panic!("connecting to {addr}: {e}"))
     }
 
-    /// Connects from a non-loopback local address, so that the hub treats the client as remote.
-    pub fn connect_non_loopback(addr: SocketAddr) -> std::io::Result<Socket> {
-        Socket::connect_from(crate::prerequisite::default_source_ip()?, addr)
-    }
-
     /// Connects from the local IPv4 address `source`.
     pub fn connect_from(source: IpAddr, addr: SocketAddr) -> std::io::Result<Socket> {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;

@@ -13,9 +13,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock. Returns `None` if libfaketime is missing and the test is skipped. See
-    /// [`prerequisite`].
-    pub fn new() -> Option<Clock> {
+    /// Creates a clock. libfaketime is a [`prerequisite`].
+    pub fn new() -> Clock {
         let architectures = fs::read_dir("/usr/lib")
             .into_iter()
             .flatten()
@@ -25,18 +24,14 @@ impl Clock {
         let library = directories
             .map(|path| path.join("faketime/libfaketimeMT.so.1"))
             .find(|path| path.is_file());
-        let library = prerequisite::require(
-            "libfaketime",
-            prerequisite::INSTALL,
-            library.ok_or("not found"),
-        )?;
+        let library = prerequisite::require("libfaketime", library.ok_or("not found"));
 
         let clock = Clock {
             library,
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
         clock.set_offset(0);
-        Some(clock)
+        clock
     }
 
     /// Configures a hub to use this clock.

@@ -10,7 +10,6 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const PEER_PORT: u16 = 7412;
@@ -47,7 +46,7 @@ fn enter(namespace: &File) -> std::io::Result<()> {
 /// Runs a command line. The error contains its standard error.
 fn run(line: &str) -> Result<(), String> {
     let mut words = line.split_whitespace();
-    let mut command = Command::new(words.next().unwrap_or_default());
+    let mut command = prerequisite::program(words.next().unwrap_or_default());
     let output = command
         .args(words)
         .output()
@@ -63,11 +62,8 @@ fn run(line: &str) -> Result<(), String> {
 }
 
 impl Network {
-    /// Creates a network for `count` servers. Returns `None` if the test is skipped.
-    pub fn new(count: usize) -> Option<Network> {
-        prerequisite::program("ip")?;
-        prerequisite::program("nft")?;
-
+    /// Creates a network for `count` servers.
+    pub fn new(count: usize) -> Network {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("hubbub-{}-{id}", std::process::id());
@@ -85,8 +81,8 @@ impl Network {
         };
 
         // If the setup fails partway, dropping `network` cleans up.
-        prerequisite::require("network namespaces", prerequisite::ROOT, network.set_up())?;
-        Some(network)
+        prerequisite::require("network namespaces", network.set_up());
+        network
     }
 
     fn set_up(&self) -> Result<(), String> {

@@ -48,20 +48,14 @@ pub fn bin_dir() -> Option<&'static Path> {
     BIN_DIR.get_or_init(find).as_deref()
 }
 
-fn require() -> Option<&'static Path> {
-    prerequisite::require(
-        "PostgreSQL",
-        prerequisite::INSTALL,
-        bin_dir().ok_or("initdb not found"),
-    )
+fn program_path(name: &str) -> PathBuf {
+    prerequisite::require("PostgreSQL", bin_dir().ok_or("initdb not found")).join(name)
 }
 
 /// Returns a command for a PostgreSQL program. If the tests run as root, the program runs as
 /// `nobody`, because PostgreSQL does not run as root.
 fn command(program: &str) -> Command {
-    let path = bin_dir()
-        .expect("PostgreSQL is not installed")
-        .join(program);
+    let path = program_path(program);
     if !rustix::process::geteuid().is_root() {
         return Command::new(path);
     }
@@ -87,9 +81,8 @@ fn expect_success(output: std::io::Result<Output>) -> String {
 }
 
 impl Postgres {
-    /// Starts a server with these settings. Returns `None` if the test is skipped.
-    pub fn start(settings: &[&str]) -> Option<Postgres> {
-        require()?;
+    /// Starts a server with these settings.
+    pub fn start(settings: &[&str]) -> Postgres {
         let dir = Postgres::create_dir();
         let data = dir.path().join("data");
         expect_success(
@@ -108,7 +101,7 @@ impl Postgres {
                 .arg(&data)
                 .output(),
         );
-        Some(Postgres::run(dir, settings))
+        Postgres::run(dir, settings)
     }
 
     /// Creates a temporary directory that the server's user can write to.
@@ -245,7 +238,7 @@ impl Postgres {
 
     /// Returns a `psql` command for `database`, which is a name or a URL.
     pub fn psql(&self, database: &str) -> Command {
-        let mut psql = Command::new(bin_dir().expect("PostgreSQL is not installed").join("psql"));
+        let mut psql = Command::new(program_path("psql"));
         let url = if database.contains('/') {
             database.to_owned()
         } else {
@@ -341,11 +334,7 @@ impl Drop for Postgres {
 
 /// Returns the server shared by all tests in this process. Tests that disrupt a server must start
 /// their own.
-pub fn shared() -> Option<&'static Postgres> {
-    static SHARED: OnceLock<Option<Postgres>> = OnceLock::new();
-    // Check on every call, not only on the first, so that every skipped test is reported.
-    require()?;
-    SHARED
-        .get_or_init(|| Postgres::start(&["fsync=off"]))
-        .as_ref()
+pub fn shared() -> &'static Postgres {
+    static SHARED: OnceLock<Postgres> = OnceLock::new();
+    SHARED.get_or_init(|| Postgres::start(&["fsync=off"]))
 }

@@ -24,17 +24,17 @@ pub struct Storage {
 }
 
 impl Backend {
-    /// Creates empty storage. Returns `None` if the test is skipped because PostgreSQL is missing.
-    pub fn storage(self) -> Option<Storage> {
+    /// Creates empty storage.
+    pub fn storage(self) -> Storage {
         let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let database = match self {
             Backend::Sqlite => None,
             Backend::Postgres => {
-                let server = postgres::shared()?;
+                let server = postgres::shared();
                 Some((server, server.create_database()))
             }
         };
-        Some(Storage { dir, database })
+        Storage { dir, database }
     }
 }
 
@@ -56,7 +56,7 @@ impl Storage {
         } else {
             Backend::Sqlite
         };
-        backend.storage().expect("backend is unavailable")
+        backend.storage()
     }
 
     /// Returns a builder for a server named `alpha` that uses this storage.
@@ -146,22 +146,20 @@ impl Storage {
     }
 }
 
-/// Generates one test per backend from each function that takes a [`Storage`].
+/// Generates one test per backend from each function that takes a [`Storage`]. The
+/// PostgreSQL variant is a system test.
 #[macro_export]
 macro_rules! on_every_store {
-    ($($name:ident),* $(,)?) => {
+    ($($(#[$attribute:meta])* $name:ident),* $(,)?) => {
         mod sqlite {
-            $(#[test] fn $name() {
-                if let Some(storage) = $crate::Backend::Sqlite.storage() {
-                    super::$name(&storage);
-                }
+            $(#[test] $(#[$attribute])* fn $name() {
+                super::$name(&$crate::Backend::Sqlite.storage());
             })*
         }
+        #[cfg(feature = "system")]
         mod postgres {
-            $(#[test] fn $name() {
-                if let Some(storage) = $crate::Backend::Postgres.storage() {
-                    super::$name(&storage);
-                }
+            $(#[test] $(#[$attribute])* fn $name() {
+                super::$name(&$crate::Backend::Postgres.storage());
             })*
         }
     };

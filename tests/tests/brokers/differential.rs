@@ -13,26 +13,20 @@ use std::net::TcpStream;
 /// asserts that both outputs are equal. `args` are passed to the broker.
 fn compare(protocol: &str, broker: &str, args: &[&str]) {
     let run_script = |port: u16| {
-        Some(
-            python(&format!("compare_{protocol}.py"), &[&port.to_string()])?
-                .finish()
-                .ok()
-                .to_owned(),
-        )
+        python(&format!("compare_{protocol}.py"), &[&port.to_string()])
+            .finish()
+            .ok()
+            .to_owned()
     };
     let hub = Hub::with(LISTENER_ARGS);
-    let (Some(actual), Some(mut broker)) = (
-        run_script(hub.protocol_addr(protocol).port()),
-        program(broker),
-    ) else {
-        return;
-    };
+    let actual = run_script(hub.protocol_addr(protocol).port());
 
     let addr = port::reserve();
+    let mut broker = program(broker);
     broker.args(args).args(["-p", &addr.port().to_string()]);
     let _broker = Program::start(broker);
     wait::until("the broker", || TcpStream::connect(addr).ok());
-    let expected = run_script(addr.port()).unwrap();
+    let expected = run_script(addr.port());
 
     let differences = actual
         .lines()
@@ -59,7 +53,7 @@ fn documented_bridge_copies_all_retained_messages() {
     let addr = port::reserve();
     let dir = tempfile::tempdir().unwrap();
     let start_mosquitto = |extra_config: &str| {
-        let mut broker = program("mosquitto")?;
+        let mut broker = program("mosquitto");
         let path = dir.path().join("conf");
         let base_config = format!(
             "user root\nallow_anonymous true\nlog_dest none\npersistence \
@@ -70,12 +64,10 @@ fn documented_bridge_copies_all_retained_messages() {
         );
         std::fs::write(&path, base_config + extra_config).unwrap();
         broker.arg("-c").arg(path);
-        Some(Program::start(broker))
+        Program::start(broker)
     };
 
-    let Some(mosquitto) = start_mosquitto("") else {
-        return;
-    };
+    let mosquitto = start_mosquitto("");
     wait::until("the broker", || TcpStream::connect(addr).ok());
 
     let mut writer = Mqtt {

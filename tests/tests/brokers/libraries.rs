@@ -61,7 +61,7 @@ fn start_fixture() -> Fixture {
 ///
 /// When the script prints `restart` or `kill`, the test publishes a message for the script's
 /// offline session, and then restarts or kills the first server.
-fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: &str) {
+fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Program, script: &str) {
     let Fixture {
         cluster,
         certificate,
@@ -69,9 +69,7 @@ fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: 
     } = &mut start_fixture();
     let ports = [cluster.hub(0).addr(), cluster.hub(1).protocol_addr("mqtt")]
         .map(|addr| addr.port().to_string());
-    let Some(mut client) = interpreter(script, &[certificate, &ports[0], &ports[1]]) else {
-        return;
-    };
+    let mut client = interpreter(script, &[certificate, &ports[0], &ports[1]]);
     let mut input = client.stdin();
     // A message is printed as its topic, payload, QoS and retain flag. The number 135 is the reason
     // code Not Authorized. `session true` means that the client has resumed its session.
@@ -140,16 +138,19 @@ fn run_mqtt_scenario(interpreter: fn(&str, &[&str]) -> Option<Program>, script: 
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn paho_completes_scenario() {
     run_mqtt_scenario(python, "tour_paho.py");
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn npm_mqtt_completes_scenario() {
     run_mqtt_scenario(node, "tour_mqtt.js");
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn mosquitto_tools_complete_scenario() {
     let Fixture {
         cluster,
@@ -158,7 +159,7 @@ fn mosquitto_tools_complete_scenario() {
     } = &mut start_fixture();
     let spawn = |cluster: &Cluster, index: usize, line: &str| {
         let mut words = line.split(' ');
-        let mut tool = program(words.next()?)?;
+        let mut tool = program(words.next().unwrap());
         tool.args([
             "--cafile",
             certificate,
@@ -168,13 +169,10 @@ fn mosquitto_tools_complete_scenario() {
             "ann",
         ]);
         tool.args(["-P", "correct-horse"]).args(words);
-        Some(Program::start(tool))
+        Program::start(tool)
     };
-    let Some(wrong_password) = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else {
-        return;
-    };
-    let run_to_exit =
-        |cluster: &Cluster, index, line| spawn(cluster, index, line).unwrap().finish();
+    let wrong_password = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x");
+    let run_to_exit = |cluster: &Cluster, index, line| spawn(cluster, index, line).finish();
     assert!(wrong_password.finish().stderr.contains("not authorised"));
     assert!(
         run_to_exit(cluster, 0, "mosquitto_sub -t secret/#")
@@ -185,13 +183,13 @@ fn mosquitto_tools_complete_scenario() {
 
     let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p \
          --will-topic team/will --will-payload gone";
-    let mut sensor = spawn(cluster, 1, line).unwrap();
+    let mut sensor = spawn(cluster, 1, line);
     assert_eq!(sensor.expect_line(), ":on");
-    let requester = spawn(cluster, 0, "mosquitto_rr -t team/ask -e team/answer -m ?").unwrap();
+    let requester = spawn(cluster, 0, "mosquitto_rr -t team/ask -e team/answer -m ?");
     assert_eq!(sensor.expect_line(), "team/answer:?");
     run_to_exit(cluster, 1, "mosquitto_pub -t team/answer -m 22").ok();
     assert_eq!(requester.finish().ok().trim(), "22");
-    let mut watcher = spawn(cluster, 0, "mosquitto_sub -t team/+").unwrap();
+    let mut watcher = spawn(cluster, 0, "mosquitto_sub -t team/+");
     assert_eq!(watcher.expect_line(), "on");
     drop(sensor);
     assert_eq!(watcher.expect_line(), "gone");
@@ -221,7 +219,7 @@ fn mosquitto_tools_complete_scenario() {
 ///
 /// `start` launches the client, given the certificate's path and the port. It returns a closure
 /// that reads the client's next line.
-fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Option<L>) {
+fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> L) {
     let Fixture {
         cluster,
         certificate,
@@ -240,12 +238,10 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
             .cloned()
     });
 
-    let Some(mut next_line) = start(
+    let mut next_line = start(
         certificate,
         &cluster.hub(0).protocol_addr("nats").port().to_string(),
-    ) else {
-        return;
-    };
+    );
     let mut admin = cluster.hub(1).operator();
     // Three lines are prompts. At `call`, the test calls the client's service. At `kill`, it kills
     // the client's server. At `moved`, the client has reconnected to the other server, and the test
@@ -278,17 +274,17 @@ fn line_reader(mut script: Program) -> impl FnMut() -> String {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn nats_py_completes_scenario() {
     run_nats_scenario(|certificate, port| {
-        python("tour_nats.py", &[certificate, port]).map(line_reader)
+        line_reader(python("tour_nats.py", &[certificate, port]))
     });
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn npm_nats_completes_scenario() {
-    run_nats_scenario(|certificate, port| {
-        node("tour_nats.js", &[certificate, port]).map(line_reader)
-    });
+    run_nats_scenario(|certificate, port| line_reader(node("tour_nats.js", &[certificate, port])));
 }
 
 #[test]
@@ -301,7 +297,7 @@ fn async_nats_completes_scenario() {
             format!("tls://localhost:{port}"),
             move |line| sender.send(line.to_owned()).unwrap(),
         ));
-        Some(move || lines.recv_timeout(wait::DEFAULT_TIMEOUT).unwrap())
+        move || lines.recv_timeout(wait::DEFAULT_TIMEOUT).unwrap()
     });
 }
 

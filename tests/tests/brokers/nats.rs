@@ -180,6 +180,7 @@ fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn clients_connect_over_websocket_and_tls_first() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder()
@@ -193,12 +194,11 @@ fn clients_connect_over_websocket_and_tls_first() {
 
     let ports = [hub.addr(), hub.protocol_addr("nats")].map(|addr| addr.port().to_string());
     let certificate = data.path().join("tls-cert.pem");
-    if let Some(script) = python(
+    let script = python(
         "nats_transports.py",
         &[&ports[0], &ports[1], certificate.to_str().unwrap()],
-    ) {
-        script.finish().ok();
-    }
+    );
+    script.finish().ok();
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn native_member_receives_redelivery() {
 
 #[test]
 fn only_poison_message_is_dropped_after_max_attempts() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let one_at_a_time = Connect {
         properties: &[RECEIVE_MAXIMUM, 0, 1],
@@ -301,7 +301,7 @@ fn redeliveries_over_quota_are_dropped(storage: &Storage) {
 
 #[test]
 fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let offline = Connect {
         id: "absent",
@@ -373,7 +373,7 @@ fn message_is_redelivered_after_permissions_of_members_change() {
 
 #[test]
 fn deletion_reaches_message_that_moved_to_offline_member() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let offline = Connect {
         id: "offline",

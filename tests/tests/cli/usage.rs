@@ -167,7 +167,7 @@ fn usage_error_exits_2_without_connecting() {
 
 #[test]
 fn rejection_exits_1_and_prints_error_code() {
-    let hub = Hub::start();
+    let hub = hub::builder().allow_remote_clients().start();
     for (args, code) in [
         (&["pub", "a..b", "x"][..], "bad-channel"),
         (&["sub", "a*"], "bad-channel"),
@@ -190,9 +190,7 @@ fn rejection_exits_1_and_prints_error_code() {
         assert_eq!(finished.stdout, "", "{args:?}");
     }
     // Local clients may share a name, so the conflict needs a remote client.
-    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
-        return;
-    };
+    let _bob = hub.remote_client(Encoding::Json, "bob");
     assert!(
         hubbub(&hub, ["--name", "BOB", "ping"])
             .failed(EXIT_REJECTED)

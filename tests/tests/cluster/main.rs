@@ -13,7 +13,6 @@ mod messaging;
 mod proxy_protocol;
 mod queries;
 
-use hubbub_tests::environment::network as namespaces;
 use hubbub_tests::{Client, Cluster, Encoding, Event, wait};
 use std::collections::HashMap;
 use std::time::Duration;

@@ -14,13 +14,12 @@ in_every_encoding!(
 );
 
 fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
-    let cluster = Cluster::joined(3);
+    let cluster = Cluster::with(3, |_, hub| hub.allow_remote_clients());
+    cluster.wait_joined();
     let mut ann = cluster.named(0, encoding, "ann");
     let mut bob = cluster.named(1, encoding, "bob");
     // The two Carls count as different users, because they connect from different addresses.
-    let Some(carl) = cluster.hub(2).remote_client(encoding, "Carl") else {
-        return;
-    };
+    let carl = cluster.hub(2).remote_client(encoding, "Carl");
     let mut carls = [cluster.named(1, encoding, "carl"), carl];
     for name in ["ann@alpha", "bob@beta", "carl@beta", "Carl@gamma"] {
         wait_resolvable(&cluster, name);

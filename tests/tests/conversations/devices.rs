@@ -11,7 +11,7 @@ const COMMAND: &str = "rm -rf /var/*/tmp/*.log";
 
 #[test]
 fn two_browsers_and_a_terminal_show_the_same_conversations() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 2);
     let mut ann = team.add("ann");
     let mut bob = team.add("bob");
@@ -29,9 +29,7 @@ fn two_browsers_and_a_terminal_show_the_same_conversations() {
         };
     }
     let token = team.token("ann");
-    let Some(mut browsers) = Browsers::start(&team.servers[0], &team.servers[1], &token) else {
-        return;
-    };
+    let mut browsers = Browsers::start(&team.servers[0], &team.servers[1], &token);
     let terminal = Terminal::builder()
         .hub(&team.servers[1])
         .env("HUBBUB_TOKEN", &token)
@@ -105,10 +103,10 @@ struct Browsers {
 }
 
 impl Browsers {
-    /// Opens the web client on both devices. Returns `None` if the test is skipped.
-    fn start(desktop: &Hub, phone: &Hub, token: &str) -> Option<Browsers> {
-        let chromium = program("chromium")?;
-        let mut python = program("python/bin/python")?;
+    /// Opens the web client on both devices.
+    fn start(desktop: &Hub, phone: &Hub, token: &str) -> Browsers {
+        let chromium = program("chromium");
+        let mut python = program("python/bin/python");
         python
             .args(PYTHON_ARGS)
             .arg(script("../web/devices.py"))
@@ -118,7 +116,7 @@ impl Browsers {
 
         let mut program = Program::start(python);
         let steps = program.stdin();
-        Some(Browsers { program, steps })
+        Browsers { program, steps }
     }
 
     /// Runs the script's function `step`, and asserts that it passes.

@@ -218,7 +218,7 @@ fn deleting_a_report_keeps_the_text_of_a_later_one(storage: &Storage) {
 
 #[test]
 fn interrupted_channel_deletion_can_be_repeated() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 1);
     let receiver = Receiver::start();
     let dead_letters = add_failing_route(&mut team, &receiver, "out.*");

@@ -82,7 +82,7 @@ fn invitation_creates_one_member(storage: &Storage) {
 
 #[test]
 fn invitation_works_over_http_until_it_ends() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 1);
     team.run("private create leads root");
     let token = invite(&mut team.operator, "channels=leads");
@@ -130,7 +130,7 @@ fn invitation_works_over_http_until_it_ends() {
 
 #[test]
 fn people_have_display_names_and_ineffective_denials_warn() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 2);
     let mut ann = team.add("ann");
     team.run("account add bob role=member");

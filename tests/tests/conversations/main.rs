@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod amendments;
+#[cfg(feature = "system")]
 mod devices;
 mod direct;
 mod erasure;

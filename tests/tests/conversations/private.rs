@@ -103,7 +103,7 @@ fn only_members_use_private_channel(storage: &Storage) {
 
 #[test]
 fn wildcards_never_match_private_channel() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let receiver = Receiver::start();
     let mut team = Team::start(&storage, 2);
     let mut ann = team.add("ann");
@@ -192,7 +192,7 @@ fn wildcards_never_match_private_channel() {
 
 #[test]
 fn frozen_server_does_not_serve_removed_member() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 2);
     let [mut ann, _] = ["ann", "bob"].map(|name| team.add(name));
     ann.call("private create leads bob").ok();

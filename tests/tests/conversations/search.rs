@@ -115,7 +115,7 @@ fn results_do_not_depend_on_what_is_indexed(storage: &Storage) {
 
 #[test]
 fn staged_messages_are_found_before_and_after_the_merge() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut model = Model::new(storage.open("alpha"));
     model.store(0..1_200);
     model.index();

@@ -213,7 +213,7 @@ fn a_backlog_of_other_channels_hides_no_messages(storage: &Storage) {
 
 #[test]
 fn commands_fail_rather_than_overlook_unsaved_messages() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start(&storage, 1);
     let mut ann = team.add("ann");
     let database = rusqlite::Connection::open(storage.path().join("hubbub.db")).unwrap();
@@ -231,7 +231,7 @@ fn commands_fail_rather_than_overlook_unsaved_messages() {
 
 #[test]
 fn reading_after_each_message_keeps_the_history_limit() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut team = Team::start_with(&storage, 1, |hub| hub.args(["--history-messages", "4"]));
     let mut ann = team.add("ann");
     for number in 0..30 {

@@ -9,6 +9,7 @@ on_every_store!(
     users_manage_only_their_own_routes,
     permissions_are_checked_at_each_send,
     deleted_account_leaves_shared_routes_to_the_operator,
+    #[cfg(feature = "system")]
     device_ends_with_its_login_but_not_with_its_expiry,
 );
 
@@ -183,9 +184,7 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
 }
 
 fn device_ends_with_its_login_but_not_with_its_expiry(storage: &Storage) {
-    let Some(clock) = Clock::new() else {
-        return;
-    };
+    let clock = Clock::new();
     let mut f = Fixture::with_accounts(clock.apply(storage.hub()));
     f.run("account add ann can=read=ops correct-horse");
     let mut ann = f.login("ann correct-horse");

@@ -4,6 +4,7 @@
 //! empty, its target has received everything that it ever will, which is how the tests prove that
 //! something was not sent. They set long timers, and skip the wait with [`fixture::advance_time`].
 
+#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 #![allow(clippy::unwrap_used)]
 
 mod access;

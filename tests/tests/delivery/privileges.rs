@@ -374,7 +374,7 @@ fn schedule_is_listed_under_its_account() {
 
 #[test]
 fn lower_hop_count_does_not_postpone_an_escalation() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut f = Fixture::start(storage.hub());
     f.hub
         .http("POST /ops/a", &["Alert: open", "Hubbub-Hops: 1"], "fire")

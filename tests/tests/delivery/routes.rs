@@ -148,7 +148,7 @@ fn routing_loop_ends(storage: &Storage) {
 /// A claimed job returns to its queue if it has waited for a second.
 #[test]
 fn alert_stays_ahead_of_the_backlog_of_a_busy_target() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut f = Fixture::start(storage.hub());
     let hook = f.webhook("ops", "hook", "");
     f.run("publish ops warm-up");

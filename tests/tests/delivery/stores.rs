@@ -8,10 +8,10 @@ use hubbub_tests::{Backend, Cluster, Program, hub, wait};
 use std::process::Command;
 
 #[test]
+#[cfg(feature = "system")]
 fn database_outage_stops_routes_but_not_live_delivery() {
-    let Some((pg, storage)) = postgres::shared().zip(Backend::Postgres.storage()) else {
-        return;
-    };
+    let pg = postgres::shared();
+    let storage = Backend::Postgres.storage();
     let database = storage.postgres_url().unwrap().rsplit('/').next().unwrap();
     let allow_connections = |is_allowed: bool| {
         pg.sql(
@@ -45,10 +45,9 @@ fn database_outage_stops_routes_but_not_live_delivery() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn migration_carries_routes_alerts_and_monitors() {
-    let Some(target) = Backend::Postgres.storage() else {
-        return;
-    };
+    let target = Backend::Postgres.storage();
     let mut f = Fixture::start(hub::builder().name("alpha").data_dir(target.path()));
     let hook = f.webhook("ops", "hook", "");
     let late = f.webhook("ops", "late", "after=1h");

@@ -1,7 +1,7 @@
 //! Fault injection: runs real servers under load and checks the documented guarantees.
 //!
 //! Faults are generated from a seed, which is printed and can be set with `HUBBUB_SEED`.
-//! `HUBBUB_FAULTS_MINUTES` sets the duration of the run. The test in this file covers live traffic
+//! `HUBBUB_FAULTS_MINUTES` sets the duration of the run. The tests in this file cover live traffic
 //! between servers; [`durable`] covers state in the database.
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
@@ -29,7 +29,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The seed used unless `HUBBUB_SEED` is set. With this seed, the first round has four different
-/// kinds of fault, whether or not network namespaces are available.
+/// kinds of fault, with or without network namespaces.
 const DEFAULT_SEED: u64 = 639;
 /// The number of faults in a round. The cluster must recover fully after each round.
 const FAULTS_PER_ROUND: usize = 4;
@@ -48,14 +48,24 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn guarantees_hold_under_faults() {
+fn guarantees_hold_under_process_faults() {
+    run(|_| None);
+}
+
+#[test]
+#[cfg(feature = "system")]
+fn guarantees_hold_under_network_faults() {
+    run(|server_count| Some(Network::new(server_count)));
+}
+
+/// Injects faults, which include partitions and packet loss if there is a network.
+fn run(create_network: fn(usize) -> Option<Network>) {
     let seed = env_number("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
     let minutes = env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0);
     println!("HUBBUB_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let server_count = rng.usize(3..=if minutes > 0 { 5 } else { 3 });
-    // If network namespaces are unavailable, the test runs without partitions and packet loss.
-    let network = Network::new(server_count).map(std::sync::Arc::new);
+    let network = create_network(server_count).map(std::sync::Arc::new);
     let namespaces = network.clone();
     let mut cluster = Cluster::with(server_count, move |index, builder| match &namespaces {
         Some(network) => {
@@ -75,10 +85,15 @@ fn guarantees_hold_under_faults() {
     let mut clients = Clients::new(addrs, rng.fork());
     let started = Instant::now();
     let mut summary = format!("HUBBUB_SEED={seed}, {server_count} servers\n");
+    let scope = if network.is_some() {
+        "network"
+    } else {
+        "process"
+    };
     let mut has_violations = false;
     for round in 0.. {
-        let log_path =
-            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{seed}-{round}.log"));
+        let log_path = Path::new(env!("CARGO_TARGET_TMPDIR"))
+            .join(format!("faults-{scope}-{seed}-{round}.log"));
         clients.open_debug_log(&log_path);
         for server in 0..server_count {
             let now = clients.now();

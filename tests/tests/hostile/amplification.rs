@@ -176,10 +176,8 @@ fn wide_fan_out_shares_message_memory() {
 
 #[test]
 fn look_alike_names_are_rejected() {
-    let hub = Hub::start();
-    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
-        return;
-    };
+    let hub = hub::builder().allow_remote_clients().start();
+    let _bob = hub.remote_client(Encoding::Json, "bob");
     let mut other = hub.client(Encoding::Json);
     for (name, code) in [
         ("BOB", "name-taken"),

@@ -114,11 +114,10 @@ fn server_keeps_running_when_log_writes_fail() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn full_disk_at_startup_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 4096) else {
-        return;
-    };
+    let disk = Tmpfs::mount(dir.path(), 4096);
     disk.fill();
     let run_dir = tempfile::tempdir().unwrap();
     let output = Command::new("timeout")

@@ -1,7 +1,7 @@
 //! Password guessing.
 
 use super::{MEMORY_SLACK, run_attack};
-use hubbub_tests::{Encoding, Hub};
+use hubbub_tests::{Encoding, hub};
 
 /// Number of guesses per connection.
 const GUESSES: usize = 1_000;
@@ -13,7 +13,10 @@ const HASHING_MEMORY: u64 = 96 << 20;
 
 #[test]
 fn password_guessing_is_throttled_without_affecting_others() {
-    let hub = Hub::with(["--workers", "1"]);
+    let hub = hub::builder()
+        .allow_remote_clients()
+        .args(["--workers", "1"])
+        .start();
     let mut admin = hub.operator();
     admin
         .call("account add ann role=admin horse battery staple")
@@ -46,7 +49,6 @@ fn password_guessing_is_throttled_without_affecting_others() {
         "failed logins must not flood the log"
     );
     // The account can still log in from another address.
-    if let Some(mut remote) = hub.remote_client(Encoding::Text, "remote") {
-        remote.call(login).ok();
-    }
+    let mut remote = hub.remote_client(Encoding::Text, "remote");
+    remote.call(login).ok();
 }

@@ -162,7 +162,7 @@ fn link_acknowledges_by_post_without_login() {
 /// After a restore, the ids in a link can belong to another alert or another route.
 #[test]
 fn link_is_invalid_once_its_ids_are_reused() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let relay = TcpListener::bind("127.0.0.1:0").unwrap();
     let smtp = format!("smtp://{}?tls=none", relay.local_addr().unwrap());
     let options = ["--smtp", &smtp, "--smtp-from", "hub@example.org"];

@@ -242,7 +242,7 @@ fn invalid_or_cross_site_webhooks_are_rejected() {
 
 #[test]
 fn storage_failure_makes_senders_retry() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     hub.operator().call("create ops keep=1d").ok();
     storage.sql(

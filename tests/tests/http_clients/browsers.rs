@@ -2,19 +2,19 @@
 //! machine.
 
 use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
-use hubbub_tests::{Encoding, Hub, Program, prerequisite, wait};
+use hubbub_tests::{Encoding, Hub, Program, wait};
 use std::path::Path;
 use std::process::Command;
 
 /// Returns a command that runs the Python script at `path`, which drives Chromium.
-fn browser_script(path: &Path) -> Option<Command> {
-    let chromium = program("chromium")?;
-    let mut python = program("python/bin/python")?;
+fn browser_script(path: &Path) -> Command {
+    let chromium = program("chromium");
+    let mut python = program("python/bin/python");
     python
         .args(PYTHON_ARGS)
         .arg(path)
         .env("CHROMIUM", chromium.get_program());
-    Some(python)
+    python
 }
 
 /// Collects the output of a long-running program. The timeout applies to each line, not to the
@@ -31,9 +31,9 @@ fn collect_lines(mut program: Program) -> Vec<String> {
 /// The page attacks from three origins: another site (`other-site`), another port of localhost
 /// (`other-port`), and a DNS rebinding host (`rebinder`). For each origin, it prints the name, and
 /// then one line per technique that succeeded in reading a message.
-fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
+fn run_attack_page<const N: usize>(args: [&str; N]) -> (Vec<String>, Vec<String>) {
     let hub = Hub::with(args);
-    let mut chromium = browser_script(&script("evil_page.py"))?;
+    let mut chromium = browser_script(&script("evil_page.py"));
     chromium.arg(hub.addr().port().to_string());
     hub.http("PUT /ops", &[], "secret").ok();
     let mut bob = hub.client(Encoding::Json);
@@ -51,14 +51,12 @@ fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<
                 .to_owned(),
         )
     });
-    Some((output, texts.take_while(|text| text != "end").collect()))
+    (output, texts.take_while(|text| text != "end").collect())
 }
 
 #[test]
 fn cross_origin_page_can_neither_read_nor_write() {
-    let Some((output, published)) = run_attack_page([]) else {
-        return;
-    };
+    let (output, published) = run_attack_page([]);
     assert_eq!(
         (output, published),
         (
@@ -71,8 +69,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
 
     // As a control, the same attacks succeed once the origin is allowed. Requests for images,
     // scripts and frames carry no `Origin` header, so they are still rejected.
-    let (output, mut published) =
-        run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
+    let (output, mut published) = run_attack_page(["--allow-origin", "*,http://evil.example"]);
     // Each of the three attackers prints its name and four successful reads.
     assert_eq!(output.len(), 3 * (1 + 4), "{output:?}");
     published.sort();
@@ -85,9 +82,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
 #[test]
 fn web_client_works_in_browser() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser_script(&script("../web/browser.py")) else {
-        return;
-    };
+    let mut chromium = browser_script(&script("../web/browser.py"));
     chromium.arg(url(&hub, ""));
     let steps = collect_lines(Program::start(chromium));
     assert!(!steps.is_empty());
@@ -96,9 +91,7 @@ fn web_client_works_in_browser() {
 #[test]
 fn hostile_message_cannot_break_or_control_web_client() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser_script(&script("../web/hostile.py")) else {
-        return;
-    };
+    let mut chromium = browser_script(&script("../web/hostile.py"));
     chromium.arg(url(&hub, ""));
     // The script prints one line for each step that it completes.
     assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
@@ -107,9 +100,7 @@ fn hostile_message_cannot_break_or_control_web_client() {
 #[test]
 fn web_client_handles_login_and_revocation() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser_script(&script("../web/sessions.py")) else {
-        return;
-    };
+    let mut chromium = browser_script(&script("../web/sessions.py"));
     chromium.args([url(&hub, ""), hub.token()]);
     assert_eq!(collect_lines(Program::start(chromium)).len(), 13);
 }
@@ -117,9 +108,7 @@ fn web_client_handles_login_and_revocation() {
 #[test]
 fn web_client_manages_alerts_monitors_routes_and_devices() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser_script(&script("../web/alerts.py")) else {
-        return;
-    };
+    let mut chromium = browser_script(&script("../web/alerts.py"));
     chromium.args([url(&hub, ""), hub.token()]);
     assert_eq!(collect_lines(Program::start(chromium)).len(), 6);
 }
@@ -128,9 +117,7 @@ fn web_client_manages_alerts_monitors_routes_and_devices() {
 fn new_user_selects_channel_and_changes_password() {
     let (hub, _) = hub_with_accounts();
     hub.operator().call("create ops Release day").ok();
-    let Some(mut chromium) = browser_script(&script("../web/member.py")) else {
-        return;
-    };
+    let mut chromium = browser_script(&script("../web/member.py"));
     chromium.args([&url(&hub, ""), "ann", "correct-horse"]);
     assert_eq!(collect_lines(Program::start(chromium)).len(), 3);
     hub.client(Encoding::Json)
@@ -142,12 +129,8 @@ fn new_user_selects_channel_and_changes_password() {
 fn invited_colleague_signs_up_and_every_view_is_accessible() {
     wait::allow_long_operations();
     let hub = Hub::start();
-    let Some(mut chromium) = browser_script(&script("../web/onboarding.py")) else {
-        return;
-    };
-    let Some(axe) = program("node/node_modules/axe-core/axe.min.js") else {
-        return;
-    };
+    let mut chromium = browser_script(&script("../web/onboarding.py"));
+    let axe = program("node/node_modules/axe-core/axe.min.js");
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(axe.get_program());
@@ -156,17 +139,7 @@ fn invited_colleague_signs_up_and_every_view_is_accessible() {
 
 #[test]
 fn web_client_unit_tests_pass() {
-    let Some(mut node) = program("node") else {
-        return;
-    };
-    let probe =
-        prerequisite::succeeds(Command::new(node.get_program()).args(["--eval", "export {}"]));
-    let Some(()) =
-        prerequisite::require("ES module detection", "install Node 20.19 or later", probe)
-    else {
-        return;
-    };
-
+    let mut node = program("node");
     let tests = std::fs::read_dir(script("../web"))
         .unwrap()
         .map(|file| file.unwrap().path());

@@ -5,18 +5,16 @@ use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Hub, Program};
 use serde_json::{Value, json};
 
-fn curl(args: &[&str]) -> Option<Finished> {
-    let mut curl = program("curl")?;
+fn curl(args: &[&str]) -> Finished {
+    let mut curl = program("curl");
     curl.args(["--silent", "--show-error"]).args(args);
-    Some(Program::start(curl).finish())
+    Program::start(curl).finish()
 }
 
 #[test]
 fn posted_message_appears_in_stream() {
     let hub = Hub::start();
-    let Some(mut stream) = program("curl") else {
-        return;
-    };
+    let mut stream = program("curl");
     stream.args(["--silent", "-N", &url(&hub, "/ops/json")]);
     let mut stream = Program::start(stream);
     let mut next = || serde_json::from_str::<Value>(&stream.expect_line()).unwrap();
@@ -30,8 +28,7 @@ fn posted_message_appears_in_stream() {
         "-H",
         "p: high",
         &url(&hub, "/ops"),
-    ])
-    .unwrap();
+    ]);
     assert_eq!(sent.json(), [next()]);
     assert_eq!(
         (
@@ -53,16 +50,14 @@ fn attachment_round_trips() {
 
     // For a large upload, curl sends `Expect: 100-continue`. It stalls for a second if the server
     // does not respond to that header.
-    let Some(sent) = curl(&[
+    let sent = curl(&[
         "--verbose",
         "-T",
         &upload,
         "-H",
         "Filename: photo.bin",
         &url(&hub, "/ops"),
-    ]) else {
-        return;
-    };
+    ]);
     assert!(
         sent.stderr.contains("< HTTP/1.1 100 Continue"),
         "{}",
@@ -74,9 +69,7 @@ fn attachment_round_trips() {
         (&json!("photo.bin"), &json!(3 << 20))
     );
 
-    curl(&["-o", &download, file["url"].as_str().unwrap()])
-        .unwrap()
-        .ok();
+    curl(&["-o", &download, file["url"].as_str().unwrap()]).ok();
     assert!(
         std::fs::read(&download).unwrap() == std::fs::read(&upload).unwrap(),
         "the file has changed"
@@ -97,17 +90,15 @@ fn curl_authenticates_with_password_or_token() {
             "hi",
             ops.as_str(),
         ];
-        Some(curl(&[args, &common].concat())?.ok().to_owned())
+        curl(&[args, &common].concat()).ok().to_owned()
     };
-    let Some(anonymous) = status(&[]) else {
-        return;
-    };
+    let anonymous = status(&[]);
     assert_eq!(anonymous, "403");
-    assert_eq!(status(&["-u", "ann:correct-horse"]).unwrap(), "200");
-    assert_eq!(status(&["-u", &format!(":{token}")]).unwrap(), "200");
+    assert_eq!(status(&["-u", "ann:correct-horse"]), "200");
+    assert_eq!(status(&["-u", &format!(":{token}")]), "200");
     assert_eq!(
-        status(&["-H", &format!("Authorization: Bearer {token}")]).unwrap(),
+        status(&["-H", &format!("Authorization: Bearer {token}")]),
         "200"
     );
-    assert_eq!(status(&["-u", "ann:wrong-horse"]).unwrap(), "401");
+    assert_eq!(status(&["-u", "ann:wrong-horse"]), "401");
 }

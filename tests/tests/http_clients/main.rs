@@ -3,14 +3,20 @@
 //! `tests/interop/install` installs them, and `tests/interop` holds the scripts that drive the
 //! libraries.
 
+#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 #![allow(clippy::unwrap_used)]
 
+#[cfg(feature = "system")]
 mod browsers;
+#[cfg(feature = "system")]
 mod curl;
 mod mobile_apps;
+#[cfg(feature = "system")]
 mod node;
+#[cfg(feature = "system")]
 mod ntfy;
 mod prometheus;
+#[cfg(feature = "system")]
 mod python;
 
 use hubbub_tests::Hub;

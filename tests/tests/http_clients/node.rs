@@ -12,9 +12,7 @@ fn ntfy_package_publishes_text_and_files() {
     let photo = photo.to_str().unwrap();
 
     let hub = Hub::start();
-    let Some(sent) = node("publish.js", &[&url(&hub, ""), photo]) else {
-        return;
-    };
+    let sent = node("publish.js", &[&url(&hub, ""), photo]);
     let [text, file] = &sent.finish().json()[..] else {
         panic!("expected two replies")
     };
@@ -38,12 +36,9 @@ fn ntfy_package_publishes_text_and_files() {
         "publish.js",
         &[&url(&hub, ""), photo, "ann", "correct-horse"],
     )
-    .unwrap()
     .finish()
     .ok();
-    let rejected = node("publish.js", &[&url(&hub, ""), photo])
-        .unwrap()
-        .finish();
+    let rejected = node("publish.js", &[&url(&hub, ""), photo]).finish();
     assert!(rejected.failed(1).contains("Forbidden"), "{rejected:?}");
 }
 
@@ -51,9 +46,7 @@ fn ntfy_package_publishes_text_and_files() {
 fn event_source_misses_nothing_across_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = hub::builder().data_dir(dir.path()).start();
-    let Some(mut source) = node("event_source.js", &[&url(&first, "/ops,alarms/sse")]) else {
-        return;
-    };
+    let mut source = node("event_source.js", &[&url(&first, "/ops,alarms/sse")]);
     assert_eq!(source.expect_line(), "open");
     first.http("PUT /ops", &[], "before").ok();
     assert_eq!(source.expect_line(), "before");

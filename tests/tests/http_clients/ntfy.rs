@@ -10,9 +10,7 @@ use std::net::TcpStream;
 
 #[test]
 fn hub_differs_from_ntfy_only_as_documented() {
-    let Some(mut ntfy) = program("ntfy/bin/ntfy") else {
-        return;
-    };
+    let mut ntfy = program("ntfy/bin/ntfy");
     let addr = port::reserve();
     let files = tempfile::tempdir().unwrap();
     ntfy.env("TZ", "UTC")
@@ -31,12 +29,10 @@ fn hub_differs_from_ntfy_only_as_documented() {
     wait::until("ntfy", || TcpStream::connect(addr).ok());
 
     let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/http-api.md");
-    let Some(mut script) = python(
+    let mut script = python(
         "compare_ntfy.py",
         &[&hub.addr().to_string(), &addr.to_string(), docs],
-    ) else {
-        return;
-    };
+    );
     // The script prints one line per case, so the timeout applies to each case separately.
     let lines: Vec<String> = std::iter::from_fn(|| script.line()).collect();
     script.finish().ok();
@@ -55,9 +51,7 @@ fn hub_differs_from_ntfy_only_as_documented() {
 
 #[test]
 fn import_recipe_preserves_every_notification_field() {
-    let Some(mut jq) = program("jq") else {
-        return;
-    };
+    let mut jq = program("jq");
     let recipes = include_str!("../../../docs/guides/recipes.md")
         .split_once("## Migrate from ntfy")
         .unwrap()

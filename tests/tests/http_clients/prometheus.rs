@@ -9,15 +9,16 @@ use std::path::Path;
 const ALERTS: &str = "../docs/monitoring/alerts.yml";
 const DASHBOARD: &str = "../docs/monitoring/grafana.json";
 
-fn promtool(args: &[&str], input: &str) -> Option<Finished> {
-    let mut promtool = program("promtool")?;
+fn promtool(args: &[&str], input: &str) -> Finished {
+    let mut promtool = program("promtool");
     promtool.current_dir(env!("CARGO_MANIFEST_DIR")).args(args);
     let mut promtool = Program::start(promtool);
     promtool.feed(input);
-    Some(promtool.finish())
+    promtool.finish()
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     // Convert from OpenMetrics to the Prometheus text format, which is the only one that promtool
@@ -34,9 +35,7 @@ fn metrics_pass_promtool_lint() {
             metrics = metrics.replace(&format!(" {name} "), &format!(" {name}_total "));
         }
     }
-    let Some(checked) = promtool(&["check", "metrics"], &metrics) else {
-        return;
-    };
+    let checked = promtool(&["check", "metrics"], &metrics);
     assert_eq!(
         (checked.code, checked.stdout + &checked.stderr),
         (Some(0), String::new())
@@ -44,10 +43,9 @@ fn metrics_pass_promtool_lint() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn alerts_pass_promtool_check() {
-    let Some(checked) = promtool(&["check", "rules", ALERTS], "") else {
-        return;
-    };
+    let checked = promtool(&["check", "rules", ALERTS], "");
     assert_eq!(checked.code, Some(0), "{checked:?}");
 }
 

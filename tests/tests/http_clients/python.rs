@@ -7,13 +7,13 @@ use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{Value, json};
 
 /// Sends a notification with the Apprise CLI. `target` is a URL without its scheme.
-fn apprise(target: &str, args: &[&str]) -> Option<Finished> {
-    let mut apprise = program("python/bin/apprise")?;
+fn apprise(target: &str, args: &[&str]) -> Finished {
+    let mut apprise = program("python/bin/apprise");
     apprise
         .args(["-v", "--storage-mode=memory", "--body", "disk full"])
         .args(args)
         .arg(format!("ntfy://{target}"));
-    Some(Program::start(apprise).finish())
+    Program::start(apprise).finish()
 }
 
 #[test]
@@ -34,9 +34,7 @@ fn apprise_sends_notification_and_attachment() {
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
     let target = format!("{}/ops?priority=high&tags=warning,disk", hub.addr());
     for attach_args in [&[][..], &["--attach", log.to_str().unwrap()]] {
-        let Some(sent) = apprise(&target, &[&["--title", "Küche"], attach_args].concat()) else {
-            return;
-        };
+        let sent = apprise(&target, &[&["--title", "Küche"], attach_args].concat());
         sent.ok();
         let message = next_message();
         assert_eq!(
@@ -58,9 +56,7 @@ fn apprise_sends_notification_and_attachment() {
     }
 
     // Apprise's longest message must not be turned into an attachment.
-    apprise(&target, &["--body", &"x".repeat(7_800)])
-        .unwrap()
-        .ok();
+    apprise(&target, &["--body", &"x".repeat(7_800)]).ok();
     assert_eq!(next_message()["message"], "x".repeat(7_800));
 }
 
@@ -68,15 +64,12 @@ fn apprise_sends_notification_and_attachment() {
 fn apprise_authenticates_with_password_or_token() {
     let (hub, token) = hub_with_accounts();
     let send = |login: &str| apprise(&format!("{login}{}/ops", hub.addr()), &[]);
-    let Some(anonymous) = send("") else {
-        return;
-    };
+    let anonymous = send("");
     assert_eq!(anonymous.code, Some(1), "{anonymous:?}");
-    send("ann:correct-horse@").unwrap().ok();
-    send(&format!("{token}@")).unwrap().ok();
+    send("ann:correct-horse@").ok();
+    send(&format!("{token}@")).ok();
     assert!(
         send("ann:wrong-horse@")
-            .unwrap()
             .stdout
             .contains("wrong name or password")
     );
@@ -94,9 +87,7 @@ event=message_delete; topic=alarms; sequence_id=cellar
 ";
 
     let hub = Hub::start();
-    let Some(script) = python("home_assistant.py", &[&url(&hub, "")]) else {
-        return;
-    };
+    let script = python("home_assistant.py", &[&url(&hub, "")]);
     assert_eq!(
         script.finish().ok(),
         format!("account * anonymous\n{open}{rest}messages 4\n")
@@ -106,8 +97,7 @@ event=message_delete; topic=alarms; sequence_id=cellar
     let script = python(
         "home_assistant.py",
         &[&url(&hub, ""), "ann", "correct-horse"],
-    )
-    .unwrap();
+    );
     assert_eq!(
         script.finish().ok(),
         format!("account ann user\nwith a token ann\n{open}{rest}messages 0\n")
@@ -123,7 +113,6 @@ event=message_delete; topic=alarms; sequence_id=cellar
             "home_assistant.py",
             &[&[url(&hub, "").as_str()], login].concat(),
         )
-        .unwrap()
         .finish();
         assert!(rejected.failed(1).contains(error), "{rejected:?}");
     }
@@ -133,10 +122,8 @@ event=message_delete; topic=alarms; sequence_id=cellar
 fn websocket_serves_native_protocol_and_ntfy_stream() {
     let hub = Hub::start();
     let ws_url = |path: &str| format!("ws://{}{path}", hub.addr());
-    let Some(mut native) = python("websocket.py", &[&ws_url("/v1/connect")]) else {
-        return;
-    };
-    let mut ntfy = python("websocket.py", &[&ws_url("/ops/ws")]).unwrap();
+    let mut native = python("websocket.py", &[&ws_url("/v1/connect")]);
+    let mut ntfy = python("websocket.py", &[&ws_url("/ops/ws")]);
     let next =
         |program: &mut Program| serde_json::from_str::<Value>(&program.expect_line()).unwrap();
     assert_eq!(next(&mut ntfy)["event"], "open");
@@ -164,9 +151,7 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
 #[test]
 fn httpx_sse_receives_events() {
     let hub = Hub::start();
-    let Some(mut events) = python("event_stream.py", &[&url(&hub, "/ops/sse")]) else {
-        return;
-    };
+    let mut events = python("event_stream.py", &[&url(&hub, "/ops/sse")]);
     assert!(events.expect_line().starts_with("open "));
     let id = hub.http("PUT /ops", &[], "two\nlines").ok()["id"]
         .as_str()
@@ -190,10 +175,9 @@ fn every_response_matches_openapi_document() {
         .iter()
         .flat_map(|hub| [hub.addr().to_string(), hub.token().to_owned()])
         .collect();
-    if let Some(script) = python(
+    let script = python(
         "openapi.py",
         &args.iter().map(String::as_str).collect::<Vec<_>>(),
-    ) {
-        script.finish().ok();
-    }
+    );
+    script.finish().ok();
 }

@@ -1,5 +1,6 @@
 //! Byte-level tests of the legacy protocols against the real `hubbubd`.
 
+#![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
 mod access;
@@ -8,6 +9,7 @@ mod fleet;
 mod listeners;
 mod persistent;
 mod points;
+#[cfg(feature = "system")]
 mod python;
 
 use hubbub_tests::Hub;

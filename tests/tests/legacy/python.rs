@@ -9,19 +9,14 @@ use super::with_legacy;
 use hubbub_shared::Encoding;
 use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_tests::process::program::Finished;
-use hubbub_tests::{ClosedPort, Hub, Program, wait};
+use hubbub_tests::{ClosedPort, Hub, Program, prerequisite, wait};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::path::Path;
-use std::process::Command;
-
-fn has_python() -> bool {
-    hubbub_tests::prerequisite::program("python3").is_some()
-}
 
 /// Starts `script` against the server at `addr`.
 fn start(script: &str, addr: impl ToString, args: &[&str]) -> Program {
-    let mut command = Command::new("python3");
+    let mut command = prerequisite::program("python3");
     // -I and -S ignore the environment and site packages; -B avoids writing bytecode files.
     command.args(["-I", "-B", "-S", "-X", "utf8"]);
     command.arg(
@@ -53,9 +48,6 @@ fn strip_timestamps(log: &str) -> Vec<String> {
 
 #[test]
 fn blob_client_logs_requests_and_responses() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("blob");
     let expected = [
         r#"Sent 14 bytes: {"factor": 75}"#,
@@ -76,9 +68,6 @@ fn blob_client_logs_requests_and_responses() {
 
 #[test]
 fn blob_client_verifies_large_results() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("blob");
     let requests = [
         r#"{"factor": 75757575}"#,
@@ -101,9 +90,6 @@ fn blob_client_verifies_large_results() {
 
 #[test]
 fn blob_client_fails_on_error_responses() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("blob");
     let invalid = r#"Received 28 bytes: {"error": "invalid request"}"#;
     let too_large = r#"Received 39 bytes: {"error": "value too large to process"}"#;
@@ -134,9 +120,6 @@ fn blob_client_fails_on_error_responses() {
 
 #[test]
 fn concurrent_blob_clients_are_served() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("blob");
     let finished = run(
         "blob_client.py",
@@ -154,9 +137,6 @@ fn concurrent_blob_clients_are_served() {
 
 #[test]
 fn points_client_unpacks_two_points() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("points");
     let finished = run("points_client.py", hub.legacy_addr("points"), &[]);
     let lines: Vec<&str> = finished.ok().lines().collect();
@@ -187,9 +167,6 @@ fn points_client_unpacks_two_points() {
 
 #[test]
 fn concurrent_points_clients_are_served() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("points");
     let finished = run(
         "points_client.py",
@@ -201,9 +178,6 @@ fn concurrent_points_clients_are_served() {
 
 #[test]
 fn fleet_clients_appear_in_report() {
-    if !has_python() {
-        return;
-    }
     let hub = with_legacy("fleet");
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().to_str().unwrap();
@@ -327,9 +301,6 @@ fn fleet_clients_appear_in_report() {
 
 #[test]
 fn persistent_client_works_with_plain_json_and_jsonpickle() {
-    if !has_python() {
-        return;
-    }
     let hub = Hub::start();
     let pid = hub.process().0;
     for format_flags in [&[][..], &["--pickle"]] {
@@ -356,9 +327,6 @@ fn persistent_client_works_with_plain_json_and_jsonpickle() {
 
 #[test]
 fn persistent_client_receives_documented_errors() {
-    if !has_python() {
-        return;
-    }
     let hub = Hub::start();
     for format_flags in [&["--keep-going"][..], &["--keep-going", "--pickle"]] {
         let args = |args: &[&'static str]| [format_flags, args].concat();
@@ -401,9 +369,6 @@ fn persistent_client_receives_documented_errors() {
 
 #[test]
 fn persistent_connection_times_out_unless_pinged() {
-    if !has_python() {
-        return;
-    }
     let hub = Hub::with(["--persistent-timeout", "3s"]);
     for format_flags in [
         &["--ping-every", "0.5"][..],
@@ -430,9 +395,6 @@ fn persistent_connection_times_out_unless_pinged() {
 
 #[test]
 fn loopback_client_shuts_down_server_when_allowed() {
-    if !has_python() {
-        return;
-    }
     for format_flags in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
         let args = [format_flags, &["open", "uuid=x", "shutdown"]].concat();
@@ -454,9 +416,6 @@ fn start_worker(hub: &Hub, args: &[&str]) -> Program {
 
 #[test]
 fn external_worker_overrides_built_in_normalize() {
-    if !has_python() {
-        return;
-    }
     let hub = Hub::start();
     let normalize = |format_flags: &[&'static str]| {
         let finished = run(
@@ -506,9 +465,6 @@ fn external_worker_overrides_built_in_normalize() {
 
 #[test]
 fn request_fails_over_when_worker_is_killed() {
-    if !has_python() {
-        return;
-    }
     let hub = Hub::start();
     // With `--hold`, a worker accepts requests but never responds.
     let mut unresponsive = start_worker(&hub, &["--hold"]);

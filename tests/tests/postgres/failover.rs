@@ -19,15 +19,15 @@ const SETTINGS: &[&str] = &["fsync=off"];
 const SYNC_REP_WAITERS: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 /// Starts a primary and its replica, and returns them with a URL that lists both.
-fn start_replicated() -> Option<(Postgres, Postgres, String)> {
-    let primary = Postgres::start(SETTINGS)?;
+fn start_replicated() -> (Postgres, Postgres, String) {
+    let primary = Postgres::start(SETTINGS);
     let replica = primary.replica(SETTINGS);
     let url = format!(
         "postgres://hubbub@127.0.0.1:{},127.0.0.1:{}/postgres",
         primary.port(),
         replica.port()
     );
-    Some((primary, replica, url))
+    (primary, replica, url)
 }
 
 /// Suspends the primary's WAL sender.
@@ -53,9 +53,7 @@ fn failover_loses_no_acknowledged_message() {
 /// no acknowledged message is lost. If `replica_lags` is set, replication is paused before the
 /// kill.
 fn fail_over(messages_before_kill: u64, replica_lags: bool) {
-    let Some((mut primary, replica, url)) = start_replicated() else {
-        return;
-    };
+    let (mut primary, replica, url) = start_replicated();
     primary.enable_synchronous_replication();
     let cluster = start_cluster(&url);
     let load = &Load::default();
@@ -125,9 +123,7 @@ fn fail_over(messages_before_kill: u64, replica_lags: bool) {
 
 #[test]
 fn publish_is_not_acknowledged_until_replicated() {
-    let Some((primary, mut replica, url)) = start_replicated() else {
-        return;
-    };
+    let (primary, mut replica, url) = start_replicated();
     primary.enable_synchronous_replication();
     let hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
@@ -174,9 +170,7 @@ fn publish_is_not_acknowledged_until_replicated() {
 
 #[test]
 fn delivery_continues_after_async_failover_loses_message() {
-    let Some((mut primary, replica, url)) = start_replicated() else {
-        return;
-    };
+    let (mut primary, replica, url) = start_replicated();
     let hub = with_postgres(&url, hub::builder()).start();
     // This level means that replication is asynchronous.
     wait_for_durability(&hub, "two-machines-soon");
@@ -210,9 +204,7 @@ fn delivery_continues_after_async_failover_loses_message() {
 
 #[test]
 fn caches_reload_after_failover_despite_equal_versions() {
-    let Some((mut primary, replica, url)) = start_replicated() else {
-        return;
-    };
+    let (mut primary, replica, url) = start_replicated();
     let alpha = with_postgres(&url, hub::builder().name("alpha")).start();
     let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
     replica.wait_for(

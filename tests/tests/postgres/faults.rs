@@ -86,9 +86,7 @@ fn on_insert(pg: &Postgres, url: &str, marker: &str, statement: &str) {
 
 #[test]
 fn in_doubt_commit_is_stored_and_delivered_once() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database().replace(
         &pg.port().to_string(),
         &start_faulty_proxy(pg, "break-connection").to_string(),
@@ -131,9 +129,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
 
 #[test]
 fn slow_database_blocks_only_durable_channels() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     // Block the insert until the test creates a table named `go`.
@@ -175,9 +171,7 @@ fn slow_database_blocks_only_durable_channels() {
 /// Simulates the full disk by raising PostgreSQL's `disk_full` error.
 #[test]
 fn full_disk_rejects_publish_without_consuming_sequence_number() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     on_insert(pg, &url, "large", "RAISE disk_full");
@@ -193,9 +187,7 @@ fn full_disk_rejects_publish_without_consuming_sequence_number() {
 
 #[test]
 fn channel_lock_is_released_if_server_hangs_in_transaction() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let [hanging, other] =
         ["alpha", "beta"].map(|name| with_postgres(&url, hub::builder().name(name)).start());
@@ -234,9 +226,7 @@ fn channel_lock_is_released_if_server_hangs_in_transaction() {
 
 #[test]
 fn shutdown_exits_with_error_if_flush_fails() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let mut hub = with_postgres(&url, hub::builder()).start();
     pg.sql(

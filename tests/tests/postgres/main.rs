@@ -2,6 +2,7 @@
 //!
 //! Behavior common to all stores is tested in the `storage` suite.
 
+#![cfg(feature = "system")]
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code)]

@@ -44,9 +44,7 @@ fn stop(mut hub: Hub) {
 
 #[test]
 fn migration_round_trip_preserves_all_data() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
@@ -201,11 +199,9 @@ fn migration_round_trip_preserves_all_data() {
 
 #[test]
 fn migration_preserves_sequence_numbers_and_gaps_without_messages() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
-    let sqlite = Backend::Sqlite.storage().unwrap();
+    let sqlite = Backend::Sqlite.storage();
     let path = sqlite.path().to_str().unwrap();
     let alpha = || sqlite.hub();
     let migrate = |direction| {
@@ -275,9 +271,7 @@ fn migration_preserves_sequence_numbers_and_gaps_without_messages() {
 
 #[test]
 fn migration_waits_for_lingering_session() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
@@ -305,9 +299,7 @@ fn migration_waits_for_lingering_session() {
 
 #[test]
 fn local_servers_share_sqlite_file_after_migration_from_postgres() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let home = tempfile::tempdir().unwrap();
     let run_dir = home.path().join("run");

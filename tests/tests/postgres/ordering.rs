@@ -68,9 +68,7 @@ fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64
 
 #[test]
 fn history_stays_consistent_as_servers_are_killed_in_turn() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let mut cluster = start_cluster(&url);
     let readers: Vec<_> = (0..3)
@@ -112,9 +110,7 @@ fn history_stays_consistent_as_servers_are_killed_in_turn() {
 /// Uses raw clients, because the library would hide duplicates.
 #[test]
 fn resuming_on_another_server_causes_no_gaps_or_duplicates() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let cluster = start_cluster(&pg.create_database());
     let load = &Load::default();
     thread::scope(|scope| {
@@ -148,9 +144,7 @@ fn resuming_on_another_server_causes_no_gaps_or_duplicates() {
 
 #[test]
 fn disabling_echo_also_suppresses_messages_read_from_database() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let cluster = start_cluster(&pg.create_database());
     thread::scope(|scope| {
         for n in 0..6 {
@@ -177,9 +171,7 @@ fn disabling_echo_also_suppresses_messages_read_from_database() {
 
 #[test]
 fn history_paging_accepts_id_from_another_server() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let cluster = start_cluster(&pg.create_database());
     for (from, to) in [(0, 1), (1, 0)] {
         let id = cluster
@@ -197,9 +189,7 @@ fn history_paging_accepts_id_from_another_server() {
 
 #[test]
 fn history_outlives_server_that_accepted_messages() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let mut cluster = start_cluster(&pg.create_database());
     let mut bob = cluster.named(0, Encoding::Json, "bob");
     for text in ["kept", "too"] {

@@ -44,9 +44,7 @@ fn start_outage(pg: &Postgres, url: &str, hub: &Hub) {
 
 #[test]
 fn cached_history_is_not_reported_as_complete_during_outage() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let mut hub = with_postgres(&url, hub::builder()).start();
     hub.client(Encoding::Json).call("publish chat stored").ok();
@@ -102,9 +100,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
 
 #[test]
 fn outage_delays_only_durable_messages() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
@@ -138,9 +134,7 @@ fn outage_delays_only_durable_messages() {
 
 #[test]
 fn message_reusing_sequence_number_is_delivered_after_restore() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     let reader = library_client(&hub.addr().to_string(), "reader");

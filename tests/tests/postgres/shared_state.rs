@@ -11,9 +11,7 @@ fn fresh_server(url: &str, name: &str) -> Hub {
 
 #[test]
 fn new_server_loads_accounts_acls_and_revocations() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let first = fresh_server(&url, "alpha");
     let mut admin = first.operator();
@@ -46,9 +44,7 @@ fn new_server_loads_accounts_acls_and_revocations() {
 
 #[test]
 fn schedule_outlives_its_server() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let first = fresh_server(&url, "alpha");
     first
@@ -74,9 +70,7 @@ fn schedule_outlives_its_server() {
 
 #[test]
 fn job_outlives_its_server() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let group = "logs.shop group=workers ack=on";
     let first = fresh_server(&url, "alpha");
@@ -93,9 +87,7 @@ fn job_outlives_its_server() {
 
 #[test]
 fn database_url_is_reported_without_password() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.url("absent").replace('@', ":sesame@") + "?password=sesame";
     let log = with_postgres(&url, hub::builder())
         .try_start()
@@ -114,9 +106,7 @@ fn database_url_is_reported_without_password() {
 
 #[test]
 fn retention_is_removed_only_by_explicit_keep_none() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     // Each expected row holds `kept` (whether the channel is durable) and `keep_ms` (its
@@ -140,9 +130,7 @@ fn retention_is_removed_only_by_explicit_keep_none() {
 
 #[test]
 fn resumed_server_delivers_new_channel_from_first_message() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     let mut reader = subscriber(&beta, "logs.>");
@@ -159,9 +147,7 @@ fn resumed_server_delivers_new_channel_from_first_message() {
 
 #[test]
 fn channel_eviction_causes_no_duplicate_deliveries() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let alpha = fresh_server(&url, "alpha");
     let beta = with_postgres(&url, hub::builder().name("beta"))
@@ -181,9 +167,7 @@ fn channel_eviction_causes_no_duplicate_deliveries() {
 
 #[test]
 fn channels_of_stopped_server_are_listed() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let [mut alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     for channel in ["ops.b", "ops.a", "ops-x", "web"] {

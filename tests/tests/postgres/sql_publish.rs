@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn publish_is_atomic_with_application_transaction() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let cluster = start_cluster(&url);
     pg.sql(
@@ -47,9 +45,7 @@ fn publish_is_atomic_with_application_transaction() {
 
 #[test]
 fn application_message_is_delivered_promptly() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let cluster = start_cluster(&url);
     let mut reader = subscriber(cluster.hub(2), "logs.orders");
@@ -80,9 +76,7 @@ fn application_message_is_delivered_promptly() {
 #[test]
 fn messages_are_published_once_in_order_despite_crashes() {
     const BATCH_SIZE: u64 = 2_000;
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let mut cluster = start_cluster(&url);
     let publish = |batch: u64| {
@@ -116,9 +110,7 @@ fn messages_are_published_once_in_order_despite_crashes() {
 
 #[test]
 fn invalid_arguments_raise_sql_error() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     for (arguments, expected) in [
@@ -160,9 +152,7 @@ fn invalid_arguments_raise_sql_error() {
 /// `hubbub.incoming` forever.
 #[test]
 fn sql_function_and_server_agree_on_valid_names() {
-    let Some(pg) = postgres::shared() else {
-        return;
-    };
+    let pg = postgres::shared();
     let url = pg.create_database();
     let _hub = with_postgres(&url, hub::builder()).start();
     let names = [

@@ -3,7 +3,7 @@
 
 use hubbub_shared::protocol::command::{COMMANDS, Encodings};
 use hubbub_tests::transcript::play;
-use hubbub_tests::{Encoding, Hub, in_every_encoding};
+use hubbub_tests::{Encoding, Hub, hub, in_every_encoding};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -252,10 +252,11 @@ fn common_commands_produce_expected_transcript(encoding: Encoding) {
 }
 
 fn errors_have_code_and_explanation(encoding: Encoding) {
-    let hub = Hub::with(["--max-line", "4000"]);
-    let Some(mut other) = hub.remote_client(Encoding::Json, "taken") else {
-        return;
-    };
+    let hub = hub::builder()
+        .allow_remote_clients()
+        .args(["--max-line", "4000"])
+        .start();
+    let mut other = hub.remote_client(Encoding::Json, "taken");
     other.call("subscribe ops").ok();
     let mut client = hub.named(encoding, "bob");
     let long = "x".repeat(1100);

@@ -1,6 +1,6 @@
 //! Behavior specific to JSON lines and frames: command IDs, keys, nesting depth and numbers.
 
-use hubbub_tests::{Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, hub};
 use serde_json::{Value, json};
 
 /// Sends `line` on a new JSON connection and returns the unparsed reply.
@@ -248,14 +248,17 @@ fn json_payloads_are_delivered_verbatim() {
 
 #[test]
 fn hello_sets_name_and_returns_limits() {
-    let hub = Hub::with([
-        "--name",
-        "alpha",
-        "--max-frame",
-        "100000",
-        "--max-queue",
-        "200000",
-    ]);
+    let hub = hub::builder()
+        .allow_remote_clients()
+        .args([
+            "--name",
+            "alpha",
+            "--max-frame",
+            "100000",
+            "--max-queue",
+            "200000",
+        ])
+        .start();
     let mut clients = [hub.client(Encoding::Json), hub.client(Encoding::Frame)];
     for client in &mut clients {
         let name = format!("bob-{}", client.encoding().as_str());
@@ -273,9 +276,7 @@ fn hello_sets_name_and_returns_limits() {
         assert_eq!(whois.json()["client"], "test/1");
     }
 
-    let Some(_eve) = hub.remote_client(Encoding::Json, "eve") else {
-        return;
-    };
+    let _eve = hub.remote_client(Encoding::Json, "eve");
     let mut client = hub.client(Encoding::Json);
     let conflict = client.call_json(json!({"op": "hello", "name": "EVE"}));
     assert_eq!(conflict.code(), "name-taken");

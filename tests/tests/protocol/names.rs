@@ -1,6 +1,6 @@
 //! Client names: defaults, syntax, ownership and release.
 
-use hubbub_tests::{Encoding, Hub, in_every_encoding};
+use hubbub_tests::{Encoding, Hub, hub, in_every_encoding};
 use serde_json::json;
 
 in_every_encoding!(
@@ -30,10 +30,8 @@ fn default_name_is_anon_with_hex_suffix(encoding: Encoding) {
 }
 
 fn names_are_exclusive_and_case_insensitive(encoding: Encoding) {
-    let hub = Hub::start();
-    let Some(mut bob) = hub.remote_client(encoding, "Bob") else {
-        return;
-    };
+    let hub = hub::builder().allow_remote_clients().start();
+    let mut bob = hub.remote_client(encoding, "Bob");
     let mut eve = hub.client(encoding);
     let (code, message) = eve.call("name bOB").error();
     assert!(
@@ -65,11 +63,9 @@ fn names_are_exclusive_and_case_insensitive(encoding: Encoding) {
 }
 
 fn name_is_released_when_last_connection_closes(encoding: Encoding) {
-    let hub = Hub::start();
+    let hub = hub::builder().allow_remote_clients().start();
     let mut bobs = [hub.named(encoding, "bob"), hub.named(encoding, "bob")];
-    let Some(mut other) = hub.remote_client(encoding, "eve") else {
-        return;
-    };
+    let mut other = hub.remote_client(encoding, "eve");
     for bob in &mut bobs {
         assert_eq!(other.call("name bob").code(), "name-taken");
         bob.call("close").ok();

@@ -92,3 +92,18 @@ fn check_reports_contents_and_detects_corruption() {
         .unwrap();
     assert!(error.contains("the database is corrupt"), "{error}");
 }
+
+/// The system's SQLite is usually older than the bundled one.
+#[test]
+#[cfg(feature = "system")]
+fn history_view_is_readable_with_sqlite3() {
+    let hub = hubbub_tests::Hub::with(["--keep", "ops=1d"]);
+    hub.operator().call("publish ops deployed").ok();
+
+    let mut sqlite3 = hubbub_tests::prerequisite::program("sqlite3");
+    sqlite3
+        .arg(hub.data_dir().join("hubbub.db"))
+        .arg("SELECT * FROM history WHERE channel = 'ops'");
+    let finished = hubbub_tests::Program::start(sqlite3).finish();
+    assert!(finished.ok().contains("|deployed|"), "{finished:?}");
+}

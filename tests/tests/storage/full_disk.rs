@@ -7,9 +7,7 @@ use hubbub_tests::{Encoding, hub, wait};
 #[test]
 fn full_disk_blocks_only_durable_channels_until_freed() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(tmpfs) = Tmpfs::mount(dir.path(), 4 << 20) else {
-        return;
-    };
+    let tmpfs = Tmpfs::mount(dir.path(), 4 << 20);
     let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
     play(
         &hub,
@@ -105,9 +103,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
 #[test]
 fn deleting_channel_frees_disk_space() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(tmpfs) = Tmpfs::mount(dir.path(), 8 << 20) else {
-        return;
-    };
+    let tmpfs = Tmpfs::mount(dir.path(), 8 << 20);
     let hub = hub::builder()
         .args(["--keep", "big=forever,small=1d"])
         .data_dir(dir.path())

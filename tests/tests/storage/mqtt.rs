@@ -323,7 +323,7 @@ fn fail_inserts(storage: &Storage, table: &str) {
 
 #[test]
 fn large_qos0_retained_messages_are_saved_lazily() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut hub = storage.hub().start();
     storage.sql("CREATE TABLE saved (channel TEXT)");
     storage.sql(
@@ -357,7 +357,7 @@ fn large_qos0_retained_messages_are_saved_lazily() {
 #[test]
 fn will_is_published_if_session_cannot_resume() {
     for delay_s in [0, 1] {
-        let storage = Backend::Sqlite.storage().unwrap();
+        let storage = Backend::Sqlite.storage();
         let hub = storage.hub().start();
         let mut watcher = client(&hub);
         let device = Connect {
@@ -381,7 +381,7 @@ fn rejected_publish_leaves_retained_message_unchanged() {
         ("live", "job", ""),
         ("log", "message", "new"),
     ] {
-        let storage = Backend::Sqlite.storage().unwrap();
+        let storage = Backend::Sqlite.storage();
         let hub = storage.hub().args(["--keep", "log=1d"]).start();
         let mut offline = OFFLINE.connect(&hub);
         offline.subscribe(topic, 2);
@@ -412,7 +412,7 @@ fn packet_id_of_failed_publish_is_never_stored() {
         ("live", "mqtt_retained"),
         ("live", "job"),
     ] {
-        let storage = Backend::Sqlite.storage().unwrap();
+        let storage = Backend::Sqlite.storage();
         let hub = storage.hub().args(["--keep", "log=1d"]).start();
         let mut offline = OFFLINE.connect(&hub);
         offline.subscribe(topic, 2);
@@ -443,7 +443,7 @@ fn packet_id_of_failed_publish_is_never_stored() {
 
 #[test]
 fn durable_message_and_packet_id_are_stored_atomically() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let mut app = APP.connect(&hub);
     let stored = || {
@@ -469,7 +469,7 @@ fn durable_message_and_packet_id_are_stored_atomically() {
 
 #[test]
 fn queued_message_and_packet_id_are_stored_atomically() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let mut offline = OFFLINE.connect(&hub);
     offline.subscribe("live", 2);
@@ -498,7 +498,7 @@ fn queued_message_and_packet_id_are_stored_atomically() {
 
 #[test]
 fn packet_id_is_not_stored_if_queueing_for_session_fails() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let mut offline = OFFLINE.connect(&hub);
     let mut online = Connect { id: "here", ..APP }.connect(&hub);
@@ -617,7 +617,7 @@ fn durable_message_reaches_subscription_missing_from_index(storage: &Storage) {
 
 #[test]
 fn stalled_server_serves_subscriptions_made_during_stall() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let cluster = start_pair(&storage);
     let mut app = APP.connect(cluster.hub(0));
     let mut sensor = client(cluster.hub(1));
@@ -663,11 +663,10 @@ fn anonymous_sessions_are_capped_at_connection_limit() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn full_disk_yields_error_puback_but_message_is_delivered() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(tmpfs) = Tmpfs::mount(dir.path(), 4 << 20) else {
-        return;
-    };
+    let tmpfs = Tmpfs::mount(dir.path(), 4 << 20);
     let hub = hub::builder()
         .args(["--keep", "log=1d"])
         .data_dir(dir.path())
@@ -710,10 +709,8 @@ fn full_disk_yields_error_puback_but_message_is_delivered() {
 ///
 /// The returned client is connected to the first server and subscribed to `a`. A second, offline
 /// session is subscribed to `b`.
-fn start_with_outage(
-    configure: fn(hub::Builder) -> hub::Builder,
-) -> Option<(Cluster, Postgres, Mqtt)> {
-    let mut database = Postgres::start(&[])?;
+fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> (Cluster, Postgres, Mqtt) {
+    let mut database = Postgres::start(&[]);
     let url = database.create_database();
     let cluster = Cluster::with(2, move |_, builder| {
         configure(builder).args(["--store", &url])
@@ -731,14 +728,13 @@ fn start_with_outage(
     });
 
     database.kill();
-    Some((cluster, database, app))
+    (cluster, database, app)
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn connected_sessions_receive_messages_during_database_outage() {
-    let Some((cluster, mut database, mut app)) = start_with_outage(|builder| builder) else {
-        return;
-    };
+    let (cluster, mut database, mut app) = start_with_outage(|builder| builder);
     for hub in cluster.hubs() {
         let mut sensor = client(hub);
         sensor.start_publish("a", "x", false);
@@ -759,12 +755,9 @@ fn connected_sessions_receive_messages_during_database_outage() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn message_held_only_in_memory_is_not_acknowledged() {
-    let Some((mut cluster, _database, mut app)) =
-        start_with_outage(hub::Builder::default_peer_timeout)
-    else {
-        return;
-    };
+    let (mut cluster, _database, mut app) = start_with_outage(hub::Builder::default_peer_timeout);
     let mut sensors = [0, 0, 1].map(|server| client(cluster.hub(server)));
     for sensor in &mut sensors {
         sensor.start_publish("a", "unacknowledged", false);
@@ -780,10 +773,9 @@ fn message_held_only_in_memory_is_not_acknowledged() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn server_without_database_access_serves_new_remote_subscription() {
-    let Some(database) = Postgres::start(&[]) else {
-        return;
-    };
+    let database = Postgres::start(&[]);
     let url = database.create_database();
     database.sql(&url, "CREATE ROLE cut_off SUPERUSER LOGIN");
     let urls = [url.clone(), url.replace("hubbub@", "cut_off@")];
@@ -808,10 +800,9 @@ fn server_without_database_access_serves_new_remote_subscription() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn delivery_continues_after_database_loses_commits() {
-    let Some(storage) = Backend::Postgres.storage() else {
-        return;
-    };
+    let storage = Backend::Postgres.storage();
     let cluster = start_pair(&storage);
     let mut app = APP.connect(cluster.hub(0));
     let mut sensor = client(cluster.hub(1));

@@ -427,7 +427,7 @@ fn data_directory_records_path_of_shared_database() {
 #[test]
 fn local_server_with_different_database_fails_to_start() {
     let cluster = Cluster::joined(1);
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     stop(&mut storage.hub().start());
 
     let log = cluster

@@ -4,7 +4,7 @@ use crate::support::{
     MEMBER_LIST_COLUMN, MESSAGES_COLUMN, MESSAGES_WIDTH, SIDEBAR_WIDTH, start_user, text_client,
     wait_for_conversation, wait_for_header, wait_for_sidebar_entry, wait_for_status,
 };
-use hubbub_tests::{Encoding, Hub, Terminal, wait};
+use hubbub_tests::{Encoding, Hub, Terminal, hub, wait};
 
 #[test]
 fn users_and_script_chat_in_channel() {
@@ -100,7 +100,10 @@ fn direct_messages_open_conversations() {
 
 #[test]
 fn name_and_topic_changes_reach_other_users() {
-    let hub = Hub::with(["--name", "alpha"]);
+    let hub = hub::builder()
+        .allow_remote_clients()
+        .args(["--name", "alpha"])
+        .start();
     let ann = start_user(&hub, "ann");
     let bob = start_user(&hub, "bob");
     wait_for_status(&bob, " bob@alpha · ");
@@ -123,9 +126,7 @@ fn name_and_topic_changes_reach_other_users() {
     bob.wait_for_text("topic of ops: deploys on Friday (set by ann)");
 
     // A name that is in use is rejected, and the current name stays.
-    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else {
-        return;
-    };
+    let _eve = hub.remote_client(Encoding::Text, "eve");
     bob.type_line("/nick eve");
     bob.wait_for_text("! │ name-taken");
     wait_for_status(&bob, " robert@alpha · ");

@@ -368,7 +368,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
         hub.addr().to_string().into(),
     ];
     let shell = Terminal::builder()
-        .program("bash")
+        .program("sh")
         .args::<std::ffi::OsString>(args)
         .start();
     wait_for_conversation(&shell, "ops");

@@ -5,7 +5,7 @@ use crate::support::{
     wait_for_status,
 };
 use crate::{EXIT_NO_CONNECTION, EXIT_REJECTED};
-use hubbub_tests::{Encoding, Hub, Terminal};
+use hubbub_tests::{Encoding, Hub, Terminal, hub};
 use rustix::process::Signal;
 
 #[test]
@@ -54,10 +54,8 @@ fn connection_failure_prints_address_without_starting_ui() {
 
 #[test]
 fn name_conflict_fails_without_starting_ui() {
-    let hub = Hub::start();
-    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else {
-        return;
-    };
+    let hub = hub::builder().allow_remote_clients().start();
+    let _eve = hub.remote_client(Encoding::Text, "eve");
     let bob = Terminal::start(&hub, &["--name", "eve"]);
     assert_eq!(bob.exit_code(), EXIT_REJECTED);
     bob.wait_for_text("hubbub: name-taken: ");

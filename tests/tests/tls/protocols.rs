@@ -113,12 +113,11 @@ fn tls_is_disabled_without_certificate() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn openssl_connects() {
     let hub = self_signed_hub([]);
     for version in ["-tls1_2", "-tls1_3"] {
-        let Some(mut command) = prerequisite::program("openssl") else {
-            return;
-        };
+        let mut command = prerequisite::program("openssl");
         command.args([
             "s_client",
             "-quiet",
@@ -152,10 +151,9 @@ fn openssl_connects() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn required_tls_applies_only_to_remote_clients() {
-    let Some(ip) = prerequisite::external_ip() else {
-        return;
-    };
+    let ip = prerequisite::external_ip();
     let hub = hub::builder()
         .listen("0.0.0.0:0")
         .args(["--insecure", "--tls", "self-signed,required"])
@@ -194,4 +192,16 @@ fn required_tls_applies_only_to_remote_clients() {
     let mut loopback = Socket::connect(SocketAddr::from(([127, 0, 0, 1], addr.port())));
     loopback.send("ping\n");
     assert_eq!(loopback.expect_line(), "ok pong");
+}
+
+#[test]
+fn required_tls_rejects_proxied_plaintext() {
+    let hub = hub::builder()
+        .allow_remote_clients()
+        .args(["--tls", "self-signed,required"])
+        .start();
+    let mut remote = hub.remote_socket();
+    remote.send("ping\n");
+    assert!(remote.expect_line().contains("not-allowed"));
+    hub.client(Encoding::Text).call("ping").ok();
 }

@@ -6,9 +6,8 @@
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite, SqliteReader, check};
-use hubbub_testkit::prerequisite;
+use rusqlite::types::Value;
 use std::path::Path;
-use std::process::Command;
 
 const NOW_MS: i64 = 1_797_532_800_000;
 
@@ -34,30 +33,25 @@ fn create_database(dir: &Path) -> Sqlite {
     database
 }
 
-/// Runs a statement with the `sqlite3` program, and returns its rows.
+/// Runs a statement on a plain connection, and formats its rows as the `sqlite3` program does.
 fn sqlite3(path: &Path, statement: &str) -> Vec<String> {
-    let output = Command::new("sqlite3")
-        .arg(path)
-        .arg(statement)
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout)
-        .unwrap()
-        .lines()
-        .map(str::to_owned)
-        .collect()
+    let connection = rusqlite::Connection::open(path).unwrap();
+    let mut statement = connection.prepare(statement).unwrap();
+    let count = statement.column_count();
+    let rows = statement.query_map([], |row| {
+        let columns = (0..count).map(|index| match row.get_unwrap(index) {
+            Value::Null => String::new(),
+            Value::Integer(number) => number.to_string(),
+            Value::Text(text) => text,
+            value => panic!("unexpected {value:?}"),
+        });
+        Ok(columns.collect::<Vec<_>>().join("|"))
+    });
+    rows.unwrap().map(Result::unwrap).collect()
 }
 
 #[test]
-fn history_view_is_readable_with_sqlite3() {
-    let Some(_) = prerequisite::program("sqlite3") else {
-        return;
-    };
+fn history_view_is_readable_without_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let database = create_database(dir.path());
     let path = dir.path().join("hubbub.db");
@@ -103,9 +97,6 @@ fn history_view_is_readable_with_sqlite3() {
 
 #[test]
 fn history_view_ids_match_protocol_ids() {
-    let Some(_) = prerequisite::program("sqlite3") else {
-        return;
-    };
     let dir = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
@@ -138,9 +129,6 @@ fn history_view_ids_match_protocol_ids() {
 
 #[test]
 fn check_reports_contents_of_open_database() {
-    let Some(_) = prerequisite::program("sqlite3") else {
-        return;
-    };
     let dir = tempfile::tempdir().unwrap();
     let database = create_database(dir.path());
     let report = check(dir.path()).unwrap();

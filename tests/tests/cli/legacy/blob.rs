@@ -325,15 +325,10 @@ fn server_ignores_inherited_hubbub_variables() {
 fn server_resolves_address_and_inherits_no_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
-    let lock = dir.path().join("lock");
-    let mut shell = std::process::Command::new("bash");
-    // The shell locks a file on descriptor 9, runs `hubbub`, and closes the descriptor. It prints
-    // "held" if the file is still locked, which means that the server has inherited the descriptor.
-    shell.args([
-        "-c",
-        "exec 9>\"$1\"; flock 9; shift; \"$@\"; exec 9>&-; flock -n \"$0\" true || echo held",
-    ]);
-    shell.arg(&lock).arg(&lock).arg(binaries::hubbub()).args([
+    let file = dir.path().join("inherited");
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", r#"exec "$@" 9>"$0""#]);
+    shell.arg(&file).arg(binaries::hubbub()).args([
         "legacy",
         "blob",
         "start",
@@ -346,10 +341,11 @@ fn server_resolves_address_and_inherits_no_descriptors() {
         .arg(dir.path().join("run"));
     shell.arg("--data-dir").arg(dir.path().join("data"));
     let finished = Program::start(shell).finish();
-    assert!(!finished.ok().contains("held"), "{finished:?}");
 
     let server = ServerGuard::from_output(&finished);
     assert!(server.0.is_alive());
+    let descriptor = std::fs::read_link(format!("/proc/{}/fd/9", server.0.0));
+    assert!(!descriptor.is_ok_and(|path| path.ends_with("inherited")));
     let addr: std::net::SocketAddr = finished.json()[0]["address"]
         .as_str()
         .unwrap()

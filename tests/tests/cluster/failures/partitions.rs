@@ -1,9 +1,8 @@
 //! Network partitions and packet loss, simulated with network namespaces and firewall rules.
 
-use crate::namespaces::Network;
 use crate::{SequenceTracker, report_time, sys_events};
 use hubbub_tests::cluster::{NAMES, view, wait_converged};
-use hubbub_tests::{Client, Encoding, Hub, wait};
+use hubbub_tests::{Client, Encoding, Hub, Network, wait};
 use std::time::{Duration, Instant};
 
 const PARTITION_DURATION: Duration = Duration::from_secs(8);
@@ -79,9 +78,7 @@ impl Participants {
 /// Isolates the last of three servers with `partition`, then heals the network and checks the
 /// recovery.
 fn check_partition(partition: impl Fn(&Network)) {
-    let Some(network) = Network::new(3) else {
-        return;
-    };
+    let network = Network::new(3);
     let hubs = network.start_servers();
     let all: Vec<&Hub> = hubs.iter().collect();
     report_time(
@@ -173,9 +170,7 @@ fn server_rejoins_after_outbound_partition() {
 
 #[test]
 fn servers_on_one_network_discover_each_other() {
-    let Some(network) = Network::new(3) else {
-        return;
-    };
+    let network = Network::new(3);
     let hubs = network.start_servers_with_multicast();
     let all: Vec<&Hub> = hubs.iter().collect();
     report_time(
@@ -187,9 +182,7 @@ fn servers_on_one_network_discover_each_other() {
 
 #[test]
 fn twenty_percent_packet_loss_marks_no_server_down() {
-    let Some(network) = Network::new(3) else {
-        return;
-    };
+    let network = Network::new(3);
     let hubs = network.start_servers();
     let all: Vec<&Hub> = hubs.iter().collect();
     wait_converged(&all, wait::DEFAULT_TIMEOUT);

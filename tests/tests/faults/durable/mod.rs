@@ -58,15 +58,22 @@ impl Recorder {
 
 #[test]
 fn acknowledged_state_survives_on_sqlite() {
-    run(Backend::Sqlite);
+    run(Backend::Sqlite, /* has_skew */ false);
 }
 
 #[test]
-fn acknowledged_state_survives_on_postgres() {
-    run(Backend::Postgres);
+#[cfg(feature = "system")]
+fn acknowledged_state_survives_clock_skew_on_sqlite() {
+    run(Backend::Sqlite, /* has_skew */ true);
 }
 
-fn run(store: Backend) {
+#[test]
+#[cfg(feature = "system")]
+fn acknowledged_state_survives_on_postgres() {
+    run(Backend::Postgres, /* has_skew */ true);
+}
+
+fn run(store: Backend, has_skew: bool) {
     let seed = env_number("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
     let duration = Duration::from_secs(60 * env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0));
     let mut rng = Rng::with_seed(seed);
@@ -75,9 +82,7 @@ fn run(store: Backend) {
         debug_log: Mutex::default(),
         started: Instant::now(),
     };
-    let Some(mut rig) = Rig::start(store, &recorder) else {
-        return;
-    };
+    let mut rig = Rig::start(store, has_skew, &recorder);
 
     let mut operator = rig.hub(0).operator();
     operator.call("account add ann role=admin").ok();
@@ -101,7 +106,7 @@ fn run(store: Backend) {
     let mut failures = String::new();
     for round in 0.. {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("faults-{store:?}-{seed}-{round}.log"));
+            .join(format!("faults-{store:?}-{has_skew}-{seed}-{round}.log"));
         *recorder.debug_log.lock().unwrap() = Some(LineWriter::new(File::create(&path).unwrap()));
         let plan = Plan::generate(&mut rng);
         println!(

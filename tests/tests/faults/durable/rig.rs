@@ -81,7 +81,8 @@ pub(super) struct Rig {
     hubs: [Option<Hub>; SERVERS],
     /// The client address of each slot, which a replacement takes over.
     pub addrs: [SocketAddr; SERVERS],
-    clocks: Vec<Clock>,
+    /// The clock of each slot, or `None` if clocks are not skewed.
+    clocks: Option<[Clock; SERVERS]>,
     start_count: usize,
     /// The PostgreSQL server and the database URL, or `None` for SQLite.
     postgres: Option<(Postgres, String)>,
@@ -90,13 +91,13 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// Starts the database and the servers. Returns `None` if a prerequisite is missing.
-    pub(super) fn start(store: Backend, recorder: &Recorder) -> Option<Rig> {
-        let clocks = (0..SERVERS).map(|_| Clock::new()).collect::<Option<_>>()?;
+    /// Starts the database and the servers.
+    pub(super) fn start(store: Backend, has_skew: bool, recorder: &Recorder) -> Rig {
+        let clocks = has_skew.then(|| std::array::from_fn(|_| Clock::new()));
         let postgres = match store {
             Backend::Sqlite => None,
             Backend::Postgres => {
-                let server = Postgres::start(&["fsync=off"])?;
+                let server = Postgres::start(&["fsync=off"]);
                 let url = server.create_database();
                 Some((server, url))
             }
@@ -114,7 +115,7 @@ impl Rig {
             rig.start_server(slot, recorder);
         }
         rig.wait_joined();
-        Some(rig)
+        rig
     }
 
     /// Returns the running server of a slot.
@@ -124,10 +125,16 @@ impl Rig {
             .expect("slot has no running server")
     }
 
+    fn set_clock_offset(&self, slot: usize, seconds: i64) {
+        if let Some(clocks) = &self.clocks {
+            clocks[slot].set_offset(seconds);
+        }
+    }
+
     /// Injects the faults. On return, all servers are running and no clock is skewed.
     pub(super) fn inject(&mut self, plan: &Plan, recorder: &Recorder) {
         let (skewed, seconds) = plan.skew;
-        self.clocks[skewed].set_offset(seconds);
+        self.set_clock_offset(skewed, seconds);
         for episode in &plan.episodes {
             // These sleeps pace the faults and the recovery between them; they do not wait for a
             // condition.
@@ -147,7 +154,7 @@ impl Rig {
                 recorder.log(format_args!("end {fault:?}"));
             }
         }
-        self.clocks[skewed].set_offset(0);
+        self.set_clock_offset(skewed, 0);
     }
 
     /// Copies the logs of the running servers to the debug log.
@@ -194,10 +201,12 @@ impl Rig {
         let builder = hub::builder()
             .name(&server)
             .listen(self.addrs[slot])
-            .default_peer_timeout();
-        let builder = self.clocks[slot]
-            .apply(builder)
+            .default_peer_timeout()
             .args(["--keep", "*.durable.>=1d"]);
+        let builder = match &self.clocks {
+            Some(clocks) => clocks[slot].apply(builder),
+            None => builder,
+        };
         let builder = match &self.postgres {
             Some((_, url)) => builder.args(["--store", url]),
             // The database file is in the first server's data directory. The others find it through

@@ -635,12 +635,11 @@ fn client_fails_when_writer_is_killed() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn full_disk_error_reports_free_and_needed_space() {
     let hub = with_legacy("fleet");
     let scratch = ScratchDir::new();
-    let Some(_disk) = Tmpfs::mount(scratch.path(), 50 << 20) else {
-        return;
-    };
+    let _disk = Tmpfs::mount(scratch.path(), 50 << 20);
     let mut watcher = Watcher::new(&hub);
     let mut command = client_command(hub.legacy_addr("fleet"), scratch.path(), 60);
     command.args(["--quiet"]);

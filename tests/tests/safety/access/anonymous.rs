@@ -181,10 +181,9 @@ fn operator_cannot_be_banned() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn first_account_disables_anonymous_access_on_unconnected_server() {
-    let Some(postgres) = postgres::shared() else {
-        return;
-    };
+    let postgres = postgres::shared();
     let url = postgres.create_database();
     // The servers share a database, but their cluster names differ, so they do not connect to each
     // other.

@@ -323,7 +323,7 @@ fn address_ban_cancels_anonymous_schedules() {
 
 #[test]
 fn startup_completes_interrupted_ban_cleanup() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let mut hub = storage.hub().start();
     let token = add_account(&mut add_admin(&hub), "eve", "read-write=>");
     login(&hub, &token).call("schedule ops 1h late").ok();

@@ -360,7 +360,7 @@ fn number_of_patterns_per_replay_is_limited() {
 
 #[test]
 fn large_schedules_due_simultaneously_are_paced() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     // After escaping, this message is 1.2 MB, which is more than an eighth of the outbox limit.
     let schedule =

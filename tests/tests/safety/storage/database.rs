@@ -69,7 +69,7 @@ fn remove_sqlite_files(directory: &Path) {
 
 #[test]
 fn corrupt_or_missing_file_prevents_startup_until_resolved() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let token = create_restricted_hub(&storage);
     let file = storage.path().join("hubbub.db");
     let backup = fs::read(&file).unwrap();
@@ -118,7 +118,7 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
 
 #[test]
 fn accounts_and_revocations_survive_wal_loss() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let mut operator = add_admin(&hub);
     let [valid, revoked] = [(); 2].map(|()| create_token(&mut operator, "ann"));
@@ -133,7 +133,7 @@ fn accounts_and_revocations_survive_wal_loss() {
 
 #[test]
 fn logout_survives_wal_loss() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let mut operator = add_admin(&hub);
     operator
@@ -166,7 +166,7 @@ fn check_and_startup_fail_until_missing_rows_are_repaired() {
             "INSERT INTO hub (origin) VALUES ('hub-repaired')",
         ),
     ] {
-        let storage = Backend::Sqlite.storage().unwrap();
+        let storage = Backend::Sqlite.storage();
         let token = create_restricted_hub(&storage);
         storage.sql(corruption);
         let mut check = std::process::Command::new(hubbub_tests::process::binaries::hubbubd());
@@ -187,7 +187,7 @@ fn check_and_startup_fail_until_missing_rows_are_repaired() {
 
 #[test]
 fn startup_checks_apply_without_marker_file() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     create_restricted_hub(&storage);
     fs::remove_file(storage.path().join("store")).unwrap();
     assert_startup_fails(|| storage.hub().args(["--store=memory"]), "has accounts");
@@ -196,10 +196,9 @@ fn startup_checks_apply_without_marker_file() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn omitted_store_option_or_emptied_postgres_prevents_startup() {
-    let Some(storage) = Backend::Postgres.storage() else {
-        return;
-    };
+    let storage = Backend::Postgres.storage();
     let token = create_restricted_hub(&storage);
     assert_startup_fails(
         || hub::builder().data_dir(storage.path()),
@@ -223,11 +222,10 @@ fn omitted_store_option_or_emptied_postgres_prevents_startup() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn switching_to_postgres_requires_migration() {
-    let Some(postgres) = Backend::Postgres.storage() else {
-        return;
-    };
-    let storage = Backend::Sqlite.storage().unwrap();
+    let postgres = Backend::Postgres.storage();
+    let storage = Backend::Sqlite.storage();
     let token = create_restricted_hub(&storage);
     assert_startup_fails(
         || postgres.hub().data_dir(storage.path()),
@@ -326,7 +324,7 @@ fn many_deleted_records_do_not_hide_rules(storage: &Storage) {
 
 #[test]
 fn data_files_are_private_in_existing_directory() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let make_public = |name: &str| {
         fs::set_permissions(storage.path().join(name), Permissions::from_mode(0o755)).unwrap()
     };
@@ -365,7 +363,7 @@ fn data_files_are_private_in_existing_directory() {
 
 #[test]
 fn new_local_server_loads_accounts_while_peer_is_paused() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let token = create_restricted_hub(&storage);
     let alpha = storage.hub().start();
     alpha.pause();

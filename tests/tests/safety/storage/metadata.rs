@@ -174,7 +174,7 @@ fn user_cannot_erase_stored_messages_of_uncached_channel(storage: &Storage) {
 
 #[test]
 fn uncommitted_change_has_no_effect() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let mut client = hub.operator();
     client.call("create ops first").ok();

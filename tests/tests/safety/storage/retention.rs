@@ -226,7 +226,7 @@ fn dead_letter_retention_is_configurable(storage: &Storage) {
 
 #[test]
 fn dead_letter_is_retried_until_committed() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     run_and_stop(&storage, &[], &[]);
     storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON message WHEN new.headers LIKE '%attempts%'
@@ -250,7 +250,7 @@ fn dead_letters_are_delivered_without_database() {
 
 #[test]
 fn omitted_attachment_budget_keeps_stored_value() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     run_and_stop(&storage, &["--files", "100GiB"], &[]);
     // Insert a complete (`state` 1) attachment that counts as 2 GiB, which exceeds the default
     // budget.
@@ -273,7 +273,7 @@ fn omitted_attachment_budget_keeps_stored_value() {
 
 #[test]
 fn only_keep_none_removes_stored_retention_through_peer() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     run_and_stop(
         &storage,
         &["--keep", ">=9h"],
@@ -299,7 +299,7 @@ fn only_keep_none_removes_stored_retention_through_peer() {
 
 #[test]
 fn topic_change_preserves_retention_when_peer_has_keep_option() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     run_and_stop(&storage, &["--keep", "audit=9h"], &["create audit first"]);
     let mut alpha = storage.hub().start();
     let beta = hub::builder()

@@ -314,10 +314,9 @@ fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn unconnected_server_returns_full_history_of_durable_channel() {
-    let Some(server) = hubbub_tests::environment::postgres::shared() else {
-        return;
-    };
+    let server = hubbub_tests::environment::postgres::shared();
     let url = server.create_database();
     // The servers share the database but not the runtime directory, so they do not discover each
     // other.

@@ -254,7 +254,7 @@ fn duplicate_publish_enqueues_one_job(storage: &Storage) {
 
 #[test]
 fn message_that_fails_to_enqueue_is_delivered_live_and_retryable() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let mut worker = connect_subscriber(&hub, JOIN);
     let mut subscriber = connect_subscriber(&hub, "subscribe jobs");
@@ -284,7 +284,7 @@ fn message_that_fails_to_enqueue_is_delivered_live_and_retryable() {
 
 #[test]
 fn retried_publishes_keep_distinct_job_ids() {
-    let storage = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage();
     let hub = storage.hub().start();
     let _worker = connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on");
     let mut publisher = hub.client(Encoding::Json);

@@ -196,10 +196,9 @@ fn sqlite_cluster_publishes_each_schedule_once() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn postgres_cluster_publishes_each_schedule_once() {
-    let Some(server) = hubbub_tests::environment::postgres::shared() else {
-        return;
-    };
+    let server = hubbub_tests::environment::postgres::shared();
     let url = server.create_database();
     check_schedules_are_published_once(&Cluster::with(2, move |_, hub| {
         hub.args(["--store", &url, "--keep", "ops=1d"])

@@ -221,14 +221,6 @@ mod tests {
     #[test]
     fn sockets_on_same_host_all_receive_beacons() {
         let interface = interface_of("127.0.0.1:7412".parse().unwrap());
-        // Check for multicast support with a plain socket, so that a bug in `open` fails the test
-        // instead of skipping it.
-        let probe =
-            std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.send_to(&[], GROUP));
-        let remedy = "run ip link set lo multicast on";
-        let Some(_) = hubbub_testkit::prerequisite::require("multicast", remedy, probe) else {
-            return;
-        };
         let first = open(interface).unwrap();
         let second = open(interface).unwrap();
         for socket in [&first, &second] {

@@ -1,11 +1,9 @@
 //! Tests how the SQLite backend handles a killed process, a failing or full disk, and a corrupt
 //! file.
 
-#![allow(clippy::unwrap_used)]
-
 use hubbub_store::repository::history;
 use hubbub_store::{Database, Durability, Error, ErrorKind, HlcRange, Payload, Record, Sqlite};
-use hubbub_testkit::prerequisite::{self, Tmpfs};
+use hubbub_tests::prerequisite::{self, Tmpfs};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -52,6 +50,12 @@ fn stored_messages(database: &Sqlite) -> Vec<(u64, u64)> {
 
 const CHILD_DIR_ENV: &str = "HUBBUB_STORE_CHILD";
 
+/// Returns the full name of a test in this module.
+fn sibling_test(name: &str) -> String {
+    let (_crate, module) = module_path!().split_once("::").unwrap();
+    format!("{module}::{name}")
+}
+
 /// The child process of [`commits_survive_killed_process`]. Appends forever and prints each commit.
 #[test]
 fn child_that_appends() {
@@ -86,7 +90,11 @@ fn commits_survive_killed_process() {
     let mut committed = Vec::new();
     for round in 0..20 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "child_that_appends", "--nocapture"])
+            .args([
+                "--exact",
+                &sibling_test("child_that_appends"),
+                "--nocapture",
+            ])
             .env(CHILD_DIR_ENV, dir.path())
             .stdout(Stdio::piped())
             .spawn()
@@ -139,6 +147,7 @@ fn commits_survive_killed_process() {
 
 /// The child process of [`writes_resume_after_disk_failure`], run with injected `fsync` errors.
 #[test]
+#[cfg(feature = "system")]
 fn child_with_a_failing_disk() {
     let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
         return;
@@ -161,11 +170,9 @@ fn child_with_a_failing_disk() {
 }
 
 /// Runs the test `child` on the database in `dir`, and makes its syncs with the ordinal numbers
-/// `when` fail. Returns its output, or `None` if the test is skipped.
-fn run_with_failing_syncs(child: &str, dir: &Path, when: &str) -> Option<String> {
-    let mut strace = prerequisite::program("strace")?;
-    let probe = prerequisite::succeeds(Command::new(strace.get_program()).arg("true"));
-    prerequisite::require("ptrace", prerequisite::ROOT, probe)?;
+/// `when` fail. Returns its output.
+fn run_with_failing_syncs(child: &str, dir: &Path, when: &str) -> String {
+    let mut strace = prerequisite::program("strace");
     // Create the schema first, because each migration syncs.
     drop(open(dir));
     let output = strace
@@ -175,23 +182,21 @@ fn run_with_failing_syncs(child: &str, dir: &Path, when: &str) -> Option<String>
             &format!("inject=fsync,fdatasync:error=EIO:when={when}"),
         ])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", child, "--nocapture"])
+        .args(["--exact", &sibling_test(child), "--nocapture"])
         .env(CHILD_DIR_ENV, dir)
         .output()
         .unwrap();
     let log = String::from_utf8_lossy(&output.stdout).into_owned()
         + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{log}");
-    Some(log)
+    assert!(output.status.success() && log.contains("1 passed"), "{log}");
+    log
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn writes_resume_after_disk_failure() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(log) = run_with_failing_syncs("child_with_a_failing_disk", dir.path(), "40..45")
-    else {
-        return;
-    };
+    let log = run_with_failing_syncs("child_with_a_failing_disk", dir.path(), "40..45");
     assert!(
         log.contains(" failures") && !log.contains("0 failures"),
         "{log}"
@@ -201,6 +206,7 @@ fn writes_resume_after_disk_failure() {
 
 /// The child process of [`sync_reaches_the_disk`]. Syncs until that fails.
 #[test]
+#[cfg(feature = "system")]
 fn child_that_syncs() {
     let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
         return;
@@ -225,18 +231,18 @@ fn database_behind_a_symbolic_link_is_synced() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn sync_reaches_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     run_with_failing_syncs("child_that_syncs", dir.path(), "40");
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn writes_resume_after_disk_space_is_freed() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = temp_dir.path();
-    let Some(_disk) = Tmpfs::mount(dir, 3 << 20) else {
-        return;
-    };
+    let _disk = Tmpfs::mount(dir, 3 << 20);
     // A file that takes up space, so that deleting it later frees the disk.
     let ballast = dir.join("ballast");
     fs::write(&ballast, vec![0; 1 << 20]).unwrap();

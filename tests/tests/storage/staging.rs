@@ -1,8 +1,6 @@
 //! Tests SQLite's staging table, which buffers messages before they are merged into the main table.
 //! Staged messages must behave like merged ones and reduce write amplification.
 
-#![allow(clippy::unwrap_used)]
-
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::{channels, retention, search, unread};
@@ -372,11 +370,10 @@ fn imported_message_does_not_renumber_a_staged_channel() {
 }
 
 #[test]
+#[cfg(feature = "system")]
 fn channel_with_staged_messages_can_be_deleted_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(_disk) = hubbub_testkit::prerequisite::Tmpfs::mount(dir.path(), 128 << 20) else {
-        return;
-    };
+    let _disk = hubbub_tests::prerequisite::Tmpfs::mount(dir.path(), 128 << 20);
     let mut database = with_durable_channels(dir.path(), RetentionLimits::default());
     for first in (0..4_000).step_by(100) {
         commit(&mut database, |sql| append(sql, first..first + 100));

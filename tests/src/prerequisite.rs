@@ -1,0 +1,93 @@
+//! The programs, privileges and network features that system tests and benchmarks need.
+//!
+//! Every function here panics if its prerequisite is missing, or if the calling test is not marked
+//! with `#[cfg(feature = "system")]`.
+
+use crate::process::third_party;
+use std::fmt::Display;
+use std::io;
+use std::net::{IpAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Returns the value of a successful `probe` for `requirement`.
+#[track_caller]
+pub fn require<T>(requirement: &str, probe: Result<T, impl Display>) -> T {
+    assert!(
+        cfg!(feature = "system") || std::env::args().any(|arg| arg == "--bench"),
+        "a test that needs {requirement} must be marked with #[cfg(feature = \"system\")]"
+    );
+    probe.unwrap_or_else(|error| panic!("needs {requirement} ({error}); run tests/system as root"))
+}
+
+/// Returns a command for a third-party program.
+pub fn program(name: &str) -> Command {
+    let mut command = Command::new(require(name, third_party::find(name).ok_or("not found")));
+    // An HTTP proxy cannot reach this machine's loopback addresses.
+    command.env("NO_PROXY", "*");
+    command
+}
+
+/// Runs `command` to completion.
+///
+/// Fails if the command cannot start or exits unsuccessfully. In the latter case, the error is the
+/// first line of its standard error.
+fn succeeds(command: &mut Command) -> io::Result<()> {
+    let output = command.output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(
+        stderr
+            .lines()
+            .next()
+            .map_or_else(|| output.status.to_string(), str::to_owned),
+    ))
+}
+
+/// Returns a local IPv4 address other than loopback.
+pub fn external_ip() -> IpAddr {
+    require("a default route", default_source_ip())
+}
+
+/// Returns the source address of the default IPv4 route. Sends nothing.
+fn default_source_ip() -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    // Reserved for documentation (RFC 5737).
+    socket.connect("192.0.2.1:9")?;
+    let ip = socket.local_addr()?.ip();
+    if ip.is_loopback() || ip.is_unspecified() {
+        return Err(io::ErrorKind::NetworkUnreachable.into());
+    }
+    Ok(ip)
+}
+
+/// A size-limited file system for tests of a full disk. Unmounted on drop.
+pub struct Tmpfs(PathBuf);
+
+impl Tmpfs {
+    /// Mounts a tmpfs of `bytes` bytes at `mount_point`. Requires the privilege to mount.
+    pub fn mount(mount_point: &Path, bytes: u64) -> Tmpfs {
+        let mut mount = program("mount");
+        mount
+            .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"])
+            .arg(mount_point);
+        require("a tmpfs mount", succeeds(&mut mount));
+        Tmpfs(mount_point.to_owned())
+    }
+
+    /// Fills the free space with one file, and returns its path.
+    pub fn fill(&self) -> PathBuf {
+        let path = self.0.join("ballast");
+        let mut file = std::fs::File::create(&path).expect("failed to create the ballast file");
+        let _ = io::copy(&mut io::repeat(0), &mut file);
+        path
+    }
+}
+
+impl Drop for Tmpfs {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
