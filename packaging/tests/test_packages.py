@@ -1,21 +1,16 @@
 """Tests the Debian package under systemd, the archive on a system with a newer glibc, and the container's root."""
 
-import contextlib
-import json
 import os
 import re
 import shutil
-import sqlite3
 import subprocess
 import unittest
 from pathlib import Path
 
 import sandbox
-from features import PASSWORD, Features
+from features import Features
 from sandbox import CA_BUNDLE, PACKAGES, REPOSITORY, Container, Image, Network, host, run, wait_until
 
-# The data of a build that predates routes, alerts, conversations and search.
-OLD_DATA = REPOSITORY / "tests/fixtures/upgrade/72804867/sqlite"
 DATABASE_PASSWORD = "database-password"
 DATABASE_URL = f"postgres://hubbub:{DATABASE_PASSWORD}@postgres/hubbub"
 
@@ -74,18 +69,6 @@ class PackageTests(Features):
         self.check_features()
         self.assertEqual(self.request("GET", "/v1/health").json()["store"]["promise"], "one-machine")
         self.stop()
-
-    def test_upgrade_of_old_data(self):
-        with contextlib.closing(sqlite3.connect(self.data_dir / "hubbub.db")) as database:
-            database.executescript((OLD_DATA / "alpha.sql").read_text())
-        self.start(keep="team.>=forever")
-
-        attachment = json.loads((OLD_DATA / "manifest.json").read_text())["attachment"]
-        self.assertEqual(self.request("GET", f"/file/{attachment}").text, "quarterly report")
-        self.request("POST", "/team.new", content="still allowed", auth=("bob", PASSWORD))
-        wait_until("old messages to be indexed", lambda: "build 512 failed" in self.hubbub("search", "512", "failed"))
-        self.check_webhook_and_alert()
-        self.check_web_push()
 
 
 class DocumentationTests:

@@ -6,4 +6,3 @@ pub mod app;
 pub mod config;
 pub mod control;
 pub mod protocols;
-mod upgrade;

@@ -190,16 +190,11 @@ fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyho
         .cloned()
         .collect();
     if let Some(store) = parse_address("from")? {
-        return control::migrate_from(&selector, &store, &directories, out).map(|()| 0);
+        control::migrate_from(&selector, &store, &directories, out)?;
+    } else if let Some(store) = parse_address("to")? {
+        control::migrate_to(&selector, &store, out)?;
     }
-
-    let store = parse_address("to")?;
-    let db_dir = control::merge(&selector, &directories, out)?;
-    store
-        .map_or(Ok(()), |store| {
-            control::migrate_to(&selector, &db_dir, &store, out)
-        })
-        .map(|()| 0)
+    Ok(0)
 }
 
 fn rotate_secret(matches: &ArgMatches, host: &HostInfo) -> anyhow::Result<u8> {

@@ -311,31 +311,31 @@ pub fn command() -> Command {
         )
         .subcommand(
             Command::new("migrate")
-                .about("Merge the databases of stopped servers, or copy data to or from PostgreSQL")
+                .about("Copy the data of stopped servers to or from PostgreSQL")
                 .after_help(
                     "Stop all servers first with `hubbubd shutdown --all`. Select the hub with \
                      --config, --cluster or --data-dir. The PostgreSQL password can be set in \
                      PGPASSWORD. Source databases are preserved, and an interrupted migration can \
-                     be run again.\n\nExamples:\n  hubbubd migrate\n  hubbubd migrate --data-dir \
-                     /srv/alpha /srv/beta /srv/gamma\n  hubbubd migrate --to \
+                     be run again.\n\nExample: hubbubd migrate --to \
                      postgres://hubbub@db.example.org/hubbub\n\nExit codes: 0 success, 2 failure.",
                 )
                 .arg(
                     Arg::new("directory")
                         .value_name("DIRECTORY")
                         .num_args(0..)
+                        .conflicts_with("to")
                         .value_parser(clap::value_parser!(std::path::PathBuf))
                         .help(
-                            "Data directories from an earlier version to merge; with --from, the \
-                             data directories of the other servers [default: this user's default \
-                             directories]",
+                            "With --from, the data directories of the other servers [default: this \
+                             user's default directories]",
                         ),
                 )
                 .arg(
                     Arg::new("to")
                         .long("to")
                         .value_name("URL")
-                        .help("After merging, copy hubbub.db to this empty PostgreSQL database"),
+                        .required_unless_present("from")
+                        .help("Copy hubbub.db to this empty PostgreSQL database"),
                 )
                 .arg(
                     Arg::new("from")

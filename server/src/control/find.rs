@@ -108,8 +108,7 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
                 SERVICE_DATA_DIR.into()
             }
             // Use the cluster's shared directory, unless a named server's data directory has its
-            // own marker file. Such a marker exists only if the server uses PostgreSQL or was
-            // upgraded from an earlier version.
+            // own marker file. Such a marker exists only if the server has used PostgreSQL.
             (None, Some(shared))
                 if selector.name.is_none()
                     || Marker::new(&selector.data_dir).location()?.is_none() =>

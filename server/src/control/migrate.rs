@@ -1,4 +1,4 @@
-//! The `migrate` subcommand: merges per-server SQLite files, and copies data to or from PostgreSQL.
+//! The `migrate` subcommand: copies data to or from PostgreSQL.
 //!
 //! Each data directory has a marker file ([`Marker`]) that records where its database is. A
 //! migration updates these markers.
@@ -6,12 +6,9 @@
 //! All servers must be stopped. Source databases and replaced files are never deleted.
 
 use crate::config::ServerSelector;
-use crate::upgrade;
 use anyhow::{Context, bail};
 use hubbub_runtime::files;
-use hubbub_runtime::files::data_dir::{
-    Flag, Location, Marker, SQLITE_FILE, has_own_database, resolve,
-};
+use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::clock;
 use hubbub_store::repository::{has_acl, peers};
 use hubbub_store::{CopyStats, Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
@@ -21,82 +18,29 @@ use std::path::{Path, PathBuf};
 
 const PROGRESS_BAR_WIDTH: usize = 40;
 
-/// Merges the SQLite files in `sources` into the selected database and returns its directory. If
-/// `sources` is empty and `--data-dir` is not set, merges the files in the default data
-/// directories.
-pub fn merge(
-    selector: &ServerSelector,
-    sources: &[PathBuf],
-    out: &mut impl Write,
-) -> anyhow::Result<PathBuf> {
-    let db_dir = target_dir(selector)?;
-    if let Some(Location::Postgres(address)) = Marker::new(&db_dir).location()? {
-        bail!("the data of {} is already in {address}", db_dir.display());
-    }
-    let mut sources = sources.to_vec();
-    if sources.is_empty() && selector.database_dir.is_some() && db_dir.exists() {
-        sources = upgrade::unmerged_directories(&db_dir)?;
-    }
-    if sources.is_empty() || has_own_database(&db_dir)? {
-        // Open the database read-only first, so that a missing one is an error. Opening it for
-        // writing would create it.
-        SqliteReader::open(&db_dir)?;
-    }
-
-    files::create_private_dir(&db_dir)?;
-    let db_dir = db_dir.canonicalize()?;
-    let mut locks = Vec::new();
-    for source in &mut sources {
-        SqliteReader::open(source)?;
-        *source = source.canonicalize()?;
-        if *source != db_dir {
-            locks.push(Sqlite::lock_exclusive(source).map_err(add_shutdown_hint)?);
-        }
-    }
-    sources.retain(|source| *source != db_dir);
-
-    let mut database = open_sqlite(&db_dir)?;
-    Marker::new(&db_dir).set_location(&Location::Own)?;
-    for source in &sources {
-        let is_new = database
-            .merge(source)
-            .with_context(|| format!("cannot merge the database in {}", source.display()))?;
-        let verb = if is_new { "merged" } else { "already merged" };
-        writeln!(
-            out,
-            "{verb} {} into {}",
-            source.display(),
-            db_dir.join(SQLITE_FILE).display()
-        )?;
-    }
-    // Run the upgrade and import steps only after all databases are merged, so that a deletion
-    // recorded in one database also applies to data from the others.
-    upgrade::run(&mut database)?;
-    upgrade::import_files(&mut database, &db_dir)?;
-    for source in &sources {
-        upgrade::import_files(&mut database, source)?;
-        Marker::new(source).set_location(&Location::Shared(db_dir.clone()))?;
-    }
-    if has_acl(&database)? {
-        Marker::new(&db_dir).set(Flag::HasAcl)?;
-    }
-    database.finish()?;
-    writeln!(out, "{} is up to date", db_dir.join(SQLITE_FILE).display())?;
-    Ok(db_dir)
-}
-
-/// Copies the SQLite database in `db_dir` to an empty PostgreSQL database.
+/// Copies the selected SQLite database to an empty PostgreSQL database.
 pub fn migrate_to(
     selector: &ServerSelector,
-    db_dir: &Path,
     store: &PostgresUrl,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    let file = open_sqlite(db_dir)?;
+    let db_dir = target_dir(selector)?;
+    let marker = Marker::new(&db_dir);
+    if let Some(Location::Postgres(address)) = marker.location()? {
+        bail!("the data of {} is already in {address}", db_dir.display());
+    }
+    // Read first, because opening a missing database for writing would create it.
+    let has_acl = has_acl(&mut SqliteReader::open(&db_dir)?)?;
+    let file = open_sqlite(&db_dir)?;
     let copied = copy(&file, &mut open_postgres(selector, store)?)?;
-    Marker::new(db_dir)
+
+    let write_context = || format!("cannot write to {}", db_dir.display());
+    marker
         .set_location(&Location::Postgres(store.to_string()))
-        .with_context(|| format!("cannot write to {}", db_dir.display()))?;
+        .with_context(write_context)?;
+    if has_acl {
+        marker.set_has_acl().with_context(write_context)?;
+    }
     writeln!(
         out,
         "{copied} to {store}\nstart all servers with --store {store}"
@@ -122,7 +66,7 @@ pub fn migrate_from(
     let path = db_dir.join(SQLITE_FILE);
     let staging_dir = db_dir.join("hubbub.db.migrating");
     let old_sqlite = path.exists().then(|| open_sqlite(&db_dir)).transpose()?;
-    let mut postgres = open_postgres(selector, store)?;
+    let postgres = open_postgres(selector, store)?;
     let mut channels = 0;
     postgres
         .reader()?
@@ -158,7 +102,6 @@ pub fn migrate_from(
              and run a server until hubbub.incoming is empty"
         );
     }
-    upgrade::run(&mut postgres)?;
 
     let write_context = || format!("cannot write to {}", db_dir.display());
     // Remove any leftovers from an interrupted attempt.
@@ -261,7 +204,7 @@ fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
 
 /// Opens the SQLite database in `directory`. Fails if a server is using it.
 fn open_sqlite(directory: &Path) -> anyhow::Result<Sqlite> {
-    drop(Sqlite::lock_exclusive(directory).map_err(add_shutdown_hint)?);
+    Sqlite::check_unused(directory).map_err(add_shutdown_hint)?;
     Ok(Sqlite::open(directory)?)
 }
 

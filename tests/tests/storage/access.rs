@@ -2,7 +2,7 @@
 //! database.
 
 use hubbub_tests::{Client, Encoding, Hub, Storage, cluster, hub, on_every_store, wait};
-use serde_json::{Value, json};
+use serde_json::json;
 
 on_every_store!(
     change_applies_on_peer_before_reply,
@@ -11,7 +11,6 @@ on_every_store!(
     restored_backup_is_reloaded_and_anonymous_access_stays_denied,
     welcome_and_token_last_use_survive_restart,
     failed_commit_changes_nothing,
-    second_legacy_import_does_not_restore_deleted_accounts,
     offline_message_is_delivered_once_after_connection_reset,
 );
 
@@ -197,60 +196,6 @@ fn failed_commit_changes_nothing(storage: &Storage) {
     assert!(login(&hub, &token).is_none());
     hub.operator().call_json(message).ok();
     assert_eq!(count_rows(storage, "job"), 1);
-}
-
-fn second_legacy_import_does_not_restore_deleted_accounts(storage: &Storage) {
-    // Writes a record in an earlier version's format. The server imports these at startup, and a
-    // null entry is a deletion.
-    let stage = |key: &str, at_ms: i64, entry: Value| {
-        let entry = if entry.is_null() {
-            "NULL".to_owned()
-        } else {
-            format!("'{entry}'")
-        };
-        storage.sql(&format!(
-            "INSERT INTO access VALUES ('{key}', {at_ms}, {entry})
-             ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry
-             WHERE access.entry = ''"
-        ));
-    };
-    let stage_account = |name: &str, at_ms| {
-        stage(
-            &format!("account/{name}"),
-            at_ms,
-            json!({"Account": {"name": name, "role": "admin"}}),
-        );
-    };
-    stop(storage.hub().start());
-    for name in ["ann", "bob", "eve"] {
-        stage_account(name, 1);
-    }
-    stage("rule/bob/ops", 1, json!({"Rule": "read"}));
-    stage("rule/eve/ops", 1, json!({"Rule": "read"}));
-
-    let hub = storage.hub().start();
-    for command in [
-        "account delete eve",
-        "account add carol",
-        "account add dave",
-        "account delete dave",
-    ] {
-        hub.operator().call(command).ok();
-    }
-    let token = create_token(&mut hub.operator(), "bob");
-    stop(hub);
-    for name in ["carol", "dave", "eve", "fred"] {
-        stage_account(name, 2);
-    }
-    stage("account/bob", 2, Value::Null);
-
-    let hub = storage.hub().start();
-    assert_eq!(
-        storage.sql("SELECT key, role FROM account ORDER BY key"),
-        ["ann|admin", "carol|user", "fred|admin"]
-    );
-    assert!(login(&hub, &token).is_none());
-    assert_eq!(count_rows(storage, "acl_rule"), 0);
 }
 
 fn offline_message_is_delivered_once_after_connection_reset(storage: &Storage) {

@@ -3,9 +3,7 @@
 use hubbub_tests::client::http::{self, head};
 use hubbub_tests::process::binaries;
 use hubbub_tests::{Cluster, Hub, Program, Socket, Storage, hub, on_every_store, wait};
-use std::fs::{self, File};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
 
 /// An error code of the ntfy API.
 const BODY_TOO_LARGE: u64 = 41301;
@@ -13,7 +11,6 @@ const BODY_TOO_LARGE: u64 = 41301;
 on_every_store!(
     attachment_survives_crash_but_not_channel_deletion,
     expired_and_incomplete_attachments_are_hidden_and_removed,
-    legacy_files_directory_is_imported_once,
     upload_is_streamed_and_cleaned_up_on_failure,
     upload_fails_if_database_loses_chunk,
 );
@@ -217,35 +214,6 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(storage: &Storage) 
         storage.sql("SELECT DISTINCT bytes FROM attachment_usage"),
         ["4096"]
     );
-}
-
-fn legacy_files_directory_is_imported_once(storage: &Storage) {
-    let directory = storage.path().join("files");
-    fs::create_dir(&directory).unwrap();
-    let names = ["expired.bin", "older.bin", "newer.bin"];
-    for (name, days) in names.into_iter().zip([8, 2, 1]) {
-        fs::write(directory.join(name), content(300_000)).unwrap();
-        let modified = SystemTime::now() - Duration::from_secs(days * 86_400);
-        File::open(directory.join(name))
-            .unwrap()
-            .set_modified(modified)
-            .unwrap();
-    }
-    // Earlier versions recorded a file's owner in an empty file named `<file>@<owner>`.
-    fs::write(directory.join("newer.bin@a0000000000000007"), "").unwrap();
-    let served = |hub: &Hub| names.map(|name| download(hub, name) == Some(content(300_000)));
-
-    let hub = storage.hub().args(["--files", "700KiB"]).start();
-    assert_eq!(served(&hub), [false, true, true]);
-    assert_eq!(
-        storage.sql("SELECT name FROM attachment WHERE owner = 'a0000000000000007'"),
-        ["newer.bin"]
-    );
-    upload(&hub, "ops", &content(300_000));
-    hub.kill();
-
-    assert_eq!(served(&storage.hub().start()), [false, false, true]);
-    assert_eq!(fs::read_dir(directory).unwrap().count(), 4);
 }
 
 #[test]

@@ -437,7 +437,7 @@ fn local_server_with_different_database_fails_to_start() {
         .try_start()
         .err()
         .expect("startup should fail");
-    assert!(log.contains("hubbubd migrate --data-dir"), "{log}");
+    assert!(log.contains("choose an empty --data-dir"), "{log}");
 }
 
 #[test]
@@ -523,27 +523,14 @@ fn backup_finds_database_or_explains_why_none_exists() {
 }
 
 #[test]
-fn default_directory_points_to_merged_database() {
+fn named_server_does_not_abandon_database_in_its_directory() {
     let home = tempfile::tempdir().unwrap();
-    let other = tempfile::tempdir().unwrap();
-    let default = || {
-        hub::builder()
-            .name("a")
-            .default_data_dir(home.path())
-            .start()
-    };
-    stop(&mut default());
-    stop(&mut hub::builder().data_dir(other.path()).start());
-    let target = other.path().to_str().unwrap();
-    let source = home.path().join("hubbub");
-    hubbubd(
-        &["migrate", "--data-dir", target, source.to_str().unwrap()],
-        home.path(),
-    )
-    .ok();
+    let directory = home.path().join("hubbub/a");
+    stop(&mut hub::builder().data_dir(&directory).start());
 
-    let merged = other.path().canonicalize().unwrap().join("hubbub.db");
-    assert_eq!(default().ready()["database"], merged.to_str().unwrap());
+    let server = hub::builder().name("a").default_data_dir(home.path());
+    let log = server.try_start().err().expect("startup should fail");
+    assert!(log.contains("choose one with --data-dir"), "{log}");
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
 /// Minimum quota charge per attachment, in bytes (one database page).
-pub const MIN_CHARGE: usize = 4 << 10;
+const MIN_CHARGE: usize = 4 << 10;
 /// Time without a new chunk after which an incomplete upload is considered abandoned, in
 /// milliseconds. Given the chunk size, an upload must average at least 437 bytes per second.
 pub const UPLOAD_IDLE_TIMEOUT_MS: i64 = 10 * 60_000;

@@ -116,7 +116,6 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
             changes.welcome.as_deref(),
         )?;
     }
-    supersede_imported(sql, changes)?;
 
     let keys = ChangedKeys {
         accounts: changes
@@ -253,7 +252,7 @@ pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<St
 }
 
 /// Returns the error for a row that cannot be decoded.
-pub fn corrupt_row_error(table: &str, key: &str) -> Error {
+fn corrupt_row_error(table: &str, key: &str) -> Error {
     let message = format!(
         "row {key:?} in table {table} is corrupt or from a newer version; correct or delete it \
          with SQL"
@@ -660,40 +659,6 @@ fn write_rules_and_bans(
         ]
     });
     execute_all(sql, upsert, rows)
-}
-
-/// Marks the rows imported from earlier versions as superseded by `changes`, so that
-/// `hubbubd migrate` cannot restore their old values.
-///
-/// In the `access` table, the entry `''` marks an imported row that still exists, and `'-'` marks a
-/// deleted one.
-fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
-    let accounts = changes
-        .accounts
-        .iter()
-        .map(|(name, row)| (format!("account/{name}"), row.is_some()));
-    let tokens = changes
-        .tokens
-        .iter()
-        .map(|(id, row)| (format!("token/{id}"), row.is_some()));
-    let rules = changes
-        .rules
-        .iter()
-        .map(|((grantee, subject), row)| (format!("rule/{grantee}/{subject}"), row.is_some()));
-    let bans = changes
-        .bans
-        .iter()
-        .map(|(target, row)| (format!("ban/{target}"), row.is_some()));
-    let keys: Vec<_> = accounts.chain(tokens).chain(rules).chain(bans).collect();
-
-    let rows = keys
-        .iter()
-        .map(|(key, exists)| vec![key.to_param(), Param::Text(if *exists { "" } else { "-" })]);
-    execute_all(
-        sql,
-        "UPDATE access SET entry = $2, at_ms = now_ms() WHERE key = $1 AND entry = ''",
-        rows,
-    )
 }
 
 fn execute_all<'a>(

@@ -24,7 +24,7 @@ use flush::FlushRequest;
 use history_writer::{HistoryWriter, NextTick};
 use hubbub_hub::quota::{Tenant, memory};
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
-use hubbub_runtime::files::data_dir::{Flag, Marker};
+use hubbub_runtime::files::data_dir::Marker;
 use hubbub_services::fair_queue::{FairQueue, Flow};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -567,7 +567,7 @@ impl WriterThread {
             if let Err(error) = self.history_writer.database.checkpoint() {
                 log::warn!("cannot checkpoint the database: {error}");
             }
-            if let Some(Err(error)) = self.marker.as_ref().map(|marker| marker.set(Flag::HasAcl)) {
+            if let Some(Err(error)) = self.marker.as_ref().map(Marker::set_has_acl) {
                 log::warn!(
                     "cannot record in the data directory that the hub has accounts: {error}"
                 );

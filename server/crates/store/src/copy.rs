@@ -32,8 +32,7 @@ pub struct CopyStats {
 /// Copies all data, preserving ids. `progress` is called with the number of messages copied so far
 /// and the total.
 ///
-/// Neither database may be in use by a server, and the source must not contain rows from an earlier
-/// version that still await import.
+/// Neither database may be in use by a server.
 ///
 /// # Errors
 ///
@@ -47,6 +46,7 @@ pub fn copy(
     // One reader iterates over the channels while the other reads their messages.
     let mut channel_reader = source.reader()?;
     let mut reader = source.reader()?;
+    check_complete(&mut *reader)?;
     transact(target, Durability::Sync, |sql| {
         prepare_target(sql, source.origin())
     })?;
@@ -69,7 +69,7 @@ pub fn copy(
 
     // An empty SQLite database provides the column names and primary keys of the tables.
     let schema = Sqlite::in_memory(usize::MAX >> 32)?;
-    for table in tables() {
+    for &table in TABLES {
         let rows =
             TableCopier::for_table(&mut *schema.reader()?, table)?.copy(&mut *reader, target)?;
         if rows > 0 {
@@ -107,12 +107,6 @@ pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the tables to copy, with each referenced table before the tables that refer to it. The
-/// `access` table holds stored options and the keys imported from earlier versions.
-fn tables() -> impl DoubleEndedIterator<Item = &'static str> {
-    TABLES.iter().copied().chain(["access"])
-}
-
 /// Clears the target and marks it as an incomplete copy of the source. `origin` is the source's
 /// [`Database::origin`], which uniquely identifies the source.
 fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
@@ -121,12 +115,11 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
             EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%')
                 OR EXISTS (SELECT 1 FROM acl_state))";
     if sql.query_opt(has_other_data, &[&origin])?.is_some() {
-        let message = "the target already contains a hub's data; use an empty database (to move \
-                       several servers' files, merge them first)";
+        let message = "the target already contains a hub's data; use an empty database";
         return Err(Error::new(ErrorKind::Other, message));
     }
 
-    for table in tables().rev() {
+    for table in TABLES.iter().rev() {
         sql.execute(leak_statement(format!("DELETE FROM {table}")), &[])?;
     }
     // Adopt the source's origin, so that the sequence numbers of durable channels stay valid and

@@ -35,7 +35,6 @@ mod copy;
 mod error;
 mod key_expiry;
 mod migrations;
-mod name_migration;
 mod page;
 mod postgres;
 pub mod repository;

@@ -56,15 +56,10 @@ pub(crate) const SHARED: &[&str] = &[
 
 const UNICODE_NAMES: &str = include_str!("../migrations/023_unicode_names.sql");
 
-/// Returns `true` for the migration that must be followed, in the same transaction, by converting
-/// the stored channel names to Unicode.
-pub(crate) fn needs_name_conversion(migration: &str) -> bool {
-    migration.lines().next() == UNICODE_NAMES.lines().next()
-}
-
 /// The tables created by [`SHARED`] that hold durable state, which [`crate::copy()`] copies. Each
 /// referenced table comes before the tables that refer to it.
 pub(crate) const TABLES: &[&str] = &[
+    "access",
     "queue",
     "job",
     "account_name",
@@ -80,7 +75,6 @@ pub(crate) const TABLES: &[&str] = &[
     "attachment",
     "attachment_chunk",
     "attachment_usage",
-    "imported_file",
     "consumer_group",
     "group_backfill",
     "dead_letter_usage",

@@ -5,16 +5,15 @@
 
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
-use crate::upgrade;
 use anyhow::{Context, anyhow, bail};
 use hubbub_persistence::RetentionPolicy;
 use hubbub_runtime::files::data_dir::{
-    Flag, Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
+    Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
 };
 use hubbub_shared::clock;
 use hubbub_shared::run_file::RunFile;
 use hubbub_store::repository::has_acl;
-use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite};
+use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -52,7 +51,7 @@ pub(super) fn open(
         .collect();
     let location = check_location(config, data_dir)?;
 
-    let mut opened = match &config.store {
+    let opened = match &config.store {
         StoreConfig::Sqlite => {
             let sqlite = locate(config, data_dir, &local_peers)?;
             check_location(config, &sqlite.directory)?;
@@ -66,11 +65,7 @@ pub(super) fn open(
             let database = retry(|| open(&sqlite.directory))
                 .map_err(|error| with_recovery_hint(error, &sqlite.directory, None))?;
             let description = sqlite.directory.join(SQLITE_FILE).display().to_string();
-            let opened = prepare(Box::new(database), &sqlite.directory, None, description)?;
-            if !must_exist && config.database_dir.is_some() {
-                Marker::new(&sqlite.directory).set(Flag::ClusterKnown)?;
-            }
-            opened
+            prepare(Box::new(database), &sqlite.directory, None, description)?
         }
         StoreConfig::Postgres(url) => {
             let was_postgres = matches!(location, Some(Location::Postgres(_)));
@@ -82,10 +77,10 @@ pub(super) fn open(
                 }
             };
             let add_recovery_hint = |error| with_recovery_hint(error, data_dir, Some(url));
-            let mut database = retry(open).map_err(add_recovery_hint)?;
+            let database = retry(open).map_err(add_recovery_hint)?;
             if let Some((file, had_acl)) = ignored_sqlite_file(config, data_dir, location)? {
-                upgrade::run(&mut database).map_err(add_recovery_hint)?;
-                if had_acl && !has_acl(&database).map_err(add_recovery_hint)? {
+                let mut reader = database.reader().map_err(add_recovery_hint)?;
+                if had_acl && !has_acl(&mut *reader).map_err(add_recovery_hint)? {
                     bail!(
                         "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate \
                          --to` first",
@@ -107,8 +102,7 @@ pub(super) fn open(
                     file.display()
                 );
             }
-            let mut database = Sqlite::in_memory(config.limits.max_memory / MEMORY_DIVISOR)?;
-            upgrade::run(&mut database)?;
+            let database = Sqlite::in_memory(config.limits.max_memory / MEMORY_DIVISOR)?;
             let description =
                 matches!(config.store, StoreConfig::Memory).then(|| config.store.to_string());
             OpenDatabase {
@@ -118,13 +112,6 @@ pub(super) fn open(
             }
         }
     };
-
-    if let Some(db_dir) = &opened.marker_dir {
-        import_attachments(&mut *opened.database, data_dir);
-        if db_dir != data_dir {
-            import_attachments(&mut *opened.database, db_dir);
-        }
-    }
 
     let is_postgres = |database: &Option<String>| {
         database
@@ -166,10 +153,10 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
     Ok(location)
 }
 
-/// Imports data from earlier versions, checks that no accounts were lost, and records the
+/// Checks that the database is complete and that no accounts were lost, and records the
 /// database's location in the marker file in `db_dir`.
 fn prepare(
-    mut database: Box<dyn Database>,
+    database: Box<dyn Database>,
     db_dir: &Path,
     postgres: Option<&PostgresUrl>,
     description: String,
@@ -177,10 +164,11 @@ fn prepare(
     let marker = Marker::new(db_dir);
     let add_recovery_hint = |error| with_recovery_hint(error, db_dir, postgres);
     let marker_context = || format!("cannot use {}", marker.path().display());
-    upgrade::run(&mut *database).map_err(add_recovery_hint)?;
+    let mut reader = database.reader().map_err(add_recovery_hint)?;
+    hubbub_store::check_complete(&mut *reader).map_err(add_recovery_hint)?;
 
-    let has_acl = has_acl(&*database).map_err(add_recovery_hint)?;
-    if !has_acl && marker.has(Flag::HasAcl).with_context(marker_context)? {
+    let has_acl = has_acl(&mut *reader).map_err(add_recovery_hint)?;
+    if !has_acl && marker.has_acl().with_context(marker_context)? {
         return Err(add_recovery_hint(Error::new(
             ErrorKind::Corrupt,
             "the database has lost its accounts and rules",
@@ -191,30 +179,13 @@ fn prepare(
         .set_location(&location)
         .with_context(marker_context)?;
     if has_acl {
-        marker.set(Flag::HasAcl).with_context(marker_context)?;
+        marker.set_has_acl().with_context(marker_context)?;
     }
     Ok(OpenDatabase {
         database,
         marker_dir: Some(db_dir.to_owned()),
         description: Some(description),
     })
-}
-
-/// Imports attachments from an earlier version. Errors are only logged, so that a full disk does
-/// not prevent startup.
-fn import_attachments(database: &mut dyn Database, directory: &Path) {
-    match upgrade::import_files(database, directory) {
-        Ok(0) => {}
-        Ok(files) => {
-            log::info!(
-                files = files, from:% = directory.join("files").display();
-                "imported attachments"
-            );
-        }
-        Err(error) => {
-            log::error!("{error:#}; the remaining attachments will be imported at the next start")
-        }
-    }
 }
 
 /// Returns the path of the SQLite file that the server would use without `--store`, together with
@@ -236,15 +207,16 @@ fn ignored_sqlite_file(
     if let Some(Location::Postgres(_)) = marker.location()? {
         return Ok(None);
     }
-    if marker.has(Flag::HasAcl)? {
+    if marker.has_acl()? {
         return Ok(Some((file, true)));
     }
     if !file.exists() || !has_own_database(&db_dir)? {
         return Ok(None);
     }
-    // Earlier versions wrote no marker.
-    let had_acl =
-        upgrade::file_has_acl(&db_dir).map_err(|error| with_recovery_hint(error, &db_dir, None))?;
+    // The marker may have been deleted.
+    let had_acl = SqliteReader::open(&db_dir)
+        .and_then(|mut reader| has_acl(&mut reader))
+        .map_err(|error| with_recovery_hint(error, &db_dir, None))?;
     Ok(Some((file, had_acl)))
 }
 

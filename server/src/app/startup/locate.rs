@@ -1,10 +1,10 @@
 //! Selects the SQLite file, ensuring that all servers of a local cluster share the same one.
 
 use crate::config::Config;
-use crate::upgrade;
 use anyhow::{Context, bail};
 use hubbub_runtime::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use hubbub_shared::run_file::RunFile;
+use hubbub_store::{ErrorKind, SqliteReader};
 use std::path::{Path, PathBuf};
 
 /// The directory of an SQLite file.
@@ -24,8 +24,7 @@ pub(super) struct SqliteDir {
 /// same cluster.
 ///
 /// # Errors
-/// Fails if starting would split the cluster across two databases or abandon data from an earlier
-/// version.
+/// Fails if starting would split the cluster across two databases or abandon one.
 pub(super) fn locate(
     config: &Config,
     data_dir: &Path,
@@ -55,11 +54,8 @@ pub(super) fn locate(
             )
         }
         (Some(directory), ..) => {
+            check_no_other_database(data_dir, directory)?;
             hubbub_runtime::files::create_private_dir(directory)?;
-            upgrade::adopt_per_server_file(directory, data_dir)?;
-            if config.name.is_default {
-                upgrade::check_default_file(&config.data_dir.value, directory, data_dir)?;
-            }
             (directory.clone(), false)
         }
         (None, Some(Location::Shared(directory)), _) => (resolve(&directory)?, true),
@@ -85,8 +81,8 @@ pub(super) fn locate(
     match cluster_database {
         Some((server, other)) if other != directory => bail!(
             "the running server {server} in cluster {} uses the database in {other}, but this \
-             server would use the one in {own}. To merge them, stop all servers and run `hubbubd \
-             migrate --data-dir {other} {own}`. To run a separate hub, choose another --cluster",
+             server would use the one in {own}. To join it, choose an empty --data-dir. To \
+             run a separate hub, choose another --cluster",
             config.cluster.name,
             other = other.display(),
             own = directory.display(),
@@ -95,5 +91,23 @@ pub(super) fn locate(
             directory,
             must_exist,
         }),
+    }
+}
+
+/// Fails if `data_dir` has a database whose data and accounts the server would leave behind by
+/// using its cluster's database in `db_dir`.
+fn check_no_other_database(data_dir: &Path, db_dir: &Path) -> anyhow::Result<()> {
+    if data_dir == db_dir || !has_own_database(data_dir)? {
+        return Ok(());
+    }
+    match SqliteReader::open(data_dir) {
+        Err(error) if error.kind == ErrorKind::Other => Err(error.into()),
+        // The first unnamed server of any cluster runs in the default cluster's directory.
+        _ if db_dir.parent() == Some(data_dir) => Ok(()),
+        _ => bail!(
+            "{} has a database, but the cluster's is in {}; choose one with --data-dir",
+            data_dir.display(),
+            db_dir.display()
+        ),
     }
 }

@@ -10,11 +10,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 on_every_store!(
-    invalid_access_record_prevents_startup,
     corrupt_row_prevents_startup,
     emptied_access_tables_prevent_startup,
     disabling_database_does_not_bypass_accounts,
-    many_deleted_records_do_not_hide_rules,
     orphaned_rule_still_denies_anonymous_access,
 );
 
@@ -234,29 +232,6 @@ fn switching_to_postgres_requires_migration() {
     assert_requires_login(&storage.hub().start(), &token);
 }
 
-fn invalid_access_record_prevents_startup(storage: &Storage) {
-    let token = create_restricted_hub(storage);
-    // The `access` table holds records in an earlier version's format. Each of these has a typo or
-    // the wrong type.
-    for (key, entry) in [
-        ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
-        ("rule/everyone/hr", r#""Used""#),
-        ("rule/everyone/h..r", r#"{"Rule":"none"}"#),
-        (
-            "token/a",
-            r#"{"Token":{"account":"ann","hash":"","label":"","cam":[]}}"#,
-        ),
-        ("rume/everyone/hr", r#"{"Rule":"none"}"#),
-    ] {
-        storage.sql(&format!(
-            "INSERT INTO access VALUES ('{key}', 1, '{entry}')"
-        ));
-        assert_startup_fails(|| storage.hub(), key);
-        storage.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
-    }
-    assert_requires_login(&storage.hub().start(), &token);
-}
-
 fn corrupt_row_prevents_startup(storage: &Storage) {
     let token = create_restricted_hub(storage);
     for (table, column, bad, good) in [
@@ -308,16 +283,6 @@ fn disabling_database_does_not_bypass_accounts(storage: &Storage) {
                 .args(["--store=memory"])
         },
         "accounts",
-    );
-    assert_requires_login(&storage.hub().start(), &token);
-}
-
-fn many_deleted_records_do_not_hide_rules(storage: &Storage) {
-    let token = create_restricted_hub(storage);
-    storage.sql(
-        "WITH RECURSIVE numbers(n) AS
-             (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
-         INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
     );
     assert_requires_login(&storage.hub().start(), &token);
 }

@@ -14,7 +14,6 @@ on_every_store!(
     group_created_with_since_receives_history_first,
     group_cannot_evict_dead_letters_of_same_named_group,
     oldest_jobs_over_quota_become_dead_letters,
-    legacy_queues_of_several_servers_are_merged,
 );
 
 const JOIN: &str = "subscribe jobs group=workers ack=on";
@@ -485,55 +484,4 @@ fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
     let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) \
                    GROUP BY name ORDER BY name";
     assert_eq!(storage.sql(waiting), ["idle|3", "workers|8"]);
-}
-
-fn legacy_queues_of_several_servers_are_merged(storage: &Storage) {
-    let hub = storage.hub().start();
-    for line in [
-        "create jobs keep=1h",
-        "publish jobs done",
-        "publish jobs unsaved",
-    ] {
-        hub.operator().call(line).ok();
-    }
-    hub.kill();
-    // Simulate an upgrade from a version in which each server had its own queue. One server had
-    // already processed the message `done`. The other stored none of this channel's history, but
-    // has a pending job. The `seen` column holds the position (`place`) of the last message that a
-    // queue has processed.
-    let message = json!({"channel": "jobs", "from": "bob", "seq": 1, "origin": "beta-1d1369",
-        "at": "2020-01-01T00:00:00.000Z", "id": "Veolm9q00Gew", "data": "saved"});
-    for values in [
-        "server, 'workers', 'jobs', 0, 0, place",
-        "(server + 1) % 65536, 'workers', 'jobs', 0, 0, 0",
-    ] {
-        storage.sql(&format!(
-            "INSERT INTO legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
-             SELECT {values} FROM message
-             WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
-        ));
-    }
-    storage.sql(&format!(
-        "INSERT INTO legacy_job SELECT id, 1, 2, '{message}' FROM legacy_queue WHERE seen = 0"
-    ));
-    storage
-        .sql(r#"INSERT INTO access VALUES ('group/workers/jobs', 1, '{"GroupOwner":"Operator"}')"#);
-
-    let hub = storage.hub().start();
-    wait::until("the backfills", || {
-        (storage.sql("SELECT count(*) FROM group_backfill") == ["0"]).then_some(())
-    });
-    assert_eq!(
-        storage.sql("SELECT owner FROM consumer_group"),
-        [r#""Operator""#]
-    );
-    let mut worker = connect_subscriber(&hub, JOIN);
-    for (data, attempt) in [("saved", 3), ("unsaved", 1)] {
-        let job = settle_next(&mut worker, "ack");
-        assert_eq!(
-            (job.get("data"), job.get("attempt")),
-            (&json!(data), &json!(attempt))
-        );
-    }
-    assert_eq!(job_count(&mut worker), 0);
 }

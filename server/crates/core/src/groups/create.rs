@@ -302,7 +302,7 @@ impl CreateGroups {
                 // Extend the backfill past the present, to cover messages that other servers accept
                 // before they have loaded the group.
                 let until = MessageId::hlc_at(now_ms + BACKFILL_DELAY.as_millis() as i64);
-                backfills.push(groups::add_backfill(sql, &row, None, after, until)?);
+                backfills.push(groups::add_backfill(sql, &row, after, until)?);
             }
             rows.push(row);
         }

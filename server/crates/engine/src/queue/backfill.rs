@@ -31,7 +31,6 @@ impl Engine {
             queue,
             after,
             until,
-            server,
             ..
         } = backfill;
         let pattern = Pattern::parse(&backfill.pattern)?;
@@ -51,10 +50,7 @@ impl Engine {
             message,
         } in entries
         {
-            if envelope.id.hlc <= until
-                && private.matches(&pattern, &channel)
-                && server.is_none_or(|required| required == envelope.id.server)
-            {
+            if envelope.id.hlc <= until && private.matches(&pattern, &channel) {
                 let mut job = GroupJob::encode(&channel, &envelope, message.item());
                 // Backdate the job so that history is delivered before messages published after the
                 // group was created.

@@ -149,8 +149,6 @@ pub struct GroupJob {
     payload: Vec<u8>,
     /// See [`NewJob::due_ms`].
     pub due_ms: Option<i64>,
-    /// See [`NewJob::attempts`].
-    pub attempts: u32,
 }
 
 impl GroupJob {
@@ -172,7 +170,6 @@ impl GroupJob {
             payload: item.payload.as_bytes().into(),
             metadata: envelope::encode(envelope, item),
             due_ms: None,
-            attempts: 0,
         }
     }
 
@@ -194,7 +191,7 @@ impl GroupJob {
             owner: None,
             channel: Some(&self.channel),
             due_ms: self.due_ms,
-            attempts: self.attempts,
+            attempts: 0,
             metadata: &self.metadata,
             payload: &self.payload,
         }

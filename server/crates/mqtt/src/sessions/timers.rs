@@ -181,7 +181,9 @@ mod tests {
                         will: Some((1, "{}".into())),
                     }],
                 )?;
-                sessions::backdate(sql, fence.session, "app", 86_400_000).map(|()| fence)
+                sql.execute("UPDATE mqtt_session SET left_ms = left_ms - 86400000", &[])?;
+                sql.execute("UPDATE job SET due_ms = due_ms - 86400000", &[])?;
+                Ok(fence)
             });
             let resume = AttachRequest {
                 expected: Some(overdue.await.unwrap()),

@@ -2,7 +2,7 @@
 //!
 //! A hub with an empty database is open to anonymous clients, so startup must distinguish a first
 //! start from data loss. The marker file makes that possible, because it is stored outside the
-//! database. Its first line is a [`Location`], and each further line is a [`Flag`].
+//! database. Its first line is a [`Location`], and a second line records [`Marker::has_acl`].
 
 use crate::files;
 use anyhow::{Context, bail};
@@ -14,14 +14,15 @@ use std::path::{Path, PathBuf};
 /// The file name of the SQLite database, and the prefix of its companion files.
 pub const SQLITE_FILE: &str = "hubbub.db";
 const MARKER_FILE: &str = "store";
+const HAS_ACL_LINE: &str = "has-acl";
 
 /// The database that a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Location {
     /// `hubbub.db` in the directory itself.
     Own,
-    /// `hubbub.db` in another directory, given by its absolute path. The flags are then stored in
-    /// that directory's marker file.
+    /// `hubbub.db` in another directory, given by its absolute path. That directory's marker file
+    /// then records [`Marker::has_acl`].
     Shared(PathBuf),
     /// A PostgreSQL database, identified by its URL without the password.
     Postgres(String),
@@ -70,27 +71,6 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     Ok(directory)
 }
 
-/// A fact that the marker records permanently.
-#[derive(Debug, Clone, Copy)]
-pub enum Flag {
-    /// An account, rule or ban has been committed to the database.
-    HasAcl,
-    /// The database, which is stored in a cluster's default directory, is known to belong to that
-    /// cluster. Without this flag, an earlier version may have created the file there for a
-    /// different cluster.
-    ClusterKnown,
-}
-
-impl Flag {
-    /// Returns the flag's line in the marker file.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Flag::HasAcl => "has-acl",
-            Flag::ClusterKnown => "cluster-known",
-        }
-    }
-}
-
 /// The marker file of a data directory. All methods block, and treat a missing file as empty.
 #[derive(Debug, Clone)]
 pub struct Marker(PathBuf);
@@ -120,7 +100,7 @@ impl Marker {
             }))
     }
 
-    /// Records which database the directory belongs to. Leaves the flags unchanged.
+    /// Records which database the directory belongs to.
     pub fn set_location(&self, location: &Location) -> io::Result<()> {
         let old = self.read()?;
         let first_line = match location {
@@ -130,7 +110,7 @@ impl Marker {
         };
         let new = format!(
             "{first_line}\n{}",
-            old.split_once('\n').map_or("", |(_, flags)| flags)
+            old.split_once('\n').map_or("", |(_, rest)| rest)
         );
         if new != old {
             files::write_atomic(&self.0, new.as_bytes(), 0o600)?;
@@ -138,16 +118,16 @@ impl Marker {
         Ok(())
     }
 
-    /// Returns whether a flag is set.
-    pub fn has(&self, flag: Flag) -> io::Result<bool> {
-        Ok(self.read()?.lines().any(|line| line == flag.as_str()))
+    /// Returns whether an account, rule or ban has ever been committed to the database.
+    pub fn has_acl(&self) -> io::Result<bool> {
+        Ok(self.read()?.lines().any(|line| line == HAS_ACL_LINE))
     }
 
-    /// Sets a flag. Fails if no database has been recorded.
-    pub fn set(&self, flag: Flag) -> io::Result<()> {
-        if !self.has(flag)? {
+    /// Sets [`Marker::has_acl`] permanently. Fails if no database has been recorded.
+    pub fn set_has_acl(&self) -> io::Result<()> {
+        if !self.has_acl()? {
             let mut file = File::options().append(true).open(&self.0)?;
-            file.write_all(format!("{}\n", flag.as_str()).as_bytes())?;
+            file.write_all(format!("{HAS_ACL_LINE}\n").as_bytes())?;
             file.sync_all()?;
         }
         Ok(())
@@ -161,8 +141,8 @@ impl Marker {
     }
 }
 
-/// Removes group and world access from the server's files. A restored backup or an earlier version
-/// may have left them too permissive.
+/// Removes group and world access from the server's files. A restored backup may have left them too
+/// permissive.
 ///
 /// The directory itself and unrelated files are left unchanged, because the directory may be shared
 /// with other programs.
@@ -173,10 +153,9 @@ pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
             .file_name()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
-        // `files` holds the attachments of earlier versions, and `fleet` holds the test reports of
-        // the legacy Fleet protocol.
-        let is_data = name.starts_with(SQLITE_FILE)
-            || [MARKER_FILE, "files", "fleet", "tls-key.pem"].contains(&name);
+        // `fleet` holds the test reports of the legacy Fleet protocol.
+        let is_data =
+            name.starts_with(SQLITE_FILE) || [MARKER_FILE, "fleet", "tls-key.pem"].contains(&name);
         let mode = path
             .metadata()
             .map_or(0, |metadata| metadata.permissions().mode());

@@ -1,7 +1,7 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::Connection;
-use crate::{Error, ErrorKind, migrations, name_migration};
+use crate::{Error, ErrorKind, migrations};
 
 /// The PostgreSQL-specific migrations, which run before [`migrations::SHARED`].
 const POSTGRES_MIGRATIONS: &[&str] = &[
@@ -55,10 +55,6 @@ fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
 
     for step in &steps[version..] {
         connection.execute_batch(step)?;
-        if migrations::needs_name_conversion(step) {
-            let has_incoming_table = true;
-            name_migration::run(connection, has_incoming_table)?;
-        }
     }
     if version < steps.len() {
         connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {}", steps.len()))?;

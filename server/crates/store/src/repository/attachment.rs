@@ -322,25 +322,6 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Returns `true` if the attachment file `name`, written by an earlier version of Hubbub, has been
-/// imported. Remains `true` after the attachment is deleted.
-pub fn is_imported(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
-    Ok(sql
-        .query_opt("SELECT name FROM imported_file WHERE name = $1", &[&name])?
-        .is_some())
-}
-
-/// Like [`complete`], but for an imported file. Sets the creation time to `created_ms`, and records
-/// the import for [`is_imported`].
-pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bool, Error> {
-    let record_import =
-        "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0
-        ON CONFLICT DO NOTHING";
-    sql.execute(record_import, &[&id])?;
-    let update = "UPDATE attachment SET state = 1, created_ms = $2 WHERE id = $1 AND state = 0";
-    Ok(sql.execute(update, &[&id, &created_ms])? > 0)
-}
-
 fn decode_ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
     rows.iter().map(|row| row.get(0)).collect()
 }

@@ -347,9 +347,8 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
     sql.request_scrub();
     sql.reset_channel(name)?;
-    // The timestamps are used to purge the tombstone and to merge databases from earlier releases.
     let update = "UPDATE channel
-        SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3
+        SET version = $2, deleted_version = $2, deleted_ms = $3
         WHERE name = $1";
     sql.execute(update, &[&name, &version.number, &version.now_ms])?;
 
@@ -380,16 +379,16 @@ pub(crate) fn copy(
     name: &str,
 ) -> Result<(), Error> {
     let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, owner, tenant, deleted_ms, cleared_ms, monitored, evicted_place, last_place,
+            keep_bytes, owner, tenant, deleted_ms, monitored, evicted_place, last_place,
             disk_share, revision
         FROM channel
         WHERE name = $1";
     let update = "UPDATE channel
         SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
             kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
-            deleted_ms = $12, cleared_ms = $13, monitored = $14, evicted_place = $15,
-            last_place = CASE WHEN last_place < $16 THEN $16 ELSE last_place END, disk_share = $17,
-            revision = $18
+            deleted_ms = $12, monitored = $13, evicted_place = $14,
+            last_place = CASE WHEN last_place < $15 THEN $15 ELSE last_place END, disk_share = $16,
+            revision = $17
         WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;

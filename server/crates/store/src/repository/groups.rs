@@ -38,8 +38,6 @@ pub struct Backfill {
     pub queue: GroupId,
     /// The group's channel or pattern.
     pub pattern: String,
-    /// If set, only messages accepted by this server are copied.
-    pub server: Option<u16>,
     /// The HLC value after which copying resumes.
     pub after: u64,
     /// The last HLC value to copy.
@@ -357,20 +355,18 @@ pub fn advance_retried_hlc(
 pub fn add_backfill(
     sql: &mut dyn Sql,
     group: &Group,
-    server: Option<u16>,
     after: u64,
     until: u64,
 ) -> Result<Backfill, Error> {
-    let insert = "INSERT INTO group_backfill (queue, server, after_place, until_place)
-        VALUES ($1, $2, $3, $4) RETURNING id";
+    let insert = "INSERT INTO group_backfill (queue, after_place, until_place)
+        VALUES ($1, $2, $3) RETURNING id";
     let id = sql
-        .query_one(insert, &[&group.queue, &server, &after, &until])?
+        .query_one(insert, &[&group.queue, &after, &until])?
         .get(0)?;
     Ok(Backfill {
         id,
         queue: group.queue,
         pattern: group.pattern.clone(),
-        server,
         after,
         until,
     })
@@ -378,16 +374,15 @@ pub fn add_backfill(
 
 /// Returns the unfinished backfills whose range ends before `hlc`.
 pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
-    let select = "SELECT id, queue, pattern, server, after_place, until_place
+    let select = "SELECT id, queue, pattern, after_place, until_place
         FROM group_backfill JOIN consumer_group USING (queue) WHERE until_place < $1 ORDER BY id";
     let decode = |row: &Row| {
         Ok(Backfill {
             id: row.get(0)?,
             queue: row.get(1)?,
             pattern: row.get(2)?,
-            server: row.get(3)?,
-            after: row.get(4)?,
-            until: row.get(5)?,
+            after: row.get(3)?,
+            until: row.get(4)?,
         })
     };
     sql.query(select, &[&hlc])?.iter().map(decode).collect()

@@ -26,7 +26,7 @@ pub mod usage;
 
 pub use feed::{Changes, FeedCursor};
 
-use crate::{Database, Error, Row, Sql};
+use crate::{Error, Row, Sql};
 
 /// The number of rows that [`first_accepted`] reads at a time, which bounds its memory use.
 const PAGE_ROWS: usize = 10_000;
@@ -37,16 +37,10 @@ pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Returns `true` if the database has ever contained an account, ACL rule or ban, including any
-/// that await import.
-pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
-    // The table `access` holds the rows of earlier versions. Once a row has been imported, its
-    // entry is `''` or `'-'`.
-    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (
-            SELECT 1 FROM access
-            WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%')
-                AND coalesce(entry, '?') NOT IN ('', '-'))";
-    database.reader()?.query_one(select, &[])?.get(0)
+/// Returns `true` if the database has ever contained an account, ACL rule or ban.
+pub fn has_acl(sql: &mut dyn Sql) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl)";
+    sql.query_one(select, &[])?.get(0)
 }
 
 /// Returns the database clock, in milliseconds since the Unix epoch.

@@ -45,8 +45,8 @@ const SCRUB_TIMEOUT: Duration = Duration::from_millis(20);
 /// the same file.
 #[derive(Debug)]
 pub struct Sqlite {
-    pub(super) connection: Connection,
-    pub(super) writer: WriterState,
+    connection: Connection,
+    writer: WriterState,
     cleaner: Cleaner,
     /// The name that identifies this database as the source of sequence numbers.
     origin: String,
@@ -87,20 +87,8 @@ impl Sqlite {
         Sqlite::from_connection(connection, files, None)
     }
 
-    /// Returns `true` if the database in `dir` was written by a version that used one file per
-    /// server.
-    pub fn is_legacy(dir: &Path) -> Result<bool, Error> {
-        let version = SqliteReader::open(dir)?.read(schema::version)?;
-        Ok(version < schema::FIRST_SHARED_VERSION)
-    }
-
-    /// Prevents servers of any version from opening the database in `dir` until the returned guard
-    /// is dropped. Does not modify the database.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::InUse`] if a server has it open.
-    pub fn lock_exclusive(dir: &Path) -> Result<impl Sized + use<>, Error> {
+    /// Fails with [`ErrorKind::InUse`] if a server has the database in `dir` open.
+    pub fn check_unused(dir: &Path) -> Result<(), Error> {
         let files = Files::new(dir);
         let in_use = || {
             Error::new(
@@ -115,12 +103,12 @@ impl Sqlite {
         if !slot.is_alone(&files, &guard) {
             return Err(in_use());
         }
-        Ok(guard)
+        Ok(())
     }
 
     /// Returns `true` if no other process has the database open. Fails with
     /// [`ErrorKind::Unavailable`] if the write lock times out.
-    pub fn is_alone(&mut self) -> Result<bool, Error> {
+    fn is_alone(&mut self) -> Result<bool, Error> {
         let Some((lock, slot)) = &mut self.locks else {
             return Ok(true);
         };
@@ -170,8 +158,7 @@ impl Sqlite {
         let insert = "INSERT INTO server
             SELECT number, 0, ?1
             FROM (SELECT random() & 65535 AS number LIMIT 1)
-            WHERE number <> 0 AND number NOT IN
-                (SELECT number FROM server UNION SELECT server FROM merged_file)";
+            WHERE number <> 0 AND number NOT IN (SELECT number FROM server)";
         // Look up the server number for this process's slot. If the slot has none, try random
         // numbers until an unused one is found.
         loop {
@@ -202,7 +189,7 @@ impl Sqlite {
         }
     }
 
-    pub(super) fn begin_write(
+    fn begin_write(
         &mut self,
         durability: Durability,
         purpose: Purpose,
@@ -448,7 +435,6 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
 
     // Always check the access control tables, because corruption in them could grant access.
     for table in [
-        "access",
         "account_name",
         "account",
         "token",

@@ -104,8 +104,8 @@ impl WriteLock {
             |pid| format!("process {pid}"),
         );
         let message = format!(
-            "{holder} has held the write lock {} for {} s; it may be suspended or an older \
-             version, so resume or stop it",
+            "{holder} has held the write lock {} for {} s; it may be suspended, so resume or \
+             stop it",
             self.path.display(),
             timeout.as_secs()
         );

@@ -6,7 +6,6 @@ mod database;
 mod dialect;
 mod files;
 mod lock;
-mod merge;
 mod reader;
 mod schema;
 mod space;

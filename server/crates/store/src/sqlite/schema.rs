@@ -1,9 +1,8 @@
 //! SQLite schema creation and migration.
 
-use super::dialect::{self, translate_migration};
-use crate::migrations::{SHARED, needs_name_conversion, shared};
-use crate::sql::Dialect;
-use crate::{Error, Row, Sql, ToParam, name_migration};
+use super::dialect::translate_migration;
+use crate::Error;
+use crate::migrations::{SHARED, shared};
 use rusqlite::{Connection, Result};
 
 /// Identifies a Hubbub database in the file header: `Hubb` in ASCII.
@@ -45,32 +44,11 @@ pub(super) fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), E
     for (version, step) in steps.iter().enumerate().skip(version(connection)?) {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;
-        if needs_name_conversion(step) {
-            let has_incoming_table = false;
-            name_migration::run(&mut MigrationSql(connection), has_incoming_table)?;
-        }
         transaction.pragma_update(None, "user_version", version as u32 + 1)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
         transaction.commit()?;
     }
     Ok(())
-}
-
-/// Adapts a connection to [`Sql`] during a migration.
-struct MigrationSql<'a>(&'a Connection);
-
-impl Sql for MigrationSql<'_> {
-    fn dialect(&self) -> Dialect {
-        Dialect::Sqlite
-    }
-
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
-        Ok(dialect::query(self.0, sql, params)?)
-    }
-
-    fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        Ok(dialect::execute(self.0, sql, params)?)
-    }
 }
 
 #[cfg(test)]
@@ -112,33 +90,6 @@ mod tests {
             FROM job JOIN queue ON queue.id = job.queue";
         let jobs: String = connection.query_row(select, [], |row| row.get(0)).unwrap();
         assert_eq!(jobs, "mqtt/timers expiry/1 9, mqtt/wills 0a 5");
-    }
-
-    #[test]
-    fn colliding_channel_name_is_renamed_with_its_acl_rules() {
-        let connection = Connection::open_in_memory().unwrap();
-        let steps = migrations();
-        upgrade(
-            &connection,
-            &steps[..steps
-                .iter()
-                .position(|step| needs_name_conversion(step))
-                .unwrap()],
-        )
-        .unwrap();
-        let old = "INSERT INTO channel (name, created_ms) VALUES ('50%', 0), ('50%25', 0);
-            INSERT INTO acl_rule VALUES ('everyone', '50%25', 'none', NULL);";
-        connection.execute_batch(old).unwrap();
-        upgrade(&connection, &steps).unwrap();
-        for select in [
-            "name ORDER BY name) FROM channel",
-            "subject ORDER BY subject) FROM acl_rule",
-        ] {
-            let names = connection.query_row(&format!("SELECT group_concat({select}"), [], |row| {
-                row.get(0)
-            });
-            assert_eq!(names, Ok("50%,50~%".to_owned()));
-        }
     }
 
     #[test]

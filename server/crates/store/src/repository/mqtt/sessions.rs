@@ -41,7 +41,6 @@ pub struct Fence {
 pub struct Identity {
     /// Identifies the session: a hash of the account and the client id.
     pub key: String,
-    /// The client id. Empty for an imported session until its client reconnects.
     pub client_id: String,
     /// The client's name in the hub.
     pub name: String,
@@ -433,22 +432,6 @@ pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>
     )?;
     row.map(|row| Ok((decode_fence(&row)?, row.get(2)?)))
         .transpose()
-}
-
-/// Moves a detached session's disconnect time and timers `by_ms` milliseconds into the past.
-pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) -> Result<(), Error> {
-    sql.execute(
-        "UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1",
-        &[&session, &by_ms],
-    )?;
-    for (name, key) in [(EXPIRIES, &*expiry_key(session)), (WILLS, key)] {
-        let timers = queue::open(sql, name)?;
-        sql.execute(
-            "UPDATE job SET due_ms = due_ms - $3 WHERE queue = $1 AND key = $2",
-            &[&timers, &key, &by_ms],
-        )?;
-    }
-    Ok(())
 }
 
 /// Selects the columns that [`load_sessions`] expects.
