@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     let matches = config::command().get_matches();
     let host = host_info(raise_fd_limit());
     let result = match matches.subcommand() {
-        Some(("check", options)) if options.get_flag(config::CHECK_DATABASE) => {
+        Some(("check", options)) if options.get_flag("database") => {
             check_database(&matches, &host, options.get_flag("json"))
         }
         Some(("backup", options)) => backup(&matches, &host, options),

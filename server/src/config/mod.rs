@@ -17,7 +17,7 @@ mod values;
 mod web;
 
 pub use cluster::{DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
-pub use options::{CHECK_DATABASE, OPTIONS, command, example};
+pub use options::{OPTIONS, command, example};
 pub use paths::{PID_FILE, ServerSelector, load_selector};
 pub use sources::Source;
 pub use store::StoreConfig;

@@ -38,9 +38,6 @@ pub(super) fn env_var(name: &str) -> String {
     format!("HUBBUB_{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// Renamed options, as pairs of current name and former name. Former names are still accepted.
-pub(super) const FORMER_NAMES: &[(&str, &str)] = &[("legacy", "door"), ("legacy", "doors")];
-
 /// The option that names the configuration file. It cannot be set in the file itself.
 pub(super) const CONFIG: &str = "config";
 
@@ -196,8 +193,6 @@ options! {
     "max-job-bytes" "BYTES" ["1GiB"]
         "Maximum size of an account's queued jobs, divided equally among its consumer groups. \
          Above the limit, the oldest jobs become dead letters. Admins are exempt";
-    "database" "BOOL" ["true"]
-        "Deprecated: use --store memory instead of --database=false";
     "store" "URL" ["hubbub.db"]
         "Database: hubbub.db for an SQLite file in --data-dir, shared by the servers on one \
          machine; a URL such as postgres://hubbub@db.example.org/hubbub for several machines; or \
@@ -260,9 +255,6 @@ Examples:
 
 Exit codes: 0 stopped on request, 1 failed, 2 invalid usage or configuration.";
 
-/// The clap ID of `check --database`. It must differ from the ID of the server option `--database`.
-pub const CHECK_DATABASE: &str = "check-database";
-
 /// Builds the clap definition of the `hubbubd` command line.
 pub fn command() -> Command {
     Command::new("hubbubd")
@@ -282,14 +274,11 @@ pub fn command() -> Command {
                      unreadable.",
                 )
                 .arg(flag("json", "Print JSON"))
-                .arg(
-                    flag(
-                        CHECK_DATABASE,
-                        "Check the database instead; works while the server runs",
-                    )
-                    .long("database"),
-                )
-                .args(option_args(|option| option.name != "database")),
+                .arg(flag(
+                    "database",
+                    "Check the database instead; works while the server runs",
+                ))
+                .args(option_args(|_| true)),
         )
         .subcommand(
             Command::new("backup")
@@ -435,7 +424,7 @@ fn option_args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
         .iter()
         .filter(|option| include(option))
         .map(|option| {
-            let arg = Arg::new(option.name)
+            let mut arg = Arg::new(option.name)
                 .long(option.name)
                 .value_name(option.placeholder)
                 .help(format!("{} [default: {}]", option.about, option.default))
@@ -445,8 +434,6 @@ fn option_args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
                     option.default,
                     option.env_var()
                 ));
-            let former = FORMER_NAMES.iter().filter(|(name, _)| *name == option.name);
-            let mut arg = arg.aliases(former.map(|(_, former)| *former));
             if option.is_legacy {
                 arg = arg.help_heading(LEGACY_HEADING).hide_short_help(true);
             }

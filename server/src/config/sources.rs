@@ -1,7 +1,7 @@
 //! Collects raw option values from flags, environment variables and the configuration file, in that
 //! order of precedence.
 
-use super::options::{CONFIG, FORMER_NAMES, OPTIONS, env_var};
+use super::options::{CONFIG, OPTIONS, env_var};
 use clap::ArgMatches;
 use hubbub_shared::config_file::{parse, position, read};
 use hubbub_shared::names::{closest_match, quote};
@@ -137,18 +137,11 @@ fn from_environment(
     environment: &[(OsString, OsString)],
     name: &str,
 ) -> Result<Option<RawValue>, String> {
-    let former = FORMER_NAMES
+    let variable = env_var(name);
+    let found = environment
         .iter()
-        .filter(|(current, _)| *current == name)
-        .map(|(_, former)| *former);
-    let mut variables = std::iter::once(name).chain(former).map(env_var);
-    let found = variables.find_map(|variable| {
-        let (_, value) = environment
-            .iter()
-            .find(|(key, value)| *key == *variable && !value.is_empty())?;
-        Some((variable, value))
-    });
-    let Some((variable, value)) = found else {
+        .find(|(key, value)| *key == *variable && !value.is_empty());
+    let Some((_, value)) = found else {
         return Ok(None);
     };
     match value.to_str() {
@@ -164,14 +157,7 @@ fn from_environment(
 /// unknown variables are ignored, because other programs may also use the `HUBBUB_` prefix.
 fn typo_warning(key: &str) -> Option<String> {
     let rest = key.strip_prefix(PREFIX)?;
-    let former = || FORMER_NAMES.iter().map(|(_, former)| *former);
-    let names = || {
-        OPTIONS
-            .iter()
-            .map(|option| option.name)
-            .chain([CONFIG])
-            .chain(former())
-    };
+    let names = || OPTIONS.iter().map(|option| option.name).chain([CONFIG]);
     let option_name = rest.to_ascii_lowercase().replace('_', "-");
     // The variables in this list belong to the command-line client, so they are not typos.
     if names().any(|name| env_var(name) == key)
@@ -203,10 +189,7 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
         Err((byte, error)) => return (values, vec![format!("{}: {error}", source_at(byte))]),
     };
     for (key, value) in table.iter() {
-        let former = FORMER_NAMES
-            .iter()
-            .find(|(_, former)| **former == **key.get_ref());
-        let name = former.map_or(&**key.get_ref(), |(current, _)| current);
+        let name = &**key.get_ref();
         let Some(option) = OPTIONS.iter().find(|option| option.name == name) else {
             errors.push(format!(
                 "{}: {}",

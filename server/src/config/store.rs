@@ -1,6 +1,6 @@
 //! The `--store` option and its validation against the cluster options.
 
-use super::{ClusterConfig, MaybeDefault, Resolver, is_external, values};
+use super::{ClusterConfig, MaybeDefault, Resolver, is_external};
 use hubbub_store::PostgresUrl;
 use std::fmt;
 use std::net::SocketAddr;
@@ -64,14 +64,12 @@ impl Resolver {
         cluster: &ClusterConfig,
         peer_listen: &MaybeDefault<SocketAddr>,
     ) -> StoreConfig {
-        let mut default = StoreConfig::Sqlite;
-        if !self.resolve("database", true, values::boolean, bool::to_string) {
-            self.raw
-                .warnings
-                .push("--database=false is deprecated: use --store memory".to_owned());
-            default = StoreConfig::Memory;
-        }
-        let store = self.resolve("store", default, str::parse, StoreConfig::to_string);
+        let store = self.resolve(
+            "store",
+            StoreConfig::Sqlite,
+            str::parse,
+            StoreConfig::to_string,
+        );
 
         // The options that imply that there are peers on other machines, each with the reason.
         let mut remote_options = Vec::new();

@@ -260,7 +260,6 @@ fn invalid_value_error_names_its_source() {
         ("max-subscriptions", "0"),
         ("max-channels", "many"),
         ("max-job-bytes", "lots"),
-        ("database", "sqlite"),
         ("store", "mysql://hub:hush@db"),
         ("keep", "alerts"),
         ("history-messages", "1.5"),

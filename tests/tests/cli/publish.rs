@@ -264,16 +264,9 @@ fn template_placeholders_are_expanded() {
         );
     }
 
-    // Without `--template`, the text is published verbatim. `--no-templates` is accepted for
-    // compatibility.
-    for extra_args in [&[][..], &["--no-templates"]] {
-        hubbub(
-            &hub,
-            [&["pub", "ops", "beat {{Count}}"], extra_args].concat(),
-        )
-        .ok();
-        assert_eq!(reader.event().get("data"), "beat {{Count}}");
-    }
+    // Without `--template`, the text is published verbatim.
+    hubbub(&hub, ["pub", "ops", "beat {{Count}}"]).ok();
+    assert_eq!(reader.event().get("data"), "beat {{Count}}");
     hubbub(&hub, ["pub", "ops", "-", "--template"]).failed(EXIT_USAGE);
 }
 

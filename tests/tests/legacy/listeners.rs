@@ -16,18 +16,6 @@ fn legacy_listeners_are_off_by_default() {
 }
 
 #[test]
-fn former_option_name_works_in_config_and_environment() {
-    // `--legacy` used to be called `--door`.
-    let hub = builder();
-    let file = hub.dir().join("hub.toml");
-    std::fs::write(&file, "door = [\"blob=127.0.0.1:0\"]\n").unwrap();
-    let hub = hub.args(["--config", file.to_str().unwrap()]).start();
-    assert_ne!(hub.legacy_addr("blob").port(), 0);
-    let hub = builder().env("HUBBUB_DOOR", "blob=127.0.0.1:0").start();
-    assert_ne!(hub.legacy_addr("blob").port(), 0);
-}
-
-#[test]
 fn port_conflict_error_identifies_process_using_port() {
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let listener = format!("blob={}", occupied.local_addr().unwrap());

@@ -302,7 +302,7 @@ fn server_ignores_inherited_hubbub_variables() {
     binaries::hubbubd();
     let env = [
         ("HUBBUB_UNTIL_STDIN_ENDS", "true"),
-        ("HUBBUB_DOORS", "all"),
+        ("HUBBUB_LEGACY", "all"),
         ("HUBBUB_JOIN", "127.0.0.1:1"),
     ];
     let started = blob_in_with_env(

@@ -91,9 +91,6 @@ pub(crate) struct PubArgs {
     /// Expand {{…}} placeholders in TEXT and header values
     #[arg(long)]
     template: bool,
-    /// Disable templates; accepted for backward compatibility
-    #[arg(long, hide = true)]
-    no_templates: bool,
     /// Print nothing on success
     #[arg(long, short = 'q')]
     quiet: bool,
@@ -182,8 +179,7 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
         )));
     }
 
-    let expand_templates = args.template && !args.no_templates;
-    if expand_templates && (args.text.is_empty() || args.text == ["-"]) {
+    if args.template && (args.text.is_empty() || args.text == ["-"]) {
         return Err(Failure::usage(
             "--template requires TEXT and cannot be used with standard input",
         ));
@@ -218,7 +214,7 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
         ([], Some(path)) => file_name(path, args.filename.as_deref()),
         (words, _) => words.join(" "),
     };
-    publish_text(globals, args, &text, expand_templates).await
+    publish_text(globals, args, &text).await
 }
 
 /// Reads all of standard input as one message, stripping the final line terminator. Fails with
@@ -237,14 +233,9 @@ pub(crate) fn read_stdin_message(terminal_error: &str) -> Result<String, Failure
     }
 }
 
-async fn publish_text(
-    globals: &Globals,
-    mut args: PubArgs,
-    text: &str,
-    expand_templates: bool,
-) -> Result<(), Failure> {
+async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Result<(), Failure> {
     // Validate the payload before connecting.
-    let first_text = if expand_templates {
+    let first_text = if args.template {
         template::expand(text, &template_context(1))
     } else {
         text.to_owned()
@@ -252,7 +243,7 @@ async fn publish_text(
     let data =
         parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
     let Some(path) = &args.file else {
-        return publish_or_schedule(globals, &args, text, data, expand_templates).await;
+        return publish_or_schedule(globals, &args, text, data).await;
     };
 
     let attachment = upload(globals, &args.channel, path, args.filename.as_deref()).await?;
@@ -260,7 +251,7 @@ async fn publish_text(
         "attachment".to_owned(),
         serde_json::json!(attachment).to_string(),
     ));
-    publish_or_schedule(globals, &args, text, data, expand_templates).await?;
+    publish_or_schedule(globals, &args, text, data).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::lock();
         out.text(&format!(
@@ -280,11 +271,10 @@ async fn publish_or_schedule(
     args: &PubArgs,
     text: &str,
     data: OutgoingPayload<'_>,
-    expand_templates: bool,
 ) -> Result<(), Failure> {
     let count = args.count.map_or(1, NonZeroU64::get);
     if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
-        let headers = if expand_templates {
+        let headers = if args.template {
             expand_headers(&args.headers, &template_context(1))
         } else {
             args.headers.clone()
@@ -305,9 +295,9 @@ async fn publish_or_schedule(
         .headers
         .iter()
         .any(|(_, value)| template::is_template(value));
-    let is_constant = !(expand_templates && (template::is_template(text) || headers_vary));
+    let is_constant = !(args.template && (template::is_template(text) || headers_vary));
     if count == 1 {
-        return publisher.publish_one(args, text, expand_templates).await;
+        return publisher.publish_one(args, text).await;
     }
 
     for n in 1..=count {
@@ -451,19 +441,14 @@ impl<'a> Publisher<'a> {
     }
 
     /// Publishes a single message and prints its sequence number and subscriber count.
-    async fn publish_one(
-        mut self,
-        args: &PubArgs,
-        text: &str,
-        expand_templates: bool,
-    ) -> Result<(), Failure> {
+    async fn publish_one(mut self, args: &PubArgs, text: &str) -> Result<(), Failure> {
         let context = template_context(1);
-        let text = if expand_templates {
+        let text = if args.template {
             template::expand(text, &context)
         } else {
             text.to_owned()
         };
-        let headers = if expand_templates {
+        let headers = if args.template {
             expand_headers(&args.headers, &context)
         } else {
             args.headers.clone()

@@ -44,9 +44,6 @@ const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_LAN",
     "HUBBUB_CLUSTER_SECRET",
     "HUBBUB_CLUSTER_SECRET_FILE",
-    // The next two variables are former names of `HUBBUB_LEGACY`.
-    "HUBBUB_DOOR",
-    "HUBBUB_DOORS",
     "HUBBUB_LEGACY",
     "HUBBUB_PID_FILE",
     // The server's stdin is `/dev/null`, so this setting would stop it immediately.
