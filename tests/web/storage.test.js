@@ -11,7 +11,7 @@ import {
 import { loadSnapshot, saveSnapshot } from "../../server/web/core/storage.js";
 
 const DIRECT_MESSAGE = {
-  id: "mok3y1c0000",
+  id: `${idAt("2026-05-01T09:30:00.000Z")}~mok3y1c0000`,
   from: "bob",
   at: "2026-05-01T09:30:00.000Z",
   data: "hi",
@@ -32,7 +32,7 @@ const STORED = {
   unsent: [{ channel: "#ops", data: "queued", once: "1-2-1", at: 1777627800000 }],
 };
 
-test("stored snapshot round-trips, and only its direct message IDs are upgraded", () => {
+test("stored snapshot round-trips", () => {
   const storage = new Map([["hubbub", JSON.stringify(STORED)]]);
   globalThis.localStorage = {
     getItem: (key) => storage.get(key),
@@ -44,8 +44,6 @@ test("stored snapshot round-trips, and only its direct message IDs are upgraded"
   restoreConversations(model, snapshot.conversations);
   storage.clear();
   saveSnapshot({ ...snapshot, conversations: serializeConversations(model) });
-  const expected = structuredClone(STORED);
-  expected.talks[1].items[0].id = `${idAt(DIRECT_MESSAGE.at)}~${DIRECT_MESSAGE.id}`;
-  assert.deepEqual(JSON.parse(storage.get("hubbub")), expected);
+  assert.deepEqual(JSON.parse(storage.get("hubbub")), STORED);
   assert.equal(model.byKey.get("@bob").unreadCount, 1);
 });

@@ -7,7 +7,6 @@
 
 import { containsSecret } from "./command-parser.js";
 import { sortConversations } from "./conversations.js";
-import { idAt } from "./ids.js";
 import { kindOf } from "./names.js";
 import { messagesOf } from "./timeline.js";
 
@@ -73,28 +72,11 @@ export function serializeConversations({ byKey }) {
  * @param {SavedConversation[]} saved
  */
 export function restoreConversations(conversations, saved) {
-  for (const entry of saved.map(upgrade)) {
+  for (const entry of saved) {
     const { key, read, muted, notifiesAll, draft = "", isListed, isUnopened, items } = entry;
     const conversation = conversations.getOrCreate(key);
     Object.assign(conversation, { lastReadId: read, draft, isListed, isUnopened });
     if (muted || notifiesAll) conversation.notify = muted ? "muted" : "all";
     conversations.addUnstored(conversation, items);
   }
-}
-
-/**
- * Converts the IDs of direct messages from earlier versions, which did not sort among the hub's.
- * @param {SavedConversation} saved
- * @returns {SavedConversation}
- */
-function upgrade(saved) {
-  /** @param {string} id */
-  const isLegacy = (id) => /^[\da-z]{11}$/.test(id);
-  /** @param {WireMessage} message */
-  const convert = ({ id, at }) => (isLegacy(id) ? `${idAt(at)}~${id}` : id);
-
-  const items = saved.items.map((message) => ({ ...message, id: convert(message) }));
-  if (!isLegacy(saved.read)) return { ...saved, items };
-  const lastRead = saved.items.findLast(({ id }) => id <= saved.read);
-  return { ...saved, items, read: lastRead ? convert(lastRead) : "" };
 }

@@ -252,9 +252,8 @@ impl<'de> Deserialize<'de> for Headers<'_> {
     /// Accepts any object of strings, without the checks of [`Headers::parse`], so that stored
     /// messages remain readable.
     ///
-    /// A stored message can fail those checks in two ways. The hub adds headers to a dead letter,
-    /// which may then exceed [`MAX_HEADERS`]. Also, earlier versions accepted duplicate names if
-    /// they were escaped differently.
+    /// A stored message can fail those checks, because the hub adds headers to a dead letter,
+    /// which may then exceed [`MAX_HEADERS`].
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(json) = Option::<Box<RawValue>>::deserialize(deserializer)? else {
             return Ok(Headers(None));

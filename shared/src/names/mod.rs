@@ -455,50 +455,6 @@ fn is_wildcard(token: &str) -> bool {
     token == "*" || token == ">"
 }
 
-/// Converts a channel name or pattern stored by an earlier version to its canonical form. Valid
-/// names are unchanged.
-///
-/// Earlier versions percent-encoded spaces and non-ASCII characters in names that came from MQTT or
-/// NATS, as in `b%C3%BCro`. Such tokens are decoded. In all other names, `%` was an ordinary
-/// character and remains one, so `%41` does not become `A`.
-pub fn migrate_stored_name(old: &str) -> Cow<'_, str> {
-    let name = strip_hash(old);
-    if !name.contains('%') || check_tokens(name, true).is_ok() {
-        return Cow::Borrowed(old);
-    }
-
-    let was_unescaped = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
-    let old_encoding = |text: &str| -> String {
-        text.bytes()
-            .map(|byte| {
-                if was_unescaped(byte) {
-                    char::from(byte).into()
-                } else {
-                    format!("%{byte:02X}")
-                }
-            })
-            .collect()
-    };
-    let mut new = old[..old.len() - name.len()].to_owned();
-    for (index, raw) in name.split('.').enumerate() {
-        if raw == token::EMPTY || !raw.contains('%') {
-            new.push_str(raw);
-        } else {
-            let is_system = |text: &str| index == 0 && SYSTEM_PREFIXES.contains(&text);
-            let text =
-                token::decode(raw).filter(|text| old_encoding(text) == raw && !is_system(text));
-            token::encode(
-                text.as_deref().unwrap_or(raw),
-                index == 0 && !is_system_channel(name),
-                &mut new,
-            );
-        }
-        new.push('.');
-    }
-    new.pop();
-    Cow::Owned(new)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -595,23 +551,6 @@ mod tests {
     }
 
     #[test]
-    fn stored_names_are_migrated() {
-        for (old, new) in [
-            ("b%C3%BCro.>", "büro.>"),
-            (
-                "%24SYS.living%20room.%.v1%2E2",
-                "%24SYS.living room.%.v1%2E2",
-            ),
-            ("#homie.%24state", "#homie.$state"),
-            ("50%25", "50%"),
-            ("%41.%c3%bc.%FF", "%2541.%25c3%25bc.%25FF"),
-            ("%24sys.x", "%2524sys.x"),
-        ] {
-            assert_eq!(migrate_stored_name(old), new);
-        }
-    }
-
-    #[test]
     fn pattern_grammar() {
         for valid in ["*", ">", "a.*", "a.>", "*.b.>", "$sys.>", "#a.*"] {
             assert!(
@@ -662,15 +601,6 @@ mod tests {
                 (!in_a.is_disjoint(&in_b)).then_some(false)
             };
             prop_assert_eq!(overlap(&a, &b), expected);
-        }
-
-        #[test]
-        fn migrated_names_are_valid(
-            old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}",
-        ) {
-            let new = migrate_stored_name(&old);
-            prop_assert!(validate_channel_name(&new).is_ok(), "{new}");
-            prop_assert!(!is_system_channel(&new), "{new}");
         }
 
         #[test]

@@ -233,7 +233,7 @@ impl Hub {
             expires_ms: None,
             restrictions: None,
             serial: 0,
-            issued_by: None,
+            issued_by: account.password_principal(),
             logged_out: false,
             created_ms: 0,
         };

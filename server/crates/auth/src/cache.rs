@@ -92,7 +92,7 @@ impl AclCache {
     fn set_token(&mut self, id: String, token: Option<Token>) {
         let related_accounts = |token: &Token| {
             let issuer = token
-                .issuer()
+                .issued_by
                 .account()
                 .map(|issuer| fold_case(&issuer.name).into());
             issuer
@@ -227,7 +227,7 @@ impl AclCache {
             .sum();
 
         let issuers: HashSet<_> = related
-            .filter_map(|(_, token)| token.issued_by.as_ref()?.token())
+            .filter_map(|(_, token)| token.issued_by.token())
             .collect();
         inactive.retain(|(id, _)| !issuers.contains(id));
         inactive.sort_by_key(|(_, token)| token.created_ms);

@@ -44,7 +44,8 @@ impl<'a> Overlay<'a> {
     }
 
     fn issuers(self, principal: &Principal) -> impl Iterator<Item = Principal> + 'a {
-        let issuer = move |principal: &Principal| self.token(principal.token()?).map(Token::issuer);
+        let issuer =
+            move |principal: &Principal| Some(self.token(principal.token()?)?.issued_by.clone());
         std::iter::successors(Some(principal.clone()), issuer).take(MAX_TOKEN_DEPTH + 1)
     }
 
@@ -218,26 +219,6 @@ impl AccessControl {
         let cache = self.cache();
         let account = cache.account(name)?;
         Some((account.password.clone()?, account.password_principal()))
-    }
-
-    /// Returns the owner of a scheduled message from an earlier version of the hub, which stored
-    /// only the sender's name.
-    ///
-    /// The owner is the account that had this name, or the operator if there was none.
-    pub fn legacy_schedule_owner(&self, sender: &str) -> Principal {
-        if self.is_open() {
-            Principal::Anonymous
-        } else if self.cache().has_or_had_account(sender) {
-            Principal::Account(
-                AccountId {
-                    name: sender.into(),
-                    serial: 0,
-                },
-                Credential::External,
-            )
-        } else {
-            Principal::Operator
-        }
     }
 
     /// Returns when a principal's token expires, in milliseconds since the Unix epoch.

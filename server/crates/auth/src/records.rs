@@ -4,7 +4,6 @@
 use hubbub_hub::{AccountId, Credential, Principal};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::{Access, Rule, Subject};
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The grantee of rules that apply to all clients, including anonymous ones. No account can have
@@ -12,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const EVERYONE: &str = "everyone";
 
 /// The role of an account.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Has only the permissions that rules grant.
     User,
@@ -42,8 +40,7 @@ impl Role {
 }
 
 /// A stored account.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Account {
     /// The name in its original case.
     pub name: String,
@@ -52,20 +49,16 @@ pub struct Account {
     pub password: Option<String>,
     /// Distinguishes this account from deleted accounts of the same name. See
     /// [`AccountId::serial`].
-    #[serde(default)]
     pub serial: u64,
     /// Identifies the current password, so that changing it revokes older logins. It is 0 for the
     /// first password, and a random number for each later one.
-    #[serde(default)]
     pub password_version: u64,
     /// When an earlier account with this name was deleted, in milliseconds since the Unix epoch.
     /// Client certificates issued before then are rejected.
     pub name_reused_ms: Option<i64>,
-    /// The creation time in milliseconds since the Unix epoch, or 0 if unknown.
-    #[serde(default)]
+    /// The creation time in milliseconds since the Unix epoch.
     pub created_ms: i64,
     /// The name that clients show, in any script.
-    #[serde(default)]
     pub display_name: Option<String>,
 }
 
@@ -91,8 +84,7 @@ impl Account {
 }
 
 /// A stored token.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Token {
     /// The account's name in its original case.
     pub account: String,
@@ -102,24 +94,18 @@ pub struct Token {
     pub label: String,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
-    /// The rules that restrict the token to a subset of its account's permissions, if any. Stored
-    /// under the name `can`.
-    #[serde(rename = "can")]
+    /// The rules that restrict the token to a subset of its account's permissions, if any.
     pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of the account.
-    #[serde(default)]
     pub serial: u64,
-    /// The principal that created the token. `None` for tokens that predate this field.
-    #[serde(default)]
-    pub issued_by: Option<Principal>,
+    /// The principal that created the token.
+    pub issued_by: Principal,
     /// Whether this token belongs to a login session that has ended.
     ///
     /// The token no longer authenticates. However, the messages that were scheduled with it and the
     /// tokens that it created for other accounts remain valid until the password changes.
-    #[serde(default)]
     pub logged_out: bool,
     /// The creation time, in milliseconds since the Unix epoch.
-    #[serde(default)]
     pub created_ms: i64,
 }
 
@@ -136,13 +122,6 @@ impl Token {
         Principal::Account(self.account_id(), Credential::Token(id.into()))
     }
 
-    /// Returns the principal that created the token. If none was recorded, the token counts as
-    /// created with the account's first password.
-    pub fn issuer(&self) -> Principal {
-        let password = || Principal::Account(self.account_id(), Credential::Password(0));
-        self.issued_by.clone().unwrap_or_else(password)
-    }
-
     /// Estimates the token's size in memory, in bytes.
     pub fn memory_size(&self) -> usize {
         let rules = self
@@ -157,15 +136,15 @@ impl Token {
     /// account's password.
     pub fn is_session(&self) -> bool {
         let was_issued_by_own_password = matches!(
-            self.issuer(),
-            Principal::Account(id, Credential::Password(_)) if id == self.account_id()
+            &self.issued_by,
+            Principal::Account(id, Credential::Password(_)) if *id == self.account_id()
         );
         self.restrictions.is_none() && was_issued_by_own_password
     }
 }
 
 /// The ban of an account or an address.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Ban {
     /// The expiry time in milliseconds since the Unix epoch, or `None` if the ban is indefinite.
     pub until_ms: Option<i64>,

@@ -528,7 +528,7 @@ impl CancelRequest {
             schedule.channel(),
         )?;
 
-        let is_owner = match sender_principal(sender, access) {
+        let is_owner = match sender_principal(sender) {
             Principal::Anonymous if access.has_accounts() => {
                 matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
             }
@@ -565,7 +565,7 @@ impl Server {
         let access = &self.access;
         let Envelope { sender, from, .. } = &schedule.value;
         check_not_revoked(sender, access)?;
-        let login = access.login(sender_principal(sender, access));
+        let login = access.login(sender_principal(sender));
         let caller = Caller::deferred(
             ClientName::parse(from)?,
             login.into(),
@@ -612,11 +612,10 @@ impl Server {
     }
 }
 
-fn sender_principal(sender: &Sender, access: &AccessControl) -> Principal {
+fn sender_principal(sender: &Sender) -> Principal {
     match sender {
         Sender::Address(_) => Principal::Anonymous,
         Sender::Principal(principal) => principal.clone(),
-        Sender::Name(name) => access.legacy_schedule_owner(name),
     }
 }
 
@@ -624,6 +623,6 @@ fn check_not_revoked(sender: &Sender, access: &AccessControl) -> Result<()> {
     let now_ms = clock::unix_ms();
     match sender {
         Sender::Address(ip) => access.check_address(*ip, now_ms),
-        _ => access.check_not_revoked(&sender_principal(sender, access), now_ms),
+        Sender::Principal(principal) => access.check_not_revoked(principal, now_ms),
     }
 }

@@ -48,8 +48,6 @@ pub enum Sender {
     /// An anonymous client, identified by its address. Address bans affect only this variant.
     Address(IpAddr),
     Principal(Principal),
-    /// A display name, the only identity stored by version 0.2.0.
-    Name(String),
 }
 
 impl Sender {
@@ -57,7 +55,7 @@ impl Sender {
     pub fn owner(&self) -> Option<String> {
         match self {
             Sender::Address(ip) => Some(format!("@{}", network(*ip))),
-            Sender::Principal(Principal::Anonymous) | Sender::Name(_) => None,
+            Sender::Principal(Principal::Anonymous) => None,
             Sender::Principal(principal) => Some(principal.namespace()),
         }
     }

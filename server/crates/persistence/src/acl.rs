@@ -35,9 +35,7 @@ struct ChangedKeys {
     tokens: BTreeSet<String>,
     rules: BTreeSet<(String, String)>,
     bans: BTreeSet<String>,
-    #[serde(default)]
     invitations: BTreeSet<String>,
-    #[serde(default)]
     private_channels: BTreeSet<String>,
 }
 
@@ -476,7 +474,7 @@ fn decode_token(row: &Row) -> Result<Token, Error> {
         label: row.get(4)?,
         expires_ms: row.get(5)?,
         restrictions: row.get::<Option<&str>>(6)?.map(from_json).transpose()?,
-        issued_by: row.get::<Option<&str>>(7)?.map(from_json).transpose()?,
+        issued_by: from_json(row.get(7)?)?,
         logged_out: row.get(8)?,
         created_ms: row.get(9)?,
     })
@@ -590,7 +588,7 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
             (
                 fold_case(&token.account),
                 token.restrictions.as_ref().map(to_json),
-                token.issued_by.as_ref().map(to_json),
+                to_json(&token.issued_by),
             )
         })
         .collect();

@@ -8,7 +8,7 @@ use crate::parser::parse_user;
 use hubbub_client::MessageId;
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, open_private, replace};
-use hubbub_shared::names::{Pattern, migrate_stored_name};
+use hubbub_shared::names::Pattern;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -191,7 +191,7 @@ impl ServerEntry {
         let channels = self
             .channels
             .iter()
-            .filter_map(|name| Pattern::parse(&migrate_stored_name(name)).ok());
+            .filter_map(|name| Pattern::parse(name).ok());
         let users = self
             .people
             .into_iter()

@@ -135,7 +135,6 @@ pub enum Control {
         sent_us: u64,
         /// Whether the sender has had no clients since it started. If so, it has published nothing
         /// that the receiver could have missed.
-        #[serde(default)]
         is_new: bool,
     },
     /// Requests a new snapshot after a digest mismatch.

@@ -131,7 +131,6 @@ pub struct ForwardedDirect {
     #[serde(rename = "once")]
     pub idempotency_key: Option<String>,
     /// Where the message is stored, if it is between two accounts.
-    #[serde(default)]
     pub stored: Option<StoredDirect>,
 }
 

@@ -319,7 +319,7 @@ fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, chan
     for (id, token) in context.access.cache().related_tokens(&account.name) {
         if !context.is_own_account(&token.account) {
             let token = Token {
-                issued_by: Some(account.password_principal()),
+                issued_by: account.password_principal(),
                 ..token.clone()
             };
             changes.tokens.insert(id.to_owned(), Some(token));
@@ -462,7 +462,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
             expires_ms,
             restrictions: restrictions.clone(),
             serial: account.serial,
-            issued_by: Some(issuer.clone()),
+            issued_by: issuer.clone(),
             logged_out: false,
             created_ms: now.unix_ms,
         };
@@ -727,7 +727,7 @@ fn build_list(
             expires_at: token.expires_ms.map(format_time),
             used_at: last_used.get(id).copied().map(format_time),
             by: authors
-                .and(token.issuer().account())
+                .and(token.issued_by.account())
                 .map(|issuer| issuer.name.to_string()),
         });
     }

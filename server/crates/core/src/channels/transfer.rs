@@ -15,9 +15,7 @@ use hubbub_hub::{Since, Timestamp, check_size};
 use hubbub_services::{GatherTargets, Lookup, Page};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{
-    Pattern, migrate_stored_name, quote, validate_channel_name, validate_sender,
-};
+use hubbub_shared::names::{Pattern, quote, validate_channel_name, validate_sender};
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::Message;
@@ -125,20 +123,12 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
     let Some(Value::Json(raw)) = command.value("messages") else {
         return Err(command.missing_argument("messages"));
     };
-    let mut messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
+    let messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
         ProtocolError::bad_argument(format!(
             "messages must be an array of messages in the format that history returns: {error}"
         ))
     })?;
 
-    // The export may come from an earlier version, which encoded channel names differently.
-    for message in &mut messages {
-        message.channel = migrate_stored_name(&message.channel).into_owned();
-        message.reply = message
-            .reply
-            .as_deref()
-            .map(|reply| migrate_stored_name(reply).into_owned());
-    }
     let engine = server.engine()?.clone();
     let hub = server.hub.clone();
     turn.consume_budget(raw.len());

@@ -3,7 +3,7 @@
 use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Item};
-use hubbub_shared::names::{is_dead_letter_channel, migrate_stored_name};
+use hubbub_shared::names::is_dead_letter_channel;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
@@ -113,7 +113,7 @@ impl Failure {
             }
         });
         Some((
-            migrate_stored_name(&dead_letter_headers.get("channel")?).into_owned(),
+            dead_letter_headers.get("channel")?.into_owned(),
             job_headers,
         ))
     }
@@ -159,11 +159,6 @@ impl GroupJob {
 
     /// Encodes a message with an explicit envelope.
     pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
-        // Normalize the reply channel, since the message may have been stored by an older version.
-        let item = Item {
-            reply: item.reply.as_deref().map(migrate_stored_name),
-            ..item
-        };
         GroupJob {
             key: envelope.id.to_string(),
             channel: channel.to_owned(),

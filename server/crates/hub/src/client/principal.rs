@@ -12,7 +12,7 @@ use std::fmt;
 pub struct AccountId {
     /// The account's name, as it was spelled at creation.
     pub name: Box<str>,
-    /// A random number chosen at creation. It is 0 for accounts that predate this field.
+    /// A random number chosen at creation.
     pub serial: u64,
 }
 

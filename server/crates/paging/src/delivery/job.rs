@@ -26,7 +26,6 @@ pub struct Delivery {
     /// The first route of the job's path.
     pub via: RouteId,
     /// The number of other messages that were collapsed into this one.
-    #[serde(default)]
     pub more: u64,
 }
 

@@ -408,11 +408,7 @@ fn retention_params(
 }
 
 fn decode(row: &Row) -> Result<StoredChannel, Error> {
-    // Earlier releases stored a removed topic as an empty string.
-    let topic = match row
-        .get::<Option<String>>(2)?
-        .filter(|text| !text.is_empty())
-    {
+    let topic = match row.get(2)? {
         Some(text) => Some(Topic {
             text,
             by: row.get(3)?,

@@ -16,29 +16,11 @@ use std::borrow::Cow;
 struct Metadata<'a, T> {
     #[serde(flatten)]
     envelope: T,
-    #[serde(default)]
     kind: PayloadKind,
-    /// Used instead of `kind` by rows written before migration 013.
-    #[serde(default, skip_serializing)]
-    is_json: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     reply: Option<Cow<'a, str>>,
-}
-
-impl<T: DeserializeOwned> Metadata<'_, T> {
-    fn parse(json: &str) -> serde_json::Result<Self> {
-        let metadata: Self = serde_json::from_str(json)?;
-        Ok(Metadata {
-            kind: if metadata.is_json {
-                PayloadKind::Json
-            } else {
-                metadata.kind
-            },
-            ..metadata
-        })
-    }
 }
 
 /// Encodes the job metadata for a message. `envelope` must serialize to a JSON object.
@@ -48,7 +30,6 @@ pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
     let metadata = Metadata {
         envelope,
         kind,
-        is_json: false,
         headers,
         reply: item.reply,
     };
@@ -61,7 +42,7 @@ pub fn update<T: Serialize + DeserializeOwned>(
     metadata: &str,
     change: impl FnOnce(&mut T),
 ) -> Option<String> {
-    let mut metadata = Metadata::<T>::parse(metadata).ok()?;
+    let mut metadata: Metadata<'_, T> = serde_json::from_str(metadata).ok()?;
     change(&mut metadata.envelope);
     serde_json::to_string(&metadata).ok()
 }
@@ -79,8 +60,7 @@ pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error>
         kind,
         headers,
         reply,
-        ..
-    } = Metadata::parse(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
+    } = serde_json::from_str(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
     let payload = Payload::new(kind, &job.payload)
         .ok_or_else(|| corrupt("the text payload is not valid UTF-8".into()))?;
     Ok((

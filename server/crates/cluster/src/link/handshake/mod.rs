@@ -120,7 +120,6 @@ struct Hello {
     to: Uuid,
     protocol: [u16; 2],
     is_local: bool,
-    #[serde(default)]
     tls: Option<Fingerprint>,
 }
 
