@@ -380,9 +380,13 @@ fn concurrent_writers_share_database_and_sequence_numbers() {
 }
 
 #[test]
-fn file_from_newer_version_or_other_program_is_rejected() {
+fn file_from_other_version_or_other_program_is_rejected() {
     for (change, reason) in [
-        ("PRAGMA user_version = 99", "newer"),
+        ("PRAGMA user_version = 9999", "newer"),
+        (
+            "PRAGMA user_version = 45",
+            "hubbub history CHANNEL --export",
+        ),
         ("PRAGMA application_id = 5", "another program"),
     ] {
         let dir = tempfile::tempdir().unwrap();

@@ -1,63 +1,36 @@
-//! Schema migrations. Never edit a released migration; append a new one instead.
+//! The versions of the schema: a baseline, which is in `schema/`, and the migrations after it.
 //!
-//! The files in `migrations/` use PostgreSQL syntax and are translated for SQLite as described in
-//! [`crate::sql`]. Use the types `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and
-//! `BIGSERIAL PRIMARY KEY` for ids that must not be reused. These migrations run after the
-//! backend-specific ones in `migrations/sqlite/` and `migrations/postgres/`, which create the
-//! history tables.
-//!
-//! Statements after a `-- only sqlite` or `-- only postgres` line, up to the next such line, run
-//! only on that backend.
+//! Until the first release, change the baseline in place and raise [`BASELINE_VERSION`]. From then
+//! on, append to [`MIGRATIONS`] instead.
 
-/// The migrations common to both backends.
-pub(crate) const SHARED: &[&str] = &[
-    include_str!("../migrations/002_queue.sql"),
-    include_str!("../migrations/003_access.sql"),
-    include_str!("../migrations/004_schedules.sql"),
-    include_str!("../migrations/005_attachments.sql"),
-    include_str!("../migrations/006_groups.sql"),
-    include_str!("../migrations/007_mqtt.sql"),
-    include_str!("../migrations/008_positions.sql"),
-    include_str!("../migrations/009_channels.sql"),
-    include_str!("../migrations/010_replay.sql"),
-    include_str!("../migrations/011_retention.sql"),
-    include_str!("../migrations/012_staging.sql"),
-    include_str!("../migrations/013_bytes.sql"),
-    include_str!("../migrations/014_gaps.sql"),
-    include_str!("../migrations/015_position_view.sql"),
-    include_str!("../migrations/016_wills.sql"),
-    include_str!("../migrations/017_merged_path.sql"),
-    include_str!("../migrations/018_empty_staging.sql"),
-    include_str!("../migrations/019_session_overflow.sql"),
-    include_str!("../migrations/020_eviction_watermark.sql"),
-    include_str!("../migrations/021_channel_order.sql"),
-    include_str!("../migrations/022_attachment_filename.sql"),
-    UNICODE_NAMES,
-    include_str!("../migrations/024_subscription_versions.sql"),
-    include_str!("../migrations/025_publish_errors.sql"),
-    include_str!("../migrations/026_delivery.sql"),
-    include_str!("../migrations/027_conversations.sql"),
-    include_str!("../migrations/028_search.sql"),
-    include_str!("../migrations/029_people.sql"),
-    include_str!("../migrations/030_durable_staging.sql"),
-    include_str!("../migrations/031_quota_usage.sql"),
-    include_str!("../migrations/032_route_changes.sql"),
-    include_str!("../migrations/033_sequence_watermark.sql"),
-    include_str!("../migrations/034_authors.sql"),
-    include_str!("../migrations/035_alert_assignees.sql"),
-    include_str!("../migrations/036_disk_shares.sql"),
-    include_str!("../migrations/037_channel_revision.sql"),
-    include_str!("../migrations/038_alert_sender.sql"),
-    include_str!("../migrations/039_alert_reporters.sql"),
-    include_str!("../migrations/040_ack_principal.sql"),
-    include_str!("../migrations/041_alert_assigners.sql"),
-    // Append here.
-];
+use crate::{Error, ErrorKind};
 
-const UNICODE_NAMES: &str = include_str!("../migrations/023_unicode_names.sql");
+/// The version of the baseline. A database with a lower version is refused, and 0 means an empty
+/// one. The numbers below 100 belong to the schemas that preceded the baseline.
+const BASELINE_VERSION: u32 = 100;
 
-/// The tables created by [`SHARED`] that hold durable state, which [`crate::copy()`] copies. Each
-/// referenced table comes before the tables that refer to it.
+/// The version after all [`MIGRATIONS`].
+pub(crate) const LATEST_VERSION: u32 = BASELINE_VERSION + MIGRATIONS.len() as u32 - 1;
+
+/// The SQL that produces one version of the schema.
+#[derive(Clone, Copy)]
+pub(crate) struct Migration {
+    /// Runs first, on both databases. Use the types `BIGINT`, `BOOLEAN`, `TEXT` and `BYTEA`, and
+    /// `BIGSERIAL PRIMARY KEY` for ids that must not be reused.
+    pub common: &'static str,
+    pub sqlite: &'static str,
+    pub postgres: &'static str,
+}
+
+/// The baseline, followed by one migration for each later version.
+pub(crate) const MIGRATIONS: &[Migration] = &[Migration {
+    common: include_str!("../schema/common.sql"),
+    sqlite: include_str!("../schema/sqlite.sql"),
+    postgres: include_str!("../schema/postgres.sql"),
+}];
+
+/// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
+/// tables that refer to it.
 pub(crate) const TABLES: &[&str] = &[
     "access",
     "queue",
@@ -99,14 +72,32 @@ pub(crate) const TABLES: &[&str] = &[
     // Append here.
 ];
 
-/// Returns the [`SHARED`] migrations for `backend`, which is `"sqlite"` or `"postgres"`.
-pub(crate) fn shared(backend: &'static str) -> impl Iterator<Item = String> {
-    SHARED.iter().map(move |migration| {
-        let mut sections = migration.split("\n-- only ");
-        let common = sections.next();
-        common
-            .into_iter()
-            .chain(sections.filter_map(|section| section.strip_prefix(backend)))
-            .collect()
-    })
+/// Returns the migrations that a database at `version` lacks, each with the version it produces.
+pub(crate) fn pending(
+    migrations: &[Migration],
+    version: u32,
+) -> impl Iterator<Item = (u32, &Migration)> {
+    (BASELINE_VERSION..)
+        .zip(migrations)
+        .filter(move |(next, _)| *next > version)
+}
+
+/// Fails with [`ErrorKind::Other`] and instructions if a database at `version` cannot be migrated.
+/// `name` stands for the database in the message.
+pub(crate) fn check_version(name: &str, version: u32) -> Result<(), Error> {
+    let message = match version {
+        0 | BASELINE_VERSION..=LATEST_VERSION => return Ok(()),
+        1..BASELINE_VERSION => format!(
+            "{name} was written by a pre-release version of Hubbub (schema version {version}) and \
+             cannot be upgraded; it has not been changed. To keep its history, run that version \
+             and save each channel with `hubbub history CHANNEL --export > FILE`. Then start this \
+             version with an empty data directory and database, create the accounts, rules and \
+             durable channels again, and run `hubbub import FILE`"
+        ),
+        _ => format!(
+            "{name} was written by a newer version of Hubbub (schema version {version}, this \
+             server supports up to {LATEST_VERSION}); upgrade the server"
+        ),
+    };
+    Err(Error::new(ErrorKind::Other, message))
 }

@@ -10,6 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 on_every_store!(
+    database_older_than_baseline_is_refused,
     corrupt_row_prevents_startup,
     emptied_access_tables_prevent_startup,
     disabling_database_does_not_bypass_accounts,
@@ -230,6 +231,15 @@ fn switching_to_postgres_requires_migration() {
         "hubbubd migrate --to",
     );
     assert_requires_login(&storage.hub().start(), &token);
+}
+
+fn database_older_than_baseline_is_refused(storage: &Storage) {
+    create_restricted_hub(storage);
+    storage.sql(match storage.postgres_url() {
+        Some(_) => "UPDATE hub SET version = 43",
+        None => "PRAGMA user_version = 45",
+    });
+    assert_startup_fails(|| storage.hub(), "hubbub history CHANNEL --export");
 }
 
 fn corrupt_row_prevents_startup(storage: &Storage) {

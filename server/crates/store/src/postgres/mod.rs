@@ -239,16 +239,11 @@ impl Database for Postgres {
     ) -> Result<bool, Error> {
         // Move the cleaner out of `self`, so that an error resets its progress.
         let mut cleaner = std::mem::take(&mut self.cleaner);
-        let server = self.server;
         cleaner.sweep = budget.or(cleaner.sweep);
 
         let connection = &mut self.session()?.connection;
         let mut clean = || {
             connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
-            connection.execute(
-                "UPDATE hubbub.server SET seen = now() WHERE number = $1",
-                &[&server],
-            )?;
             // Skip this round if another server is already cleaning.
             let has_lock: bool = connection
                 .fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?

@@ -1,14 +1,8 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::Connection;
-use crate::{Error, ErrorKind, migrations};
-
-/// The PostgreSQL-specific migrations, which run before [`migrations::SHARED`].
-const POSTGRES_MIGRATIONS: &[&str] = &[
-    include_str!("../../migrations/postgres/v1.sql"),
-    include_str!("../../migrations/postgres/v2.sql"),
-    include_str!("../../migrations/postgres/v3.sql"),
-];
+use crate::Error;
+use crate::migrations::{self, MIGRATIONS};
 
 /// Serializes the migrations of servers that start concurrently.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
@@ -33,31 +27,17 @@ fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
     let version = if exists(connection)? {
         connection
             .fetch_one("SELECT version FROM hubbub.hub", &[])?
-            .get::<_, i32>(0) as usize
+            .get::<_, i32>(0) as u32
     } else {
         connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
         0
     };
 
-    let steps: Vec<_> = POSTGRES_MIGRATIONS
-        .iter()
-        .map(|&sql| sql.to_owned())
-        .chain(migrations::shared("postgres"))
-        .collect();
-    if version > steps.len() {
-        let message = format!(
-            "the database was written by a newer version of Hubbub (schema version {version}, \
-             this server supports up to {}); upgrade the server",
-            steps.len()
-        );
-        return Err(Error::new(ErrorKind::Other, message));
-    }
-
-    for step in &steps[version..] {
-        connection.execute_batch(step)?;
-    }
-    if version < steps.len() {
-        connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {}", steps.len()))?;
+    migrations::check_version("the database", version)?;
+    for (version, migration) in migrations::pending(MIGRATIONS, version) {
+        connection.execute_batch(migration.common)?;
+        connection.execute_batch(migration.postgres)?;
+        connection.execute_batch(&format!("UPDATE hubbub.hub SET version = {version}"))?;
     }
     Ok(())
 }

@@ -66,16 +66,9 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     report.corruption = query_strings(connection, "PRAGMA integrity_check")?;
     report.corruption.retain(|line| line != "ok");
 
-    // A file from an earlier version may lack this column.
-    let has_payload_bytes = connection.column_exists(None, "message", "payload_bytes")?;
-    let size = if has_payload_bytes {
-        MESSAGE_BYTES_SQL.to_owned()
-    } else {
-        MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL")
-    };
     connection.execute_batch(&format!(
         "CREATE TEMP TABLE found AS
-            SELECT channel, count(*) AS found, sum({size}) AS size,
+            SELECT channel, count(*) AS found, sum({MESSAGE_BYTES_SQL}) AS size,
                 min(place) AS oldest, max(place) AS newest
             FROM message GROUP BY channel;
         CREATE INDEX temp.found_channel ON found (channel);"
@@ -105,16 +98,15 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
 
     // Also count the messages in the staging table. `place >> 13` is a message's time in
     // milliseconds.
-    if connection.table_exists(None, "staged_message")? {
-        let select = format!(
-            "SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message"
-        );
-        let (messages, bytes, newest_ms): (i64, i64, _) =
-            connection.query_row(&select, [], |row| row.try_into())?;
-        report.messages += messages as u64;
-        report.bytes += bytes as u64;
-        report.newest_ms = report.newest_ms.max(newest_ms);
-    }
+    let select = format!(
+        "SELECT count(*), ifnull(sum({MESSAGE_BYTES_SQL}), 0), max(place) >> 13
+        FROM staged_message"
+    );
+    let (messages, bytes, newest_ms): (i64, i64, _) =
+        connection.query_row(&select, [], |row| row.try_into())?;
+    report.messages += messages as u64;
+    report.bytes += bytes as u64;
+    report.newest_ms = report.newest_ms.max(newest_ms);
 
     for select in CONSISTENCY_CHECKS {
         report

@@ -3,10 +3,11 @@
 use super::dialect::CACHED_STATEMENTS;
 use super::files::Files;
 use super::lock::{Slot, WriteGuard, WriteLock};
-use super::schema::{self, APPLICATION_ID, LATEST_VERSION};
+use super::schema::{self, APPLICATION_ID};
 use super::space::{Purpose, SpaceLimit};
 use super::transaction::WriterState;
 use super::{SqliteReader, SqliteTransaction, staging};
+use crate::migrations::{LATEST_VERSION, MIGRATIONS, check_version};
 use crate::repository::retention::Cleaner;
 use crate::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
@@ -81,7 +82,7 @@ impl Sqlite {
         let connection = Connection::open(&files.database)?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
-        schema::upgrade(&connection, &schema::migrations())?;
+        schema::upgrade(&connection, MIGRATIONS)?;
         connection.pragma_update(None, "foreign_keys", true)?;
         connection.pragma_update(None, "max_page_count", (max_bytes / 4096) as i64)?;
         Sqlite::from_connection(connection, files, None)
@@ -428,7 +429,7 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
 
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
-    schema::upgrade(&connection, &schema::migrations())?;
+    schema::upgrade(&connection, MIGRATIONS)?;
     // Keep statement journals in memory, so that a statement that changes many pages does not write
     // each of them twice.
     connection.pragma_update(None, "temp_store", "MEMORY")?;
@@ -459,17 +460,15 @@ fn missing_error(files: &Files) -> Error {
 /// Fails with [`ErrorKind::Corrupt`] and repair instructions if required rows are missing, for
 /// example after salvaging a corrupt file.
 pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
-    if schema::version(connection)? >= schema::FIRST_SHARED_VERSION {
-        for (table, row) in [
-            ("hub", "(origin) VALUES ('hub-repaired')"),
-            ("cluster_secret", "VALUES (hex(randomblob(32)), 0)"),
-        ] {
-            let select = format!("SELECT EXISTS (SELECT * FROM {table})");
-            if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
-                let message =
-                    format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
-                return Err(Error::new(ErrorKind::Corrupt, message));
-            }
+    for (table, row) in [
+        ("hub", "(origin) VALUES ('hub-repaired')"),
+        ("cluster_secret", "VALUES (hex(randomblob(32)), 0)"),
+    ] {
+        let select = format!("SELECT EXISTS (SELECT * FROM {table})");
+        if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
+            let message =
+                format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
+            return Err(Error::new(ErrorKind::Corrupt, message));
         }
     }
 
@@ -501,8 +500,8 @@ fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
 }
 
 /// Returns the schema version. Fails, without modifying the file, if it belongs to another
-/// application or a newer version of Hubbub.
-pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Result<usize, Error> {
+/// application or an unsupported version of Hubbub.
+pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Result<u32, Error> {
     let path = files.database.display();
     let version = schema::version(connection)?;
     let application: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
@@ -514,13 +513,6 @@ pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Res
         );
         return Err(Error::new(ErrorKind::Other, message));
     }
-    if version > LATEST_VERSION {
-        let message = format!(
-            "{path} was written by a newer version of Hubbub (schema version {version}, this \
-             server supports up to {}); upgrade the server",
-            LATEST_VERSION
-        );
-        return Err(Error::new(ErrorKind::Other, message));
-    }
+    check_version(&path.to_string(), version)?;
     Ok(version)
 }

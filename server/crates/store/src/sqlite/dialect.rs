@@ -122,22 +122,3 @@ fn translate(sql: &str) -> String {
     }
     translated
 }
-
-/// Translates a shared migration. Like a PostgreSQL sequence, `AUTOINCREMENT` never reuses an id.
-pub(super) fn translate_migration(sql: &str) -> String {
-    // The history tables are `STRICT`, which does not allow `BIGINT`.
-    let translate_column = |line: &str| {
-        if line.starts_with("ALTER TABLE") {
-            line.replace("BIGINT", "INTEGER")
-        } else {
-            line.to_owned()
-        }
-    };
-    translate(
-        &sql.split_inclusive('\n')
-            .map(translate_column)
-            .collect::<String>(),
-    )
-    .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
-    .replace("BYTEA", "BLOB")
-}

@@ -1,0 +1,489 @@
+-- The part of the baseline schema that is the same in both databases. sqlite.sql or postgres.sql completes it.
+-- After changing any of the three, raise BASELINE_VERSION in src/migrations.rs.
+--
+-- - `place` is a hybrid logical clock value: milliseconds since the Unix epoch << 13 | counter. Together with `server`, the
+--   number of the server that accepted a message, it forms the message's id.
+-- - Durable messages have `server` = 0, and their `place` is their position in the commit order of all channels. All other
+--   messages are write-behind.
+-- - A column that ends in `_ms` is a time in milliseconds since the Unix epoch, unless it is described as a duration.
+-- - Files named below are in src/repository/, unless a crate is given.
+
+-- Servers
+-- -------
+-- See peers.rs.
+
+-- The running servers, for discovery.
+CREATE TABLE peer (
+    id TEXT NOT NULL PRIMARY KEY,
+    name TEXT NOT NULL,
+    address TEXT NOT NULL,
+    renewed_ms BIGINT NOT NULL
+);
+
+-- The secrets that authenticate links. There are several during a rotation.
+CREATE TABLE cluster_secret (
+    secret TEXT NOT NULL PRIMARY KEY,
+    active_ms BIGINT NOT NULL
+);
+
+-- The retention options of earlier starts. See retention_policy.rs in the persistence crate.
+CREATE TABLE access (
+    key TEXT NOT NULL PRIMARY KEY,
+    at_ms BIGINT NOT NULL,
+    entry TEXT
+);
+
+-- Change feeds
+-- ------------
+-- Servers follow them to update their caches. See feed.rs.
+
+CREATE TABLE mqtt_feed (
+    name TEXT PRIMARY KEY,
+    version BIGINT NOT NULL, -- the version of the latest change
+    horizon BIGINT NOT NULL -- tombstones up to this version have been purged
+);
+
+-- The keys that were deleted recently.
+CREATE TABLE mqtt_deletion (
+    feed TEXT NOT NULL,
+    key TEXT NOT NULL,
+    version BIGINT NOT NULL,
+    deleted_ms BIGINT NOT NULL,
+    PRIMARY KEY (feed, key)
+);
+CREATE INDEX mqtt_deletion_version ON mqtt_deletion (feed, version);
+
+-- The durable queue
+-- -----------------
+-- It also holds timers. See queue.rs and schedule.rs.
+
+CREATE TABLE queue (
+    id BIGSERIAL PRIMARY KEY,
+    name TEXT NOT NULL UNIQUE
+);
+
+CREATE TABLE job (
+    id BIGSERIAL PRIMARY KEY,
+    queue BIGINT NOT NULL REFERENCES queue ON DELETE CASCADE,
+    key TEXT,
+    owner TEXT,
+    channel TEXT,
+    created_ms BIGINT NOT NULL,
+    due_ms BIGINT NOT NULL, -- for a leased job, the lease expiry
+    is_leased BOOLEAN NOT NULL DEFAULT false,
+    fence BIGINT NOT NULL DEFAULT 0, -- the fencing token of the latest lease
+    attempts BIGINT NOT NULL DEFAULT 0,
+    bytes BIGINT NOT NULL,
+    metadata TEXT NOT NULL,
+    payload BYTEA NOT NULL
+);
+CREATE INDEX job_due ON job (queue, due_ms, id);
+CREATE UNIQUE INDEX job_key ON job (queue, key) WHERE key IS NOT NULL;
+CREATE INDEX job_owner ON job (owner, queue, bytes) WHERE owner IS NOT NULL;
+CREATE INDEX job_channel ON job (channel) WHERE channel IS NOT NULL;
+
+-- The secondary keys of scheduled messages.
+CREATE TABLE schedule (
+    job BIGINT NOT NULL UNIQUE REFERENCES job ON DELETE CASCADE,
+    id TEXT NOT NULL, -- the id that clients see
+    sender TEXT NOT NULL, -- JSON: the identity whose revocation deletes the schedule
+    bytes BIGINT NOT NULL,
+    owner TEXT NOT NULL DEFAULT '' -- the owner of its job, or ''
+);
+CREATE UNIQUE INDEX schedule_id ON schedule (id);
+CREATE INDEX schedule_sender ON schedule (sender);
+
+-- Access control
+-- --------------
+-- See acl.rs and people.rs in the persistence crate.
+
+-- The case-folded name of every account that ever existed. Names remain reserved after deletion.
+CREATE TABLE account_name (
+    key TEXT PRIMARY KEY,
+    deleted_ms BIGINT -- when an account of this name was last deleted
+);
+
+CREATE TABLE account (
+    key TEXT PRIMARY KEY REFERENCES account_name,
+    name TEXT NOT NULL,
+    serial BIGINT NOT NULL, -- random; together with the name, the account's id
+    role TEXT NOT NULL,
+    password TEXT, -- an Argon2id hash
+    password_version BIGINT NOT NULL,
+    name_reused_ms BIGINT,
+    created_ms BIGINT NOT NULL,
+    display_name TEXT
+);
+
+CREATE TABLE token (
+    id TEXT PRIMARY KEY,
+    account TEXT NOT NULL REFERENCES account ON DELETE CASCADE,
+    hash TEXT NOT NULL, -- the SHA-256 of the secret
+    label TEXT NOT NULL,
+    expires_ms BIGINT,
+    can TEXT, -- a JSON array of rules that restrict the token's permissions
+    issued_by TEXT NOT NULL, -- a principal, as JSON
+    logged_out BOOLEAN NOT NULL,
+    created_ms BIGINT NOT NULL,
+    used_ms BIGINT
+);
+CREATE INDEX token_account ON token (account);
+
+CREATE TABLE acl_rule (
+    who TEXT NOT NULL, -- an account, or 'everyone'
+    subject TEXT NOT NULL,
+    access TEXT NOT NULL,
+    account TEXT REFERENCES account ON DELETE CASCADE,
+    PRIMARY KEY (who, subject)
+);
+CREATE INDEX acl_rule_account ON acl_rule (account);
+
+CREATE TABLE ban (
+    whom TEXT PRIMARY KEY, -- an account, or an address
+    until_ms BIGINT,
+    reason TEXT NOT NULL,
+    account TEXT REFERENCES account ON DELETE CASCADE
+);
+
+-- At most one row.
+CREATE TABLE acl_state (
+    id BIGINT PRIMARY KEY CHECK (id = 1),
+    had_acl BOOLEAN NOT NULL, -- whether an account, a rule or a ban has ever existed
+    had_account BOOLEAN NOT NULL,
+    welcome TEXT NOT NULL
+);
+
+-- A log of recent changes to the tables above. Servers read it to update their caches.
+CREATE TABLE acl_change (
+    version BIGINT PRIMARY KEY,
+    nonce BIGINT NOT NULL,
+    keys TEXT -- the keys of the changed rows, as JSON; NULL means all rows
+);
+
+-- The admin who last set each rule and ban. Those of the operator have no row.
+CREATE TABLE acl_author (
+    object TEXT PRIMARY KEY, -- rule/GRANTEE/SUBJECT or ban/TARGET, as in the audit log
+    author TEXT NOT NULL -- no foreign key: rules and bans outlive their author
+);
+
+CREATE TABLE invitation (
+    id TEXT PRIMARY KEY,
+    hash TEXT NOT NULL, -- the SHA-256 of the secret
+    label TEXT NOT NULL,
+    channels TEXT NOT NULL, -- a JSON array of the channels that the new account starts with
+    issued_by TEXT NOT NULL, -- a principal, as JSON
+    created_ms BIGINT NOT NULL,
+    expires_ms BIGINT NOT NULL
+);
+
+CREATE TABLE private_channel (
+    name TEXT PRIMARY KEY,
+    owner TEXT, -- a case-folded account name
+    members TEXT NOT NULL -- a JSON array of case-folded account names
+);
+
+-- Attachments
+-- -----------
+-- See attachment.rs.
+
+CREATE TABLE attachment (
+    id BIGSERIAL PRIMARY KEY,
+    name TEXT UNIQUE, -- the last segment of its URL; NULL after deletion
+    state BIGINT NOT NULL DEFAULT 0, -- 0: being written, 1: complete, 2: deleted, with chunks awaiting purge
+    channel TEXT,
+    owner TEXT NOT NULL,
+    created_ms BIGINT NOT NULL,
+    size BIGINT NOT NULL,
+    charged BIGINT NOT NULL, -- the bytes charged to attachment_usage
+    filename TEXT -- the original name, for the Content-Disposition header
+);
+CREATE INDEX attachment_state ON attachment (state, created_ms, id);
+CREATE INDEX attachment_owner ON attachment (owner, created_ms, id) WHERE state < 2;
+CREATE INDEX attachment_channel ON attachment (channel) WHERE state < 2;
+
+CREATE TABLE attachment_chunk (
+    attachment BIGINT NOT NULL REFERENCES attachment ON DELETE CASCADE,
+    start BIGINT NOT NULL, -- the offset of its first byte
+    data BYTEA NOT NULL,
+    PRIMARY KEY (attachment, start)
+);
+
+-- Quota usage per owner. The row with the owner '*' holds the total.
+CREATE TABLE attachment_usage (
+    owner TEXT NOT NULL PRIMARY KEY,
+    bytes BIGINT NOT NULL
+);
+
+-- Consumer groups
+-- ---------------
+-- Their jobs are in the durable queue. See groups.rs.
+
+CREATE TABLE consumer_group (
+    queue BIGINT PRIMARY KEY REFERENCES queue ON DELETE CASCADE,
+    name TEXT, -- NULL after deletion, until its jobs are purged
+    pattern TEXT NOT NULL,
+    owner TEXT, -- a principal, as JSON
+    used_ms BIGINT NOT NULL,
+    retried_place BIGINT NOT NULL, -- dead letters up to this position were retried, or predate the group
+    UNIQUE (name, pattern)
+);
+
+-- Ranges of history that still have to be copied into a group's queue.
+CREATE TABLE group_backfill (
+    id BIGSERIAL PRIMARY KEY,
+    queue BIGINT NOT NULL REFERENCES consumer_group ON DELETE CASCADE,
+    after_place BIGINT NOT NULL,
+    until_place BIGINT NOT NULL
+);
+
+-- Fixed-window byte quotas.
+CREATE TABLE dead_letter_usage (
+    scope TEXT PRIMARY KEY,
+    since_ms BIGINT NOT NULL,
+    bytes BIGINT NOT NULL
+);
+
+-- MQTT
+-- ----
+-- See mqtt/. Each `version` is the feed version of the row's last change.
+
+CREATE TABLE mqtt_retained (
+    channel TEXT PRIMARY KEY,
+    version BIGINT NOT NULL,
+    updated_ms BIGINT NOT NULL,
+    owner TEXT NOT NULL, -- the tenant whose quota is charged
+    expires_ms BIGINT,
+    headers TEXT,
+    reply TEXT,
+    payload BYTEA NOT NULL
+);
+CREATE INDEX mqtt_retained_version ON mqtt_retained (version);
+CREATE INDEX mqtt_retained_expiry ON mqtt_retained (expires_ms) WHERE expires_ms IS NOT NULL;
+
+CREATE TABLE mqtt_session (
+    id BIGINT PRIMARY KEY REFERENCES queue ON DELETE CASCADE, -- the queue of its undelivered messages
+    key TEXT NOT NULL UNIQUE, -- a hash of the account and the client id
+    version BIGINT NOT NULL,
+    token BIGINT NOT NULL, -- the fencing token of its latest connection
+    client_id TEXT NOT NULL,
+    name TEXT NOT NULL,
+    principal TEXT NOT NULL,
+    owner TEXT NOT NULL, -- the tenant whose quota is charged
+    extra_bytes BIGINT NOT NULL, -- charged for its will and its packet ids
+    holder TEXT, -- the server incarnation that holds the connection; any server clears it once that incarnation is dead
+    left_ms BIGINT,
+    expiry_s BIGINT NOT NULL,
+    last_position BIGINT NOT NULL DEFAULT 0,
+    queued BIGINT NOT NULL DEFAULT 0,
+    queued_bytes BIGINT NOT NULL DEFAULT 0,
+    overflow_token BIGINT NOT NULL DEFAULT 0 -- the token of the last connection during which the queue dropped a message
+);
+CREATE INDEX mqtt_session_version ON mqtt_session (version);
+CREATE INDEX mqtt_session_backlog ON mqtt_session (holder) WHERE queued > 0;
+
+CREATE TABLE mqtt_subscription (
+    session BIGINT NOT NULL REFERENCES mqtt_session ON DELETE CASCADE,
+    number BIGINT NOT NULL,
+    filter TEXT NOT NULL,
+    options BIGINT NOT NULL,
+    identifier BIGINT NOT NULL,
+    lacks_retained BOOLEAN NOT NULL,
+    version BIGINT NOT NULL DEFAULT 0,
+    PRIMARY KEY (session, number)
+);
+CREATE INDEX mqtt_subscription_version ON mqtt_subscription (session, version);
+CREATE INDEX mqtt_subscription_lacks_retained ON mqtt_subscription (session) WHERE lacks_retained;
+
+-- The packet ids of QoS 2 messages that a client has published and not yet released.
+CREATE TABLE mqtt_received (
+    session BIGINT NOT NULL REFERENCES mqtt_session ON DELETE CASCADE,
+    packet BIGINT NOT NULL,
+    PRIMARY KEY (session, packet)
+);
+
+-- The sum of mqtt_session.queued_bytes by owner.
+CREATE TABLE mqtt_usage (
+    owner TEXT PRIMARY KEY,
+    bytes BIGINT NOT NULL
+);
+
+-- Paging
+-- ------
+-- See routes.rs, silences.rs, alerts.rs and monitors.rs.
+
+CREATE TABLE signing_key (
+    name TEXT PRIMARY KEY,
+    secret TEXT NOT NULL
+);
+
+CREATE TABLE route (
+    queue BIGINT PRIMARY KEY REFERENCES queue ON DELETE CASCADE, -- also the route's id
+    owner TEXT NOT NULL, -- a principal, as JSON
+    source TEXT NOT NULL,
+    target TEXT NOT NULL, -- a secret
+    fingerprint TEXT NOT NULL, -- equal for targets with the same destination
+    person TEXT REFERENCES account, -- the account that the source or the target names
+    conditions TEXT NOT NULL, -- JSON
+    secret TEXT, -- the key that signs webhooks
+    is_device BOOLEAN NOT NULL,
+    token TEXT, -- the id of the token that registered a device
+    created_ms BIGINT NOT NULL,
+    is_ended BOOLEAN NOT NULL DEFAULT false,
+    is_failing BOOLEAN NOT NULL DEFAULT false,
+    is_failure_reported BOOLEAN NOT NULL DEFAULT false,
+    paused_until_ms BIGINT NOT NULL DEFAULT 0,
+    success_ms BIGINT,
+    error TEXT,
+    error_ms BIGINT
+);
+CREATE INDEX route_fingerprint ON route (fingerprint);
+CREATE INDEX route_owner ON route (owner);
+CREATE INDEX route_person ON route (person) WHERE person IS NOT NULL;
+CREATE INDEX route_token ON route (token) WHERE token IS NOT NULL;
+
+-- The latest changes of hub.routes_version, from which servers update their caches.
+CREATE TABLE route_change (
+    id BIGSERIAL PRIMARY KEY,
+    previous BIGINT NOT NULL, -- the version before the change
+    version BIGINT NOT NULL,
+    routes TEXT NOT NULL -- JSON: the ids of the routes that were created, changed or deleted
+);
+
+CREATE TABLE silence (
+    pattern TEXT PRIMARY KEY,
+    tenant TEXT NOT NULL,
+    author TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    since_ms BIGINT NOT NULL,
+    until_ms BIGINT NOT NULL,
+    principal TEXT NOT NULL -- JSON; the silence ends when this principal loses the permission
+);
+
+-- One row for each occurrence of an alert.
+CREATE TABLE alert (
+    id BIGSERIAL PRIMARY KEY,
+    channel TEXT NOT NULL,
+    key TEXT NOT NULL,
+    tenant TEXT NOT NULL,
+    opened_by TEXT NOT NULL,
+    opened_ms BIGINT NOT NULL,
+    message_id TEXT NOT NULL, -- of the message that last opened or reopened the alert
+    payload TEXT NOT NULL,
+    is_json BOOLEAN NOT NULL,
+    headers TEXT,
+    priority BIGINT NOT NULL,
+    members TEXT NOT NULL,
+    open_count BIGINT NOT NULL,
+    round BIGINT NOT NULL,
+    paging_since_ms BIGINT,
+    acked_by TEXT,
+    acked_ms BIGINT,
+    acked_until_ms BIGINT,
+    resolved_by TEXT,
+    resolved_ms BIGINT,
+    sender TEXT NOT NULL DEFAULT '', -- of the message whose content the alert stores
+    reporters TEXT NOT NULL DEFAULT '', -- the senders of its `open` messages, separated by spaces
+    acked_principal TEXT -- JSON; the alert reopens when this principal loses access
+);
+CREATE INDEX alert_key ON alert (channel, key, id);
+CREATE INDEX alert_unresolved ON alert (id, channel) WHERE resolved_ms IS NULL;
+CREATE INDEX alert_resolved_tenant ON alert (tenant, resolved_ms) WHERE resolved_ms IS NOT NULL;
+
+-- An alert's timeline: its pages and follow-ups.
+CREATE TABLE alert_delivery (
+    id BIGSERIAL PRIMARY KEY,
+    alert BIGINT NOT NULL REFERENCES alert ON DELETE CASCADE,
+    round BIGINT NOT NULL,
+    step BIGINT NOT NULL,
+    fingerprint TEXT NOT NULL,
+    route BIGINT NOT NULL, -- no foreign key: the timeline outlives the route
+    via BIGINT NOT NULL,
+    kind TEXT NOT NULL,
+    person TEXT,
+    reason TEXT NOT NULL,
+    state TEXT NOT NULL,
+    attempts BIGINT NOT NULL DEFAULT 0,
+    error TEXT,
+    queued_ms BIGINT NOT NULL,
+    updated_ms BIGINT NOT NULL,
+    assigners TEXT NOT NULL DEFAULT '', -- the principals that assigned the alert to `person`, one line of JSON each
+    UNIQUE (alert, round, step, fingerprint)
+);
+
+CREATE TABLE monitor (
+    channel TEXT PRIMARY KEY,
+    owner TEXT NOT NULL, -- a principal, as JSON
+    tenant TEXT NOT NULL,
+    ping_key TEXT NOT NULL,
+    every_s BIGINT,
+    cron TEXT,
+    tz TEXT,
+    grace_s BIGINT NOT NULL,
+    priority BIGINT NOT NULL,
+    created_ms BIGINT NOT NULL,
+    armed_ms BIGINT NOT NULL,
+    success_ms BIGINT,
+    started_ms BIGINT,
+    failure TEXT,
+    is_passing BOOLEAN NOT NULL,
+    is_down BOOLEAN NOT NULL
+);
+
+-- Conversations
+-- -------------
+-- See conversations.rs, amendments.rs and inbox.rs.
+
+CREATE TABLE conversation (
+    account TEXT NOT NULL REFERENCES account ON DELETE CASCADE,
+    channel TEXT NOT NULL, -- a channel or a pattern
+    read_place BIGINT NOT NULL, -- the read marker is the message id (read_place, read_server)
+    read_server BIGINT NOT NULL,
+    notify TEXT NOT NULL,
+    is_listed BOOLEAN NOT NULL, -- false for a direct conversation that was closed
+    PRIMARY KEY (account, channel)
+);
+CREATE INDEX conversation_channel ON conversation (channel);
+
+-- The edited and deleted messages.
+CREATE TABLE amendment (
+    channel TEXT NOT NULL,
+    place BIGINT NOT NULL,
+    server BIGINT NOT NULL,
+    version BIGINT NOT NULL, -- the feed version of the last change
+    is_deleted BOOLEAN NOT NULL,
+    PRIMARY KEY (channel, place, server)
+);
+CREATE INDEX amendment_version ON amendment (version);
+
+-- The queue of each account's offline messages.
+CREATE TABLE inbox (
+    account TEXT PRIMARY KEY REFERENCES account ON DELETE CASCADE,
+    queue BIGINT NOT NULL UNIQUE REFERENCES queue ON DELETE CASCADE
+);
+
+-- Watermarks and counters
+-- -----------------------
+
+-- The highest position lost by evicting a channel. Stored separately because the channel's row may be deleted.
+-- At most one row, with id 1.
+CREATE TABLE eviction_watermark (
+    id BIGINT PRIMARY KEY,
+    place BIGINT NOT NULL,
+    seq BIGINT NOT NULL DEFAULT 0 -- the highest sequence number of any abandoned durable channel
+);
+
+-- The watermarks up to which the durable and the write-behind messages are either indexed or in `search_queue`.
+CREATE TABLE search_progress (
+    durable_place BIGINT NOT NULL,
+    write_behind_place BIGINT NOT NULL,
+    id BIGINT PRIMARY KEY
+);
+INSERT INTO search_progress VALUES (0, 0, 1);
+
+-- Counters for the quotas that would otherwise count rows on every change. Triggers maintain them. See usage.rs.
+CREATE TABLE quota_usage (
+    resource TEXT NOT NULL,
+    tenant TEXT NOT NULL, -- '*' for the sum over all tenants
+    used BIGINT NOT NULL,
+    PRIMARY KEY (resource, tenant)
+);
