@@ -242,7 +242,7 @@ fn wait_for_index(storage: &Storage, hlc: u64) -> Result<()> {
     let mut advanced_at = Instant::now();
     while indexed < hlc {
         std::thread::sleep(Duration::from_millis(500));
-        let now = query_number(storage, "SELECT durable_place FROM search_progress")?;
+        let now = query_number(storage, "SELECT durable_hlc FROM search_progress")?;
         if now > indexed {
             (indexed, advanced_at) = (now, Instant::now());
         }

@@ -54,12 +54,12 @@ impl Observer {
     pub(crate) fn is_indexed(&mut self) -> Result<bool> {
         let select = "SELECT count(*) FROM (
             SELECT 1 FROM message
-            WHERE server = 0 AND place > (SELECT durable_place FROM search_progress)
+            WHERE server = 0 AND hlc > (SELECT durable_hlc FROM search_progress)
             UNION ALL SELECT 1 FROM message
-            WHERE server <> 0 AND place > (SELECT write_behind_place FROM search_progress)
+            WHERE server <> 0 AND hlc > (SELECT write_behind_hlc FROM search_progress)
             UNION ALL SELECT 1 FROM staged_message WHERE server = 0
             UNION ALL SELECT 1 FROM search_queue, search_progress
-            WHERE place <= CASE WHEN server = 0 THEN durable_place ELSE write_behind_place END
+            WHERE hlc <= CASE WHEN server = 0 THEN durable_hlc ELSE write_behind_hlc END
             LIMIT $1) AS backlog";
         let backlog: usize = self.reader.query_one(select, &[&INDEX_BATCH])?.get(0)?;
         Ok(backlog < INDEX_BATCH)
@@ -67,21 +67,21 @@ impl Observer {
 
     /// Returns `true` if a durable channel has messages that are past its retention.
     pub(crate) fn has_expired(&mut self) -> Result<bool> {
-        let select = "SELECT 1 FROM channel WHERE kept AND oldest_ms + keep_ms < now_ms()
-            ORDER BY oldest_ms + keep_ms LIMIT 1";
+        let select = "SELECT 1 FROM channel WHERE is_durable AND oldest_ms + max_age_ms < now_ms()
+            ORDER BY oldest_ms + max_age_ms LIMIT 1";
         Ok(self.reader.query_opt(select, &[])?.is_some())
     }
 
     /// Makes all messages of `channels` expire at the same moment, by shortening their retention.
     pub(crate) fn expire(&mut self, channels: &[String]) -> Result<()> {
-        let update = "UPDATE channel SET kept = true, keep_ms = 1 WHERE name = ANY($1)";
+        let update = "UPDATE channel SET is_durable = true, max_age_ms = 1 WHERE name = ANY($1)";
         self.execute(update, &[&channels])
     }
 
     /// Deletes the rows of the channels that [`Observer::expire`] has emptied, so that they do not
     /// count toward the next size.
     pub(crate) fn delete_expired_channels(&mut self) -> Result<()> {
-        let delete = "DELETE FROM channel WHERE kept AND keep_ms = 1 AND messages = 0";
+        let delete = "DELETE FROM channel WHERE is_durable AND max_age_ms = 1 AND messages = 0";
         self.execute(delete, &[])
     }
 

@@ -28,16 +28,16 @@ const LONG_RETENTION: [(&str, &str); 9] = [
         "rows: channel (durable)",
         "empty ones last at least 30 days",
     ),
-    ("rows: counted", "one row per channel and server"),
-    ("rows: mqtt_deletion", "logs the last 10,000 changes"),
+    ("rows: channel_counter", "one row per channel and server"),
+    ("rows: feed_tombstone", "logs the last 10,000 changes"),
     ("rows: route_change", "logs the last 1,000 changes"),
 ];
 
 /// The kinds of channels, whose rows are counted separately because their lifetimes differ.
 const CHANNEL_KINDS: [(&str, &str); 3] = [
     ("deleted", "deleted_ms IS NOT NULL"),
-    ("durable", "deleted_ms IS NULL AND kept"),
-    ("other", "deleted_ms IS NULL AND NOT kept"),
+    ("durable", "deleted_ms IS NULL AND is_durable"),
+    ("other", "deleted_ms IS NULL AND NOT is_durable"),
 ];
 
 /// The unit of a series.

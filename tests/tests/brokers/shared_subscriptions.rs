@@ -387,7 +387,7 @@ fn deletion_reaches_message_that_moved_to_offline_member() {
     receive_unacked(&mut member);
     join(&hub, offline, JOBS).disconnect();
     wait::until("the member to be offline", || {
-        let select = "SELECT count(*) FROM mqtt_session WHERE holder IS NULL";
+        let select = "SELECT count(*) FROM mqtt_session WHERE connected_server IS NULL";
         (storage.sql(select) == ["1"]).then_some(())
     });
     member.disconnect();

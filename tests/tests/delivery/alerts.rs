@@ -217,7 +217,7 @@ fn first_alert_makes_the_channel_durable_on_all_servers(storage: &Storage) {
         });
     }
     assert_eq!(
-        storage.sql("SELECT name FROM channel WHERE kept AND name = 'ops'"),
+        storage.sql("SELECT name FROM channel WHERE is_durable AND name = 'ops'"),
         ["ops"]
     );
 }

@@ -39,10 +39,10 @@ pub(crate) fn assert_same_history(
         assert_eq!(mismatch, None, "reader {n}");
     }
 
-    // `place` is a message's position in the global order.
+    // `hlc` is a message's position in the global order.
     let stored = pg.sql(
         database,
-        "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY place",
+        "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY hlc",
     );
     let lines = acknowledged
         .iter()

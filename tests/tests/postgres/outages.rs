@@ -151,11 +151,11 @@ fn message_reusing_sequence_number_is_delivered_after_restore() {
 
     let (addr, _) = hub.kill();
     // Simulate restoring a backup that was taken before the second message. Durable messages have
-    // `server = 0`, and `place` is their position in the global order.
+    // `server = 0`, and `hlc` is their position in the global order.
     let restore = "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
         UPDATE hubbub.channel SET last_seq = 1 WHERE name = 'logs.shop';
         UPDATE hubbub.durable_position
-        SET position = (SELECT place FROM hubbub.message WHERE server = 0)";
+        SET position = (SELECT hlc FROM hubbub.message WHERE server = 0)";
     pg.sql(&url, restore);
     let hub = with_postgres(&url, hub::builder().name("restored").listen(addr)).start();
     assert_eq!(

@@ -109,8 +109,6 @@ fn retention_is_removed_only_by_explicit_keep_none() {
     let pg = postgres::shared();
     let url = pg.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
-    // Each expected row holds `kept` (whether the channel is durable) and `keep_ms` (its
-    // retention).
     for (hub, line, expected_row) in [
         (&alpha, "create o keep=1h", "t|3600000"),
         (&beta, "create o hi", "t|3600000"),
@@ -120,7 +118,7 @@ fn retention_is_removed_only_by_explicit_keep_none() {
         assert_eq!(
             pg.sql(
                 &url,
-                "SELECT kept, keep_ms FROM hubbub.channel WHERE name = 'o'"
+                "SELECT is_durable, max_age_ms FROM hubbub.channel WHERE name = 'o'"
             ),
             expected_row,
             "{line}"

@@ -607,10 +607,10 @@ fn durable_message_reaches_subscription_missing_from_index(storage: &Storage) {
 
     // Simulate a `SUBSCRIBE` on another server. Renaming this table keeps this server from
     // refreshing its in-memory index of subscriptions.
-    storage.sql("ALTER TABLE mqtt_deletion RENAME TO hidden");
+    storage.sql("ALTER TABLE feed_tombstone RENAME TO hidden");
     storage.sql("UPDATE mqtt_subscription SET filter = 'log/#', options = 1");
     storage.sql("UPDATE mqtt_session SET version = version + 1");
-    storage.sql("UPDATE mqtt_feed SET version = version + 1 WHERE name = 'sessions'");
+    storage.sql("UPDATE feed SET version = version + 1 WHERE name = 'sessions'");
     assert!(sensor.publish("log", "x", false) < UNSPECIFIED_ERROR);
     assert_eq!(storage.sql("SELECT queued FROM mqtt_session"), ["1"]);
 }

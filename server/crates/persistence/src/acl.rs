@@ -6,9 +6,6 @@
 //! continue from the cache's version, as after a long outage or a restore from backup, all rows are
 //! reloaded. A corrupt row fails the whole read, because skipping it could lose a deny rule or a
 //! ban.
-//!
-//! In the schema, `who` is the grantee of a rule, `whom` is the target of a ban, and `can` holds
-//! the restrictions of a token.
 
 use super::people;
 use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
@@ -390,7 +387,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     ));
     changes.tokens.extend(rows!(
         "token",
-        "SELECT id, name, serial, hash, label, expires_ms, can, issued_by,
+        "SELECT id, name, serial, hash, label, expires_ms, restrictions, issued_by,
             logged_out, token.created_ms
         FROM token JOIN account ON key = token.account",
         "id",
@@ -399,8 +396,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     ));
     changes.bans.extend(rows!(
         "ban",
-        "SELECT whom, until_ms, reason FROM ban",
-        "whom",
+        "SELECT target, until_ms, reason FROM ban",
+        "target",
         |keys| list(&keys.bans),
         |row: &Row| Ok(Some(Ban {
             until_ms: row.get(1)?,
@@ -423,8 +420,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     ));
     let rules = rows!(
         "acl_rule",
-        "SELECT who, subject, access FROM acl_rule",
-        "who",
+        "SELECT grantee, subject, access FROM acl_rule",
+        "grantee",
         |keys| keys
             .rules
             .iter()
@@ -579,7 +576,7 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
     )?;
 
     let upsert = "INSERT INTO token
-            (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
+            (id, account, hash, label, expires_ms, restrictions, issued_by, logged_out, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
         ON CONFLICT (id) DO UPDATE
         SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
@@ -618,7 +615,7 @@ fn write_rules_and_bans(
     let old: Vec<_> = deleted(rules)
         .map(|(grantee, subject)| [grantee.clone(), subject.to_string()])
         .collect();
-    let delete = "DELETE FROM acl_rule WHERE who = $1 AND subject = $2";
+    let delete = "DELETE FROM acl_rule WHERE grantee = $1 AND subject = $2";
     execute_all(
         sql,
         delete,
@@ -631,9 +628,9 @@ fn write_rules_and_bans(
             [grantee.clone(), subject.to_string(), access.to_string()]
         })
         .collect();
-    let upsert = "INSERT INTO acl_rule (who, subject, access, account)
+    let upsert = "INSERT INTO acl_rule (grantee, subject, access, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
-        ON CONFLICT (who, subject) DO UPDATE SET access = excluded.access";
+        ON CONFLICT (grantee, subject) DO UPDATE SET access = excluded.access";
     execute_all(
         sql,
         upsert,
@@ -643,12 +640,12 @@ fn write_rules_and_bans(
 
     execute_all(
         sql,
-        "DELETE FROM ban WHERE whom = $1",
+        "DELETE FROM ban WHERE target = $1",
         deleted(bans).map(|target| vec![target.to_param()]),
     )?;
-    let upsert = "INSERT INTO ban (whom, until_ms, reason, account)
+    let upsert = "INSERT INTO ban (target, until_ms, reason, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
-        ON CONFLICT (whom) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
+        ON CONFLICT (target) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
     let rows = upserted(bans).map(|(target, ban)| {
         vec![
             target.to_param(),

@@ -1,9 +1,9 @@
 -- The part of the baseline schema that is the same in both databases. sqlite.sql or postgres.sql completes it.
 -- After changing any of the three, raise BASELINE_VERSION in src/migrations.rs.
 --
--- - `place` is a hybrid logical clock value: milliseconds since the Unix epoch << 13 | counter. Together with `server`, the
+-- - `hlc` is a hybrid logical clock value: milliseconds since the Unix epoch << 13 | counter. Together with `server`, the
 --   number of the server that accepted a message, it forms the message's id.
--- - Durable messages have `server` = 0, and their `place` is their position in the commit order of all channels. All other
+-- - Durable messages have `server` = 0, and their `hlc` is their position in the commit order of all channels. All other
 --   messages are write-behind.
 -- - A column that ends in `_ms` is a time in milliseconds since the Unix epoch, unless it is described as a duration.
 -- - Files named below are in src/repository/, unless a crate is given.
@@ -37,21 +37,21 @@ CREATE TABLE access (
 -- ------------
 -- Servers follow them to update their caches. See feed.rs.
 
-CREATE TABLE mqtt_feed (
+CREATE TABLE feed (
     name TEXT PRIMARY KEY,
     version BIGINT NOT NULL, -- the version of the latest change
     horizon BIGINT NOT NULL -- tombstones up to this version have been purged
 );
 
 -- The keys that were deleted recently.
-CREATE TABLE mqtt_deletion (
+CREATE TABLE feed_tombstone (
     feed TEXT NOT NULL,
     key TEXT NOT NULL,
     version BIGINT NOT NULL,
     deleted_ms BIGINT NOT NULL,
     PRIMARY KEY (feed, key)
 );
-CREATE INDEX mqtt_deletion_version ON mqtt_deletion (feed, version);
+CREATE INDEX feed_tombstone_version ON feed_tombstone (feed, version);
 
 -- The durable queue
 -- -----------------
@@ -121,7 +121,7 @@ CREATE TABLE token (
     hash TEXT NOT NULL, -- the SHA-256 of the secret
     label TEXT NOT NULL,
     expires_ms BIGINT,
-    can TEXT, -- a JSON array of rules that restrict the token's permissions
+    restrictions TEXT, -- a JSON array of rules that restrict the token's permissions
     issued_by TEXT NOT NULL, -- a principal, as JSON
     logged_out BOOLEAN NOT NULL,
     created_ms BIGINT NOT NULL,
@@ -130,16 +130,16 @@ CREATE TABLE token (
 CREATE INDEX token_account ON token (account);
 
 CREATE TABLE acl_rule (
-    who TEXT NOT NULL, -- an account, or 'everyone'
+    grantee TEXT NOT NULL, -- an account, or 'everyone'
     subject TEXT NOT NULL,
     access TEXT NOT NULL,
     account TEXT REFERENCES account ON DELETE CASCADE,
-    PRIMARY KEY (who, subject)
+    PRIMARY KEY (grantee, subject)
 );
 CREATE INDEX acl_rule_account ON acl_rule (account);
 
 CREATE TABLE ban (
-    whom TEXT PRIMARY KEY, -- an account, or an address
+    target TEXT PRIMARY KEY, -- an account, or an address
     until_ms BIGINT,
     reason TEXT NOT NULL,
     account TEXT REFERENCES account ON DELETE CASCADE
@@ -224,7 +224,7 @@ CREATE TABLE consumer_group (
     pattern TEXT NOT NULL,
     owner TEXT, -- a principal, as JSON
     used_ms BIGINT NOT NULL,
-    retried_place BIGINT NOT NULL, -- dead letters up to this position were retried, or predate the group
+    retried_hlc BIGINT NOT NULL, -- dead letters up to this position were retried, or predate the group
     UNIQUE (name, pattern)
 );
 
@@ -232,8 +232,8 @@ CREATE TABLE consumer_group (
 CREATE TABLE group_backfill (
     id BIGSERIAL PRIMARY KEY,
     queue BIGINT NOT NULL REFERENCES consumer_group ON DELETE CASCADE,
-    after_place BIGINT NOT NULL,
-    until_place BIGINT NOT NULL
+    after_hlc BIGINT NOT NULL,
+    until_hlc BIGINT NOT NULL
 );
 
 -- Fixed-window byte quotas.
@@ -270,8 +270,8 @@ CREATE TABLE mqtt_session (
     principal TEXT NOT NULL,
     owner TEXT NOT NULL, -- the tenant whose quota is charged
     extra_bytes BIGINT NOT NULL, -- charged for its will and its packet ids
-    holder TEXT, -- the server incarnation that holds the connection; any server clears it once that incarnation is dead
-    left_ms BIGINT,
+    connected_server TEXT, -- the server incarnation that holds the connection; any server clears it once that incarnation is dead
+    disconnected_ms BIGINT,
     expiry_s BIGINT NOT NULL,
     last_position BIGINT NOT NULL DEFAULT 0,
     queued BIGINT NOT NULL DEFAULT 0,
@@ -279,7 +279,7 @@ CREATE TABLE mqtt_session (
     overflow_token BIGINT NOT NULL DEFAULT 0 -- the token of the last connection during which the queue dropped a message
 );
 CREATE INDEX mqtt_session_version ON mqtt_session (version);
-CREATE INDEX mqtt_session_backlog ON mqtt_session (holder) WHERE queued > 0;
+CREATE INDEX mqtt_session_backlog ON mqtt_session (connected_server) WHERE queued > 0;
 
 CREATE TABLE mqtt_subscription (
     session BIGINT NOT NULL REFERENCES mqtt_session ON DELETE CASCADE,
@@ -287,12 +287,12 @@ CREATE TABLE mqtt_subscription (
     filter TEXT NOT NULL,
     options BIGINT NOT NULL,
     identifier BIGINT NOT NULL,
-    lacks_retained BOOLEAN NOT NULL,
+    retained_pending BOOLEAN NOT NULL,
     version BIGINT NOT NULL DEFAULT 0,
     PRIMARY KEY (session, number)
 );
 CREATE INDEX mqtt_subscription_version ON mqtt_subscription (session, version);
-CREATE INDEX mqtt_subscription_lacks_retained ON mqtt_subscription (session) WHERE lacks_retained;
+CREATE INDEX mqtt_subscription_retained_pending ON mqtt_subscription (session) WHERE retained_pending;
 
 -- The packet ids of QoS 2 messages that a client has published and not yet released.
 CREATE TABLE mqtt_received (
@@ -436,7 +436,7 @@ CREATE TABLE monitor (
 CREATE TABLE conversation (
     account TEXT NOT NULL REFERENCES account ON DELETE CASCADE,
     channel TEXT NOT NULL, -- a channel or a pattern
-    read_place BIGINT NOT NULL, -- the read marker is the message id (read_place, read_server)
+    read_hlc BIGINT NOT NULL, -- the read marker is the message id (read_hlc, read_server)
     read_server BIGINT NOT NULL,
     notify TEXT NOT NULL,
     is_listed BOOLEAN NOT NULL, -- false for a direct conversation that was closed
@@ -447,11 +447,11 @@ CREATE INDEX conversation_channel ON conversation (channel);
 -- The edited and deleted messages.
 CREATE TABLE amendment (
     channel TEXT NOT NULL,
-    place BIGINT NOT NULL,
+    hlc BIGINT NOT NULL,
     server BIGINT NOT NULL,
     version BIGINT NOT NULL, -- the feed version of the last change
     is_deleted BOOLEAN NOT NULL,
-    PRIMARY KEY (channel, place, server)
+    PRIMARY KEY (channel, hlc, server)
 );
 CREATE INDEX amendment_version ON amendment (version);
 
@@ -468,14 +468,14 @@ CREATE TABLE inbox (
 -- At most one row, with id 1.
 CREATE TABLE eviction_watermark (
     id BIGINT PRIMARY KEY,
-    place BIGINT NOT NULL,
+    hlc BIGINT NOT NULL,
     seq BIGINT NOT NULL DEFAULT 0 -- the highest sequence number of any abandoned durable channel
 );
 
 -- The watermarks up to which the durable and the write-behind messages are either indexed or in `search_queue`.
 CREATE TABLE search_progress (
-    durable_place BIGINT NOT NULL,
-    write_behind_place BIGINT NOT NULL,
+    durable_hlc BIGINT NOT NULL,
+    write_behind_hlc BIGINT NOT NULL,
     id BIGINT PRIMARY KEY
 );
 INSERT INTO search_progress VALUES (0, 0, 1);

@@ -34,15 +34,15 @@ CREATE TABLE channel (
     last_seq BIGINT NOT NULL DEFAULT 0, -- the last sequence number of a durable message
     messages BIGINT NOT NULL DEFAULT 0, -- the number of its rows in `message`
     bytes BIGINT NOT NULL DEFAULT 0, -- their total size
-    last_place BIGINT NOT NULL DEFAULT 0,
-    write_behind_place BIGINT NOT NULL DEFAULT 0, -- of its last write-behind message
-    evicted_place BIGINT NOT NULL DEFAULT 0, -- of the last message that retention removed; earlier cursors get a gap
+    last_hlc BIGINT NOT NULL DEFAULT 0,
+    write_behind_hlc BIGINT NOT NULL DEFAULT 0, -- of its last write-behind message
+    evicted_hlc BIGINT NOT NULL DEFAULT 0, -- of the last message that retention removed; earlier cursors get a gap
     oldest_ms BIGINT, -- a lower bound on the timestamps of its messages; NULL if it has none
     created_ms BIGINT NOT NULL,
-    stays BOOLEAN NOT NULL DEFAULT false, -- created explicitly or given a topic, and so never evicted
-    kept BOOLEAN NOT NULL DEFAULT false,
-    keep_ms BIGINT, -- a duration; with `keep_bytes`, the retention limits of a durable channel
-    keep_bytes BIGINT,
+    is_permanent BOOLEAN NOT NULL DEFAULT false, -- created explicitly or given a topic, and so never evicted
+    is_durable BOOLEAN NOT NULL DEFAULT false,
+    max_age_ms BIGINT, -- a duration; with `max_bytes`, the retention limits of a durable channel
+    max_bytes BIGINT,
     disk_share TEXT, -- the share of the disk budget that a durable channel counts toward, if any
     topic TEXT,
     topic_by TEXT,
@@ -57,15 +57,15 @@ CREATE TABLE channel (
 ) WITH (fillfactor = 50);
 CREATE INDEX channel_version ON channel (version) WHERE version <> 0;
 CREATE INDEX channel_tenant ON channel (tenant) WHERE tenant IS NOT NULL;
-CREATE INDEX channel_oldest ON channel (oldest_ms) WHERE NOT kept;
-CREATE INDEX channel_expiry ON channel ((oldest_ms + keep_ms)) WHERE kept;
-CREATE INDEX channel_evicted ON channel (evicted_place) WHERE evicted_place > 0;
+CREATE INDEX channel_oldest ON channel (oldest_ms) WHERE NOT is_durable;
+CREATE INDEX channel_expiry ON channel ((oldest_ms + max_age_ms)) WHERE is_durable;
+CREATE INDEX channel_evicted ON channel (evicted_hlc) WHERE evicted_hlc > 0;
 CREATE INDEX channel_amended ON channel (name COLLATE "C") WHERE revision > 0;
 -- Channels are listed in byte order of their names, regardless of the database's collation.
 CREATE INDEX channel_name_bytes ON channel (name COLLATE "C");
 
 -- Each server's publish count for a channel, and the last sequence number that it gave a write-behind message.
-CREATE TABLE counted (
+CREATE TABLE channel_counter (
     channel BIGINT NOT NULL REFERENCES channel ON DELETE CASCADE,
     server INTEGER NOT NULL,
     last_seq BIGINT NOT NULL,
@@ -82,7 +82,7 @@ INSERT INTO origin (name) SELECT origin FROM hub;
 
 CREATE TABLE message (
     channel BIGINT NOT NULL,
-    place BIGINT NOT NULL,
+    hlc BIGINT NOT NULL,
     server INTEGER NOT NULL,
     seq BIGINT NOT NULL,
     origin INTEGER NOT NULL,
@@ -94,12 +94,12 @@ CREATE TABLE message (
     reply TEXT,
     payload TEXT NOT NULL,
     payload_bytes BYTEA, -- a binary payload; `payload` is then empty
-    PRIMARY KEY (channel, place, server)
+    PRIMARY KEY (channel, hlc, server)
 );
-CREATE INDEX message_durable ON message (place) WHERE server = 0;
-CREATE INDEX message_place ON message (place, server) WHERE server <> 0;
--- Messages whose timestamp differs from the time encoded in `place`, because of clock skew. Usually empty.
-CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (place >> 13)) > 2000;
+CREATE INDEX message_durable ON message (hlc) WHERE server = 0;
+CREATE INDEX message_hlc ON message (hlc, server) WHERE server <> 0;
+-- Messages whose timestamp differs from the time encoded in `hlc`, because of clock skew. Usually empty.
+CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (hlc >> 13)) > 2000;
 
 -- Both databases run the same read queries. Only SQLite stages messages, so this table stays empty.
 CREATE TABLE staged_message (id BIGINT, LIKE message);
@@ -113,34 +113,34 @@ CREATE TABLE durable_position (
 INSERT INTO durable_position VALUES (1, 0);
 
 -- One row for each run of `count` messages whose keys have consecutive numeric suffixes, starting at `number`.
-CREATE TABLE once (
+CREATE TABLE idempotency_key (
     channel BIGINT NOT NULL,
-    stem TEXT NOT NULL, -- the idempotency key without its numeric suffix
+    prefix TEXT NOT NULL, -- the idempotency key without its numeric suffix
     number BIGINT NOT NULL,
     count BIGINT NOT NULL,
     seq BIGINT NOT NULL,
-    place BIGINT NOT NULL,
+    hlc BIGINT NOT NULL,
     server INTEGER NOT NULL,
     at_ms BIGINT NOT NULL,
-    PRIMARY KEY (channel, stem, number)
+    PRIMARY KEY (channel, prefix, number)
 );
-CREATE INDEX once_at ON once (at_ms);
+CREATE INDEX idempotency_key_at ON idempotency_key (at_ms);
 
 -- The id of a message, as clients see it.
-CREATE FUNCTION hubbub.id(place bigint, server integer) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
+CREATE FUNCTION hubbub.id(hlc bigint, server integer) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT string_agg(substr('0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz',
-        (1 + CASE WHEN n <= 6 THEN (place >> 13) / (62::numeric ^ (7 - n))::bigint % 62
-             ELSE ((place >> 13) % 62 * 916132832 + ((place & 8191) << 16 | server)) / (62::numeric ^ (12 - n))::bigint % 62
+        (1 + CASE WHEN n <= 6 THEN (hlc >> 13) / (62::numeric ^ (7 - n))::bigint % 62
+             ELSE ((hlc >> 13) % 62 * 916132832 + ((hlc & 8191) << 16 | server)) / (62::numeric ^ (12 - n))::bigint % 62
              END)::integer, 1), '' ORDER BY n)
     FROM generate_series(1, 12) AS n
 $$;
 
--- For ad hoc queries: SELECT * FROM hubbub.history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
+-- For ad hoc queries: SELECT * FROM hubbub.history WHERE channel = 'ops' ORDER BY hlc DESC LIMIT 20;
 CREATE VIEW hubbub.history AS
-SELECT hubbub.id(message.place, message.server) AS id, to_timestamp(at_ms / 1000.0) AS time, channel.name AS channel, sender,
+SELECT hubbub.id(message.hlc, message.server) AS id, to_timestamp(at_ms / 1000.0) AS time, channel.name AS channel, sender,
     CASE WHEN is_json AND left(payload, 1) = '"' AND payload !~* '\\u(0000|d[89a-f])' THEN payload::jsonb #>> '{}' ELSE payload END
         AS message,
-    headers, reply, seq, origin.name AS origin, place
+    headers, reply, seq, origin.name AS origin, hlc
 FROM hubbub.channel
 JOIN hubbub.message ON message.channel = channel.id
 JOIN hubbub.origin ON origin.id = message.origin
@@ -230,33 +230,33 @@ REVOKE ALL ON FUNCTION hubbub.publish, public.hubbub_publish(text, text, jsonb, 
 
 -- Messages that were stored or changed behind a watermark.
 CREATE TABLE search_queue (
-    place BIGINT NOT NULL,
+    hlc BIGINT NOT NULL,
     server INTEGER NOT NULL,
     channel BIGINT NOT NULL,
-    PRIMARY KEY (place, server, channel)
+    PRIMARY KEY (hlc, server, channel)
 );
 
 CREATE TABLE search_mention (
-    place BIGINT NOT NULL,
+    hlc BIGINT NOT NULL,
     server INTEGER NOT NULL,
     channel BIGINT NOT NULL,
     name TEXT NOT NULL,
-    PRIMARY KEY (place, server, channel, name)
+    PRIMARY KEY (hlc, server, channel, name)
 );
-CREATE INDEX search_mention_name ON search_mention (name, place) INCLUDE (server, channel);
+CREATE INDEX search_mention_name ON search_mention (name, hlc) INCLUDE (server, channel);
 
-CREATE TABLE search_index (place BIGINT PRIMARY KEY, terms tsvector NOT NULL);
+CREATE TABLE search_index (hlc BIGINT PRIMARY KEY, terms tsvector NOT NULL);
 -- Every search reads the whole pending list, so it is limited to 512 kB.
 CREATE INDEX search_index_terms ON search_index USING gin (terms) WITH (gin_pending_list_limit = 512);
 
--- Returns up to `max_rows` matches between two places, in no particular order. GIN needs bitmap scans, which the servers'
+-- Returns up to `max_rows` matches between two HLC values, in no particular order. GIN needs bitmap scans, which the servers'
 -- sessions disable. With two separate conditions, each skips ahead to the next match of the other.
-CREATE FUNCTION search_window(periods tsquery, words tsquery, after_place BIGINT, before_place BIGINT, max_rows BIGINT)
+CREATE FUNCTION search_window(periods tsquery, words tsquery, after_hlc BIGINT, before_hlc BIGINT, max_rows BIGINT)
 RETURNS SETOF BIGINT LANGUAGE sql STABLE
 SET enable_bitmapscan = on SET max_parallel_workers_per_gather = 0
 AS $$
-    SELECT place FROM hubbub.search_index
-    WHERE terms @@ periods AND terms @@ words AND place + 0 > after_place AND place + 0 < before_place
+    SELECT hlc FROM hubbub.search_index
+    WHERE terms @@ periods AND terms @@ words AND hlc + 0 > after_hlc AND hlc + 0 < before_hlc
     LIMIT max_rows
 $$;
 

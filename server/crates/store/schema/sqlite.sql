@@ -17,7 +17,7 @@ INSERT INTO cluster_secret VALUES (lower(hex(randomblob(32))), 0);
 -- Each running server locks one slot, and uses that row's number in its message ids.
 CREATE TABLE server (
     number INTEGER NOT NULL,
-    last_place INTEGER NOT NULL, -- the highest of any removed channel
+    last_hlc INTEGER NOT NULL, -- the highest of any removed channel
     slot INTEGER NOT NULL
 ) STRICT;
 
@@ -32,15 +32,15 @@ CREATE TABLE channel (
     published INTEGER NOT NULL DEFAULT 0, -- the number of messages ever published
     messages INTEGER NOT NULL DEFAULT 0, -- the number of its rows in `message`
     bytes INTEGER NOT NULL DEFAULT 0, -- their total size
-    last_place INTEGER NOT NULL DEFAULT 0,
-    write_behind_place INTEGER NOT NULL DEFAULT 0, -- of its last write-behind message
-    evicted_place INTEGER NOT NULL DEFAULT 0, -- of the last message that retention removed; earlier cursors get a gap
+    last_hlc INTEGER NOT NULL DEFAULT 0,
+    write_behind_hlc INTEGER NOT NULL DEFAULT 0, -- of its last write-behind message
+    evicted_hlc INTEGER NOT NULL DEFAULT 0, -- of the last message that retention removed; earlier cursors get a gap
     oldest_ms INTEGER, -- a lower bound on the timestamps of its messages; NULL if it has none
     created_ms INTEGER NOT NULL,
-    stays INTEGER NOT NULL DEFAULT 0, -- created explicitly or given a topic, and so never evicted
-    kept INTEGER NOT NULL DEFAULT 0,
-    keep_ms INTEGER, -- a duration; with `keep_bytes`, the retention limits of a durable channel
-    keep_bytes INTEGER,
+    is_permanent INTEGER NOT NULL DEFAULT 0, -- created explicitly or given a topic, and so never evicted
+    is_durable INTEGER NOT NULL DEFAULT 0,
+    max_age_ms INTEGER, -- a duration; with `max_bytes`, the retention limits of a durable channel
+    max_bytes INTEGER,
     disk_share TEXT, -- the share of the disk budget that a durable channel counts toward, if any
     topic TEXT,
     topic_by TEXT,
@@ -55,9 +55,9 @@ CREATE TABLE channel (
 ) STRICT;
 CREATE INDEX channel_version ON channel (version) WHERE version <> 0;
 CREATE INDEX channel_tenant ON channel (tenant) WHERE tenant IS NOT NULL;
-CREATE INDEX channel_oldest ON channel (oldest_ms) WHERE NOT kept;
-CREATE INDEX channel_expiry ON channel ((oldest_ms + keep_ms)) WHERE kept;
-CREATE INDEX channel_evicted ON channel (evicted_place) WHERE evicted_place > 0;
+CREATE INDEX channel_oldest ON channel (oldest_ms) WHERE NOT is_durable;
+CREATE INDEX channel_expiry ON channel ((oldest_ms + max_age_ms)) WHERE is_durable;
+CREATE INDEX channel_evicted ON channel (evicted_hlc) WHERE evicted_hlc > 0;
 CREATE INDEX channel_amended ON channel (name) WHERE revision > 0;
 
 -- The sources of sequence numbers: the database, and each start of a server.
@@ -69,7 +69,7 @@ CREATE INDEX origin_name ON origin (name);
 -- channel would double the bytes written per commit.
 CREATE TABLE message (
     channel INTEGER NOT NULL,
-    place INTEGER NOT NULL,
+    hlc INTEGER NOT NULL,
     server INTEGER NOT NULL,
     seq INTEGER NOT NULL,
     origin INTEGER NOT NULL,
@@ -80,19 +80,19 @@ CREATE TABLE message (
     is_json INTEGER NOT NULL,
     payload TEXT NOT NULL,
     payload_bytes BLOB, -- a binary payload; `payload` is then empty
-    PRIMARY KEY (channel, place, server)
+    PRIMARY KEY (channel, hlc, server)
 ) STRICT;
-CREATE INDEX message_durable ON message (place) WHERE server = 0;
-CREATE INDEX message_place ON message (place, server) WHERE server <> 0;
--- Messages whose timestamp differs from the time encoded in `place`, because of clock skew. Usually empty.
-CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (place >> 13)) > 2000;
+CREATE INDEX message_durable ON message (hlc) WHERE server = 0;
+CREATE INDEX message_hlc ON message (hlc, server) WHERE server <> 0;
+-- Messages whose timestamp differs from the time encoded in `hlc`, because of clock skew. Usually empty.
+CREATE INDEX message_skewed ON message (channel, at_ms) WHERE abs(at_ms - (hlc >> 13)) > 2000;
 
 -- Small commits append here, and are merged into `message` later. See src/sqlite/staging/.
 CREATE TABLE staged_message (
-    id INTEGER PRIMARY KEY, -- increasing, and never less than `place`
+    id INTEGER PRIMARY KEY, -- increasing, and never less than `hlc`
     published INTEGER NOT NULL, -- the channel's publish count, or 0
     channel INTEGER NOT NULL,
-    place INTEGER NOT NULL,
+    hlc INTEGER NOT NULL,
     server INTEGER NOT NULL,
     seq INTEGER NOT NULL,
     origin INTEGER NOT NULL,
@@ -104,13 +104,13 @@ CREATE TABLE staged_message (
     payload TEXT NOT NULL,
     payload_bytes BLOB
 ) STRICT;
-CREATE INDEX staged_durable ON staged_message (place) WHERE server = 0;
+CREATE INDEX staged_durable ON staged_message (hlc) WHERE server = 0;
 
 -- The highest position of any deleted durable message.
 CREATE TABLE deleted_position (position INTEGER NOT NULL) STRICT;
 INSERT INTO deleted_position VALUES (0);
 CREATE TRIGGER message_deleted AFTER DELETE ON message WHEN old.server = 0 BEGIN
-    UPDATE deleted_position SET position = old.place WHERE position < old.place;
+    UPDATE deleted_position SET position = old.hlc WHERE position < old.hlc;
 END;
 
 -- The position of the last durable message. A single writer needs no row to lock, and deriving the position reduces the
@@ -118,25 +118,25 @@ END;
 CREATE VIEW durable_position AS
 SELECT max(
     (SELECT ifnull(max(position), 0) FROM deleted_position),
-    (SELECT ifnull(max(place), 0) FROM message WHERE server = 0),
-    (SELECT ifnull(max(place), 0) FROM staged_message WHERE server = 0)
+    (SELECT ifnull(max(hlc), 0) FROM message WHERE server = 0),
+    (SELECT ifnull(max(hlc), 0) FROM staged_message WHERE server = 0)
 ) AS position;
 
 -- One row for each run of `count` messages whose keys have consecutive numeric suffixes, starting at `number`.
-CREATE TABLE once (
+CREATE TABLE idempotency_key (
     channel INTEGER NOT NULL,
-    stem TEXT NOT NULL, -- the idempotency key without its numeric suffix
+    prefix TEXT NOT NULL, -- the idempotency key without its numeric suffix
     number INTEGER NOT NULL,
     count INTEGER NOT NULL,
     seq INTEGER NOT NULL,
-    place INTEGER NOT NULL,
+    hlc INTEGER NOT NULL,
     at_ms INTEGER NOT NULL,
     server INTEGER NOT NULL,
-    PRIMARY KEY (channel, stem, number)
+    PRIMARY KEY (channel, prefix, number)
 ) STRICT, WITHOUT ROWID;
-CREATE INDEX once_at ON once (at_ms);
+CREATE INDEX idempotency_key_at ON idempotency_key (at_ms);
 
--- For ad hoc queries: SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 20;
+-- For ad hoc queries: SELECT * FROM history WHERE channel = 'ops' ORDER BY hlc DESC LIMIT 20;
 CREATE VIEW history AS
 SELECT
     substr(digits, 1 + ms / 56800235584 % 62, 1) || substr(digits, 1 + ms / 916132832 % 62, 1)
@@ -146,18 +146,18 @@ SELECT
         || substr(digits, 1 + rest / 238328 % 62, 1) || substr(digits, 1 + rest / 3844 % 62, 1)
         || substr(digits, 1 + rest / 62 % 62, 1) || substr(digits, 1 + rest % 62, 1) AS id,
     strftime('%Y-%m-%dT%H:%M:%fZ', at_ms / 1000.0, 'unixepoch') AS time,
-    name AS channel, sender, message, headers, reply, seq, origin, place
+    name AS channel, sender, message, headers, reply, seq, origin, hlc
 FROM (
-    SELECT name, sender, headers, reply, seq, origin, place, at_ms,
-        place >> 13 AS ms, (place & 8191) << 16 | server AS rest,
+    SELECT name, sender, headers, reply, seq, origin, hlc, at_ms,
+        hlc >> 13 AS ms, (hlc & 8191) << 16 | server AS rest,
         '0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz' AS digits,
         CASE WHEN is_json AND substr(payload, 1, 1) = char(34) THEN json_extract(payload, '$') ELSE payload END
             AS message
     FROM (
-        SELECT channel.name, sender, headers, reply, seq, origin.name AS origin, place, at_ms, server, is_json, payload
+        SELECT channel.name, sender, headers, reply, seq, origin.name AS origin, hlc, at_ms, server, is_json, payload
         FROM channel JOIN message ON message.channel = channel.id JOIN origin ON origin.id = message.origin
         UNION ALL
-        SELECT channel.name, sender, headers, reply, seq, origin.name, place, at_ms, server, is_json, payload
+        SELECT channel.name, sender, headers, reply, seq, origin.name, hlc, at_ms, server, is_json, payload
         FROM channel JOIN staged_message ON staged_message.channel = channel.id JOIN origin ON origin.id = staged_message.origin
     )
     WHERE name IS NOT NULL
@@ -169,22 +169,22 @@ FROM (
 
 -- Messages that were stored or changed behind a watermark.
 CREATE TABLE search_queue (
-    place INTEGER NOT NULL,
+    hlc INTEGER NOT NULL,
     server INTEGER NOT NULL,
     channel INTEGER NOT NULL,
-    PRIMARY KEY (place, server, channel)
+    PRIMARY KEY (hlc, server, channel)
 ) STRICT, WITHOUT ROWID;
 
 CREATE TABLE search_mention (
-    place INTEGER NOT NULL,
+    hlc INTEGER NOT NULL,
     server INTEGER NOT NULL,
     channel INTEGER NOT NULL,
     name TEXT NOT NULL,
-    PRIMARY KEY (place, server, channel, name)
+    PRIMARY KEY (hlc, server, channel, name)
 ) STRICT, WITHOUT ROWID;
-CREATE INDEX search_mention_name ON search_mention (name, place);
+CREATE INDEX search_mention_name ON search_mention (name, hlc);
 
--- The rowid is the messages' `place`.
+-- The rowid is the messages' `hlc`.
 CREATE VIRTUAL TABLE search_index USING fts5(terms, content = '', contentless_delete = 1, detail = none, tokenize = ascii);
 -- Merging less often than by default was measured to halve the disk writes of the index.
 INSERT INTO search_index (search_index, rank) VALUES ('automerge', 16);

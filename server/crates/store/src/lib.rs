@@ -4,10 +4,6 @@
 //! writer thread, and any number of [`Reader`]s on other threads. Writes take borrowed data such as
 //! [`Record`] to avoid an allocation per message.
 //!
-//! Some SQL names differ from their Rust counterparts: `place` is a hybrid logical clock (HLC)
-//! value, `kept` means durable, and `stays` means permanent. The table `once` stores idempotency
-//! keys, and its column `stem` is a key's prefix.
-//!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = tempfile::tempdir()?;

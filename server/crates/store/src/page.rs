@@ -1,7 +1,4 @@
 //! Pages of stored messages, and the mapping between messages and columns.
-//!
-//! The column `place` holds a message's hybrid logical clock (HLC) value. `kept` is true for a
-//! durable channel, and `keep_ms` is its maximum message age.
 
 use crate::{Error, Payload, Record, Row};
 use hubbub_shared::message::id::MessageId;
@@ -13,7 +10,7 @@ macro_rules! select_messages {
         concat!(
             "SELECT (SELECT name FROM channel WHERE id = message.channel), ",
             is_live!(),
-            ", place, server, seq, (SELECT name FROM origin WHERE id = message.origin),
+            ", hlc, server, seq, (SELECT name FROM origin WHERE id = message.origin),
                 at_ms, sender, is_json, payload, payload_bytes, headers, reply",
             $(", ", $extra_column,)?
             " FROM "
@@ -25,7 +22,8 @@ macro_rules! select_messages {
 /// fields of [`crate::Expiry`].
 macro_rules! is_live {
     () => {
-        "coalesce(at_ms >= $2 - (SELECT CASE WHEN kept THEN keep_ms ELSE $3 END FROM channel \
+        "coalesce(at_ms >= $2 - (SELECT CASE WHEN is_durable THEN max_age_ms ELSE $3 END
+            FROM channel \
          WHERE id = message.channel), true)"
     };
 }

@@ -79,9 +79,8 @@ fn history_view_is_readable_without_the_store() {
             ),
         ]
     );
-    // The column `place` holds a message's hybrid logical clock (HLC) value.
     let plan = "EXPLAIN QUERY PLAN
-        SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
+        SELECT * FROM history WHERE channel = 'ops' ORDER BY hlc DESC LIMIT 9";
     let plan = sqlite3(&path, plan).join("\n");
     assert!(
         plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"),

@@ -55,7 +55,7 @@ fn hidden_rows_do_not_displace_visible_ones(storage: &Storage) {
     ));
     storage.sql(&format!(
         "{numbers} INSERT INTO conversation
-            (account, channel, read_place, read_server, notify, is_listed)
+            (account, channel, read_hlc, read_server, notify, is_listed)
         SELECT key, 'denied' || n, 0, 0, 'all', true FROM account, number
         WHERE key IN ('ann', 'bob')"
     ));

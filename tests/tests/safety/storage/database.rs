@@ -248,7 +248,7 @@ fn corrupt_row_prevents_startup(storage: &Storage) {
         ("acl_rule", "access", "'nome'", "'none'"),
         ("acl_rule", "subject", "'h..r'", "'>'"),
         ("account", "role", "'admim'", "'admin'"),
-        ("token", "can", "'[\"raed=x\"]'", "NULL"),
+        ("token", "restrictions", "'[\"raed=x\"]'", "NULL"),
     ] {
         storage.sql(&format!("UPDATE {table} SET {column} = {bad}"));
         assert_startup_fails(|| storage.hub(), &format!("in table {table} is corrupt"));
@@ -271,8 +271,8 @@ fn orphaned_rule_still_denies_anonymous_access(storage: &Storage) {
     create_restricted_hub(storage);
     storage.sql("DELETE FROM account");
     storage.sql("DELETE FROM account_name");
-    // The remaining rule now applies to the deleted account (`who`) instead of everyone.
-    storage.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
+    // The remaining rule now applies to the deleted account instead of everyone.
+    storage.sql("UPDATE acl_rule SET grantee = 'ann', subject = 'hr'");
     assert_eq!(
         storage
             .hub()

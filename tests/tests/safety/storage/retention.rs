@@ -33,9 +33,9 @@ fn stored_messages(storage: &Storage, channel: &str) -> usize {
         .len()
 }
 
-/// Returns the name and the retention, in hours, of each durable (`kept`) channel.
+/// Returns the name and the retention, in hours, of each durable channel.
 fn durable_channels(storage: &Storage) -> Vec<String> {
-    storage.sql("SELECT name, keep_ms / 3600000 FROM channel WHERE kept ORDER BY name")
+    storage.sql("SELECT name, max_age_ms / 3600000 FROM channel WHERE is_durable ORDER BY name")
 }
 
 fn restart_without_keep_option_preserves_durable_channel(storage: &Storage) {

@@ -98,10 +98,10 @@ fn ids_follow_fastest_clock_but_time_filters_use_timestamps(storage: &Storage) {
     let slow = start(storage, "alpha");
     let mut bob = slow.client(Encoding::Json);
     let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
-    // Simulate a write by a server whose clock was a year ahead. `last_place` is the clock value of
+    // Simulate a write by a server whose clock was a year ahead. `last_hlc` is the clock value of
     // the channel's latest message, from which a new server initializes its clock.
     storage.sql(&format!(
-        "UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'",
+        "UPDATE channel SET last_hlc = {} WHERE name = 'k.a.durable'",
         now.hlc + YEAR
     ));
     let [slow, fast] = wait_until_clustered([slow, start(storage, "beta")]);

@@ -255,9 +255,8 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
 
     let hub = start(storage);
     drop(hub);
-    // `place` is the column that orders the messages.
     let rows = storage
-        .sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
+        .sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY hlc");
     let mut stored: Vec<BTreeMap<u64, (String, u64)>> = vec![BTreeMap::new(); PUBLISHERS];
     let mut last_id = String::new();
     let mut last_seq = 0;
@@ -303,12 +302,12 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
 }
 
 /// While `is_failing` is set, makes every publish that has an idempotency key fail. This works by
-/// renaming the `once` table, which stores the keys.
+/// renaming the table that stores the keys.
 fn set_failing(storage: &Storage, is_failing: bool) {
     let (from, to) = if is_failing {
-        ("once", "unavailable")
+        ("idempotency_key", "unavailable")
     } else {
-        ("unavailable", "once")
+        ("unavailable", "idempotency_key")
     };
     storage.sql(&format!("ALTER TABLE {from} RENAME TO {to}"));
 }

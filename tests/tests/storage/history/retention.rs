@@ -251,10 +251,9 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
         }
     }
     save(&mut *database, &messages);
-    // `kept` marks a channel as durable.
-    storage.sql("UPDATE channel SET kept = true WHERE name <> 'recent'");
+    storage.sql("UPDATE channel SET is_durable = true WHERE name <> 'recent'");
     storage.sql(&format!(
-        "UPDATE channel SET keep_ms = {} WHERE name = 'durable'",
+        "UPDATE channel SET max_age_ms = {} WHERE name = 'durable'",
         20 * DAY_MS
     ));
 
@@ -317,7 +316,7 @@ fn one_cleanup_expires_hundreds_of_channels(storage: &Storage) {
     let stored = || {
         storage.sql(
             "SELECT (SELECT min(seq) FROM message), (SELECT count(*) FROM message), sum(messages),
-                sum(bytes), count(DISTINCT evicted_place)
+                sum(bytes), count(DISTINCT evicted_hlc)
             FROM channel",
         )
     };
@@ -334,7 +333,7 @@ fn byte_limit_of_written_channel_needs_no_sweep(storage: &Storage) {
     let mut database = storage.open("alpha");
     let message = |seq| ("audit".to_owned(), record(seq));
     save(&mut *database, &(0..10).map(message).collect::<Vec<_>>());
-    storage.sql("UPDATE channel SET kept = true, keep_bytes = 4");
+    storage.sql("UPDATE channel SET is_durable = true, max_bytes = 4");
 
     let intents = [WriteIntent {
         channel: "audit".to_owned(),
@@ -357,7 +356,7 @@ fn disk_budget_evicts_from_largest_non_durable_channels(storage: &Storage) {
         &mut *database,
         &names.zip((0..).map(record)).collect::<Vec<_>>(),
     );
-    storage.sql("UPDATE channel SET kept = true WHERE name = 'durable'");
+    storage.sql("UPDATE channel SET is_durable = true WHERE name = 'durable'");
 
     // Each message counts as 101 bytes.
     let stored = || {
@@ -399,8 +398,7 @@ fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
             .map(|seq| (format!("c{seq}"), record(seq)))
             .collect::<Vec<_>>(),
     );
-    // `stays` marks a channel that was created explicitly, which exempts it from eviction.
-    storage.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
+    storage.sql("UPDATE channel SET is_permanent = true WHERE name = 'c0'");
     clean(
         &mut *database,
         Expiry {
@@ -434,9 +432,10 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
     let messages: Vec<_> = names.into_iter().zip((0..).map(record)).collect();
     save(&mut *database, &messages);
     storage.sql(
-        "UPDATE channel SET kept = true, created_ms = 0, last_seq = 41, stays = (name = 'created'),
+        "UPDATE channel SET is_durable = true, created_ms = 0, last_seq = 41,
+            is_permanent = (name = 'created'),
             monitored = CASE name WHEN 'monitored' THEN 1 ELSE 0 END,
-            keep_ms = CASE WHEN name <> 'unexpired' THEN 1 END",
+            max_age_ms = CASE WHEN name <> 'unexpired' THEN 1 END",
     );
 
     let mut sweep = |day: i64, channels| {
@@ -453,7 +452,7 @@ fn abandoned_durable_channels_are_evicted_near_channel_limit(storage: &Storage) 
             }),
         );
         storage
-            .sql("SELECT name FROM channel WHERE kept ORDER BY name")
+            .sql("SELECT name FROM channel WHERE is_durable ORDER BY name")
             .join(" ")
     };
     assert_eq!(sweep(1, 1), "abandoned created monitored unexpired");

@@ -628,9 +628,9 @@ impl WriteOp for InDoubtCommit {
             };
             // Compare more than the position, because after a rollback another server may have
             // reused it.
-            // The `place` column holds the position, and server 0 marks durable messages.
+            // The `hlc` column holds the position, and server 0 marks durable messages.
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
-                WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
+                WHERE server = 0 AND hlc = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
             let position = first.first_id.hlc;
             let at_ms = batch.at.unix_ms();
             if transaction

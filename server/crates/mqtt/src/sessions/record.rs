@@ -76,7 +76,7 @@ impl From<&TopicFilter> for Subscription {
             filter: filter.text.to_string(),
             options: filter.options.into(),
             identifier: filter.subscription_id,
-            lacks_retained: filter.retained_pending,
+            retained_pending: filter.retained_pending,
         }
     }
 }
@@ -88,7 +88,7 @@ impl From<Subscription> for TopicFilter {
             options: row.options as u8,
             subscription_id: row.identifier,
             number: row.number,
-            retained_pending: row.lacks_retained,
+            retained_pending: row.retained_pending,
         }
     }
 }

@@ -181,7 +181,10 @@ mod tests {
                         will: Some((1, "{}".into())),
                     }],
                 )?;
-                sql.execute("UPDATE mqtt_session SET left_ms = left_ms - 86400000", &[])?;
+                sql.execute(
+                    "UPDATE mqtt_session SET disconnected_ms = disconnected_ms - 86400000",
+                    &[],
+                )?;
                 sql.execute("UPDATE job SET due_ms = due_ms - 86400000", &[])?;
                 Ok(fence)
             });

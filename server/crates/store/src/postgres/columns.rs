@@ -4,9 +4,6 @@
 //! The statements wrap an array in `(SELECT $1)` to hide its length from the planner. If the
 //! planner saw a short array, it would prefer a custom plan to the cached generic one. It would
 //! then replan the statement for each commit, which takes longer than running it.
-//!
-//! In the schema, `place` is a hybrid logical clock (HLC) value. The table `once` stores
-//! idempotency keys, with their prefix in `stem`, and the table `counted` stores channel counters.
 
 use super::connection::Values;
 
@@ -44,26 +41,26 @@ macro_rules! add_messages {
     ($on_conflict:literal, $also:literal) => {
         concat!(
             "WITH added AS (
-                INSERT INTO hubbub.message (channel, place, server, seq, origin, at_ms, bytes,
+                INSERT INTO hubbub.message (channel, hlc, server, seq, origin, at_ms, bytes,
                     is_json, sender, headers, reply, payload, payload_bytes)
                 SELECT * FROM unnest((SELECT $1::bigint[]), $2::bigint[], $3::integer[],
                     $4::bigint[], $5::integer[], $6::bigint[], $7::integer[], $8::boolean[],
                     $9::text[], $10::text[], $11::text[], $12::text[], $13::bytea[]) ",
             $on_conflict,
-            " RETURNING channel, place, server, seq, origin, at_ms, bytes
+            " RETURNING channel, hlc, server, seq, origin, at_ms, bytes
             )",
             $also,
             " UPDATE hubbub.channel
             SET last_seq = greatest(last_seq, new.seq),
-                last_place = greatest(last_place, new.place),
-                write_behind_place = greatest(write_behind_place, new.write_behind),
+                last_hlc = greatest(last_hlc, new.hlc),
+                write_behind_hlc = greatest(write_behind_hlc, new.write_behind),
                 oldest_ms = least(oldest_ms, new.oldest),
                 messages = channel.messages + new.messages,
                 bytes = channel.bytes + new.bytes
             FROM (
                 SELECT channel AS id, max(seq) FILTER (WHERE origin = 1) AS seq,
-                    max(place) AS place, count(*) AS messages,
-                    max(place) FILTER (WHERE server <> 0) AS write_behind,
+                    max(hlc) AS hlc, count(*) AS messages,
+                    max(hlc) FILTER (WHERE server <> 0) AS write_behind,
                     min(at_ms) AS oldest, sum(bytes) AS bytes
                 FROM added GROUP BY channel) AS new
             WHERE channel.id = new.id AND channel.id = ANY((SELECT $1)::bigint[])"
@@ -87,7 +84,7 @@ columns! {
     add_messages!(
         "ON CONFLICT DO NOTHING",
         ", queued AS (
-            INSERT INTO hubbub.search_queue SELECT place, server, channel FROM added
+            INSERT INTO hubbub.search_queue SELECT hlc, server, channel FROM added
             ON CONFLICT DO NOTHING)"
     )
 }
@@ -98,7 +95,7 @@ columns! {
         channel: i64, prefix: String, number: i64, count: i64, seq: i64, hlc: i64, server: i32,
         at_ms: i64
     }
-    "INSERT INTO hubbub.once
+    "INSERT INTO hubbub.idempotency_key
     SELECT *
     FROM unnest((SELECT $1::bigint[]), $2::text[], $3::bigint[], $4::bigint[],
         $5::bigint[], $6::bigint[], $7::integer[], $8::bigint[])
@@ -108,7 +105,7 @@ columns! {
 columns! {
     /// Per-server channel counters to upsert.
     CounterRows { channel: i64, server: i32, last_seq: i64, published: i64 }
-    "INSERT INTO hubbub.counted AS old
+    "INSERT INTO hubbub.channel_counter AS old
     SELECT channel, server, max(last_seq), max(published)
     FROM unnest($1::bigint[], $2::integer[], $3::bigint[], $4::bigint[]) AS new
         (channel, server, last_seq, published)
@@ -143,13 +140,14 @@ columns! {
     /// ranges with the same prefix do not overlap, so at most one matching range starts before
     /// `first`.
     DedupLookups { channel: String, prefix: String, first: i64, last: i64 }
-    "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
+    "SELECT DISTINCT wanted.channel, wanted.prefix, idempotency_key.number, count, seq, hlc, server
     FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[])
-        AS wanted (channel, stem, first, last)
+        AS wanted (channel, prefix, first, last)
     JOIN hubbub.channel ON channel.name = wanted.channel
     CROSS JOIN LATERAL (
-        SELECT * FROM hubbub.once
-        WHERE once.channel = channel.id AND once.stem = wanted.stem AND number < last
-        ORDER BY number DESC LIMIT last - first) AS once
+        SELECT * FROM hubbub.idempotency_key
+        WHERE idempotency_key.channel = channel.id AND idempotency_key.prefix = wanted.prefix
+            AND number < last
+        ORDER BY number DESC LIMIT last - first) AS idempotency_key
     WHERE number + count > first"
 }

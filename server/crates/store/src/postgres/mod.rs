@@ -45,7 +45,6 @@ pub struct Postgres {
     /// The pid of the PostgreSQL backend process that served the latest session.
     backend_pid: i32,
     /// The greatest hybrid logical clock (HLC) value that was stored when the database was opened.
-    /// The schema calls such a value a `place`.
     last_hlc: u64,
     /// The name that identifies this database as the source of sequence numbers.
     origin: String,
@@ -90,7 +89,7 @@ impl Postgres {
         connection.execute_batch("RESET synchronous_commit")?;
 
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),
-                (SELECT coalesce(max(last_place), 0) FROM hubbub.channel)
+                (SELECT coalesce(max(last_hlc), 0) FROM hubbub.channel)
             FROM hubbub.server
             WHERE name = $1";
         let row = connection.fetch_one(select, &[&name])?;

@@ -93,14 +93,13 @@ impl Reader for PostgresReader {
     }
 
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        // `stays` means permanent and `kept` means durable. The table `counted` holds each server's
-        // counters for each channel.
         let select =
-            "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0),
-                stays, kept, keep_ms, keep_bytes, messages > 0, id, disk_share IS NOT NULL
+            "SELECT name, created_ms, coalesce(channel_counter.last_seq, 0), coalesce(published, 0),
+                is_permanent, is_durable, max_age_ms, max_bytes, messages > 0, id,
+                    disk_share IS NOT NULL
             FROM hubbub.channel
-            LEFT JOIN hubbub.counted
-                ON counted.channel = id AND counted.channel > $2 AND server = $1
+            LEFT JOIN hubbub.channel_counter
+                ON channel_counter.channel = id AND channel_counter.channel > $2 AND server = $1
             WHERE id > $2 AND name IS NOT NULL
             ORDER BY id LIMIT $3";
         let server = self.server;

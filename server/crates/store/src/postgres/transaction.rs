@@ -3,9 +3,6 @@
 //! Beginning a transaction locks its channels and prefetches their state. Writes are then buffered
 //! in memory and pipelined with the commit, so a transaction takes two round trips regardless of
 //! its size.
-//!
-//! In the schema, `place` is a hybrid logical clock (HLC) value, `kept` means durable, and `stays`
-//! means permanent. The table `counted` holds each server's counters for each channel.
 
 use super::Session;
 use super::columns::{
@@ -81,13 +78,14 @@ struct BufferedRows {
 /// The subquery lets PostgreSQL reuse its cached plan, as explained in [`super::columns`]. `+ 0`
 /// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
-    "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version, monitored <> 0
+    "SELECT name, id, last_seq, last_hlc, messages, bytes, is_durable, deleted_version,
+        monitored <> 0
     FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[])
     ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
 const SELECT_VERSIONS: &str = "SELECT groups_version,
-        coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0)
+        coalesce((SELECT version FROM hubbub.feed WHERE name = 'sessions'), 0)
     FROM hubbub.hub";
 const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000
@@ -494,7 +492,7 @@ impl Transaction for PostgresTransaction<'_> {
     fn set_message_size(&mut self, channel: &str, id: MessageId, size: u64) -> Result<(), Error> {
         let update = "UPDATE message SET bytes = $4
             WHERE channel = (SELECT id FROM channel WHERE name = $1)
-                AND place = $2 AND server + 0 = $3";
+                AND hlc = $2 AND server + 0 = $3";
         self.execute(update, &[&channel, &id.hlc, &id.server, &size])
             .map(drop)
     }
@@ -503,20 +501,23 @@ impl Transaction for PostgresTransaction<'_> {
         let id = self.channel(name)?.id;
         self.flush_channel(name)?;
         self.execute(
-            "UPDATE channel SET name = NULL, kept = false WHERE id = $1",
+            "UPDATE channel SET name = NULL, is_durable = false WHERE id = $1",
             &[&id],
         )?;
-        let insert = "INSERT INTO channel (name, created_ms, last_seq, last_place)
-            SELECT $1, now_ms(), last_seq, last_place FROM channel WHERE id = $2";
+        let insert = "INSERT INTO channel (name, created_ms, last_seq, last_hlc)
+            SELECT $1, now_ms(), last_seq, last_hlc FROM channel WHERE id = $2";
         self.execute(insert, &[&name, &id]).map(drop)
     }
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
-        let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
+        let update = "WITH own AS (DELETE FROM hubbub.channel_counter WHERE channel = $1
+            AND server = $2)
             UPDATE hubbub.channel
             SET name = NULL
-            WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0 AND deleted_ms IS NULL
-                AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
+            WHERE id = $1 AND NOT is_permanent AND NOT is_durable AND last_seq = 0
+                AND deleted_ms IS NULL
+                AND NOT EXISTS (SELECT FROM hubbub.channel_counter WHERE channel = $1
+                    AND server <> $2)";
         let id = self.channel(name)?.id;
         self.deferred
             .push((update, vec![Box::new(id), Box::new(self.server)]));

@@ -27,7 +27,7 @@ pub fn get(sql: &mut dyn Sql, channel: &str, id: MessageId) -> Result<Page, Erro
     let select = concat!(
         select_messages!(),
         "message WHERE channel = (SELECT id FROM channel WHERE name = $1)
-            AND place = $4 AND server + 0 = $5"
+            AND hlc = $4 AND server + 0 = $5"
     );
     let Expiry { now_ms, max_age_ms } = Expiry::NEVER;
     let row = sql.query_opt(
@@ -53,9 +53,9 @@ pub fn find_by_header(
     macro_rules! select_from {
         ($table:literal) => {
             concat!(
-                "SELECT name, place, server FROM searched CROSS JOIN ",
+                "SELECT name, hlc, server FROM searched CROSS JOIN ",
                 $table,
-                " WHERE channel = searched.id AND place > $1 AND strpos(headers, $2) > 0"
+                " WHERE channel = searched.id AND hlc > $1 AND strpos(headers, $2) > 0"
             )
         };
     }
@@ -67,7 +67,7 @@ pub fn find_by_header(
         select_from!("message"),
         " UNION ALL ",
         select_from!("staged_message"),
-        " ORDER BY place LIMIT 200"
+        " ORDER BY hlc LIMIT 200"
     );
     let header = format!(r#"{name}":{}"#, serde_json::Value::from(value));
     let rows = sql.query(select, &[&after, &header, &channel])?;
@@ -94,7 +94,7 @@ pub fn rewrite(
     let (is_json, payload, payload_bytes) = to_columns(new.payload);
     let update = "UPDATE message
         SET is_json = $4, payload = $5, payload_bytes = $6, headers = $7, reply = $8
-        WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place = $2 AND server + 0 = $3";
+        WHERE channel = (SELECT id FROM channel WHERE name = $1) AND hlc = $2 AND server + 0 = $3";
     sql.execute(
         update,
         &[
@@ -115,9 +115,9 @@ pub fn rewrite(
         &[&channel, &growth],
     )?;
 
-    let upsert = "INSERT INTO amendment (channel, place, server, version, is_deleted)
+    let upsert = "INSERT INTO amendment (channel, hlc, server, version, is_deleted)
         VALUES ($1, $2, $3, $4, $5)
-        ON CONFLICT (channel, place, server) DO UPDATE SET version = $4, is_deleted = $5";
+        ON CONFLICT (channel, hlc, server) DO UPDATE SET version = $4, is_deleted = $5";
     sql.execute(
         upsert,
         &[&channel, &id.hlc, &id.server, &version, &is_deleted],
@@ -133,7 +133,7 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
 
 /// Returns the first `limit` amendments after a version.
 pub fn after(sql: &mut dyn Sql, version: i64, limit: usize) -> Result<Vec<Amendment>, Error> {
-    let select = "SELECT channel, place, server, version FROM amendment
+    let select = "SELECT channel, hlc, server, version FROM amendment
         WHERE version > $1 ORDER BY version LIMIT $2";
     let rows = sql.query(select, &[&version, &limit])?;
     let amendments = rows.iter().map(|row| {
@@ -173,7 +173,7 @@ pub fn revision(
 pub(super) fn prune(sql: &mut dyn Sql, evicted: &BTreeMap<i64, i64>) -> Result<(), Error> {
     let select_amended = "SELECT id, name FROM channel WHERE id = ANY($1)
         AND (SELECT 1 FROM amendment WHERE amendment.channel = channel.name LIMIT 1) IS NOT NULL";
-    let delete = "DELETE FROM amendment WHERE channel = $1 AND place <= $2";
+    let delete = "DELETE FROM amendment WHERE channel = $1 AND hlc <= $2";
     let ids: Vec<i64> = evicted.keys().copied().collect();
     for row in sql.query(select_amended, &[&ids])? {
         sql.execute(delete, &[&row.get::<&str>(1)?, &evicted.get(&row.get(0)?)])?;

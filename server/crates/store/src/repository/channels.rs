@@ -4,9 +4,6 @@
 //! update their caches. A deleted channel leaves an empty row as a tombstone, so the feed needs no
 //! deletion log. A transaction must lock each channel that it changes by declaring a
 //! [`crate::WriteIntent`].
-//!
-//! In the schema, `stays` means permanent and `kept` means durable. `keep_ms` and `keep_bytes` are
-//! the retention limits.
 
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, alerts, attachment, feed, monitors, queue};
@@ -83,7 +80,8 @@ pub struct Summary {
 macro_rules! select {
     ($condition:literal) => {
         concat!(
-            "SELECT name, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes,
+            "SELECT name, is_permanent, topic, topic_by, topic_at_ms, is_durable,
+                max_age_ms, max_bytes,
                 owner, tenant, messages > 0, deleted_version, id, disk_share
             FROM channel
             WHERE name IS NOT NULL AND ",
@@ -113,7 +111,7 @@ pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
 pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec<Summary>, Error> {
     // For a channel that was deleted and then reused, the column `created_ms` holds the time of the
     // deletion, so the time of its oldest message is returned instead.
-    let select = r#"SELECT name, coalesce(topic, ''), kept, keep_ms, keep_bytes, messages,
+    let select = r#"SELECT name, coalesce(topic, ''), is_durable, max_age_ms, max_bytes, messages,
             CASE WHEN deleted_version > 0 THEN coalesce(oldest_ms, created_ms) ELSE created_ms END
         FROM channel
         WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3 AND messages > 0
@@ -154,7 +152,10 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
     let mut after = 0_i64;
     loop {
         let rows = sql.query(
-            select!("(stays OR kept OR deleted_version > 0) AND id > $1 ORDER BY id LIMIT $2"),
+            select!(
+                "(is_permanent OR is_durable OR deleted_version > 0) AND id > $1
+                ORDER BY id LIMIT $2"
+            ),
             &[&after, &PAGE_ROWS],
         )?;
         let Some(last) = rows.last() else {
@@ -206,7 +207,7 @@ pub fn has_room(
     default_limit: usize,
 ) -> Result<bool, Error> {
     let select = "SELECT NOT EXISTS (SELECT 1 FROM channel
-        WHERE name = $1 AND bytes + $2 > CASE WHEN kept THEN keep_bytes ELSE $3 END / 4 * 3)";
+        WHERE name = $1 AND bytes + $2 > CASE WHEN is_durable THEN max_bytes ELSE $3 END / 4 * 3)";
     sql.query_one(select, &[&name, &bytes, &default_limit])?
         .get(0)
 }
@@ -229,12 +230,13 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     let text = topic.map(|topic| &topic.text);
     let by = topic.map(|topic| &topic.by);
     let at_ms = topic.map(|topic| topic.at_ms);
-    let upsert = "INSERT INTO channel (name, version, stays, topic, topic_by, topic_at_ms,
-            kept, keep_ms, keep_bytes, owner, tenant, disk_share, created_ms)
+    let upsert = "INSERT INTO channel (name, version, is_permanent, topic, topic_by, topic_at_ms,
+            is_durable, max_age_ms, max_bytes, owner, tenant, disk_share, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, now_ms())
         ON CONFLICT (name) DO UPDATE
-        SET version = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
-            kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11, disk_share = $12";
+        SET version = $2, is_permanent = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
+            is_durable = $7, max_age_ms = $8, max_bytes = $9, owner = $10,
+                tenant = $11, disk_share = $12";
     let is_durable = retention.is_some();
     sql.execute(
         upsert,
@@ -268,10 +270,11 @@ pub fn set_retention(
         .try_for_each(|(name, _)| sql.flush_channel(name))?;
     let version = feed::advance(sql, FEED)?.number;
 
-    let upsert = "INSERT INTO channel (name, version, kept, keep_ms, keep_bytes, created_ms)
+    let upsert =
+        "INSERT INTO channel (name, version, is_durable, max_age_ms, max_bytes, created_ms)
         VALUES ($1, $2, true, $3, $4, now_ms())
         ON CONFLICT (name) DO UPDATE
-        SET version = $2, kept = true, keep_ms = $3, keep_bytes = $4, disk_share = NULL
+        SET version = $2, is_durable = true, max_age_ms = $3, max_bytes = $4, disk_share = NULL
         WHERE channel.version <= $5";
     let rows = channels.iter().map(|(name, retention)| {
         let [ms, bytes] = retention_params(*retention);
@@ -300,8 +303,8 @@ pub(super) fn release_abandoned(
     limit: usize,
 ) -> Result<bool, Error> {
     let select = "SELECT id FROM channel
-        WHERE kept AND NOT stays AND messages = 0 AND monitored = 0
-            AND last_place >> 13 < $1 AND created_ms < $1
+        WHERE is_durable AND NOT is_permanent AND messages = 0 AND monitored = 0
+            AND last_hlc >> 13 < $1 AND created_ms < $1
             AND NOT EXISTS (SELECT 1 FROM alert WHERE alert.channel = channel.name)
             AND id NOT IN (SELECT channel FROM staged_message)
         LIMIT $2 FOR UPDATE SKIP LOCKED";
@@ -316,12 +319,12 @@ pub(super) fn release_abandoned(
 
     let version = feed::advance(sql, FEED)?.number;
     let update = "UPDATE channel
-        SET version = $2, kept = false, keep_ms = NULL, keep_bytes = NULL, created_ms = $3,
+        SET version = $2, is_durable = false, max_age_ms = NULL, max_bytes = NULL, created_ms = $3,
             deleted_ms = NULL
         WHERE id = ANY($1)";
     sql.execute(update, &[&ids, &version, &now_ms])?;
 
-    let raise = "INSERT INTO eviction_watermark (id, place, seq)
+    let raise = "INSERT INTO eviction_watermark (id, hlc, seq)
         SELECT 1, 0, max(last_seq) FROM channel WHERE id = ANY($1)
         ON CONFLICT (id) DO UPDATE SET seq = excluded.seq
         WHERE eviction_watermark.seq < excluded.seq";
@@ -378,16 +381,17 @@ pub(crate) fn copy(
     target: &mut dyn Transaction,
     name: &str,
 ) -> Result<(), Error> {
-    let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms,
-            keep_bytes, owner, tenant, deleted_ms, monitored, evicted_place, last_place,
+    let select = "SELECT name, created_ms, is_permanent, topic, topic_by, topic_at_ms,
+        is_durable, max_age_ms,
+            max_bytes, owner, tenant, deleted_ms, monitored, evicted_hlc, last_hlc,
             disk_share, revision
         FROM channel
         WHERE name = $1";
     let update = "UPDATE channel
-        SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
-            kept = $7, keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11,
-            deleted_ms = $12, monitored = $13, evicted_place = $14,
-            last_place = CASE WHEN last_place < $15 THEN $15 ELSE last_place END, disk_share = $16,
+        SET created_ms = $2, is_permanent = $3, topic = $4, topic_by = $5, topic_at_ms = $6,
+            is_durable = $7, max_age_ms = $8, max_bytes = $9, owner = $10, tenant = $11,
+            deleted_ms = $12, monitored = $13, evicted_hlc = $14,
+            last_hlc = CASE WHEN last_hlc < $15 THEN $15 ELSE last_hlc END, disk_share = $16,
             revision = $17
         WHERE name = $1";
     let row = source.query_one(select, &[&name])?;

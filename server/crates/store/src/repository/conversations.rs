@@ -24,7 +24,7 @@ pub struct Conversation {
 macro_rules! select {
     ($condition:literal) => {
         concat!(
-            "SELECT channel, read_place, read_server, notify FROM conversation WHERE account = $1 ",
+            "SELECT channel, read_hlc, read_server, notify FROM conversation WHERE account = $1 ",
             $condition
         )
     };
@@ -90,7 +90,7 @@ pub fn add(
         None => unread::last_id(sql, channel)?.unwrap_or_default(),
     };
     let insert =
-        "INSERT INTO conversation (account, channel, read_place, read_server, notify, is_listed)
+        "INSERT INTO conversation (account, channel, read_hlc, read_server, notify, is_listed)
         SELECT key, $2, $3, $4, $5, true FROM account WHERE key = $1";
     let notify = NotifyLevel::default().as_str();
     let server = read.server;
@@ -144,8 +144,8 @@ pub fn mark_read(
 ) -> Result<bool, Error> {
     // A transaction combines many writes, which would otherwise lock rows in any order.
     lock_hub(sql)?;
-    let update = "UPDATE conversation SET read_place = $3, read_server = $4
-        WHERE account = $1 AND channel = $2 AND (read_place, read_server) < ($3, $4)";
+    let update = "UPDATE conversation SET read_hlc = $3, read_server = $4
+        WHERE account = $1 AND channel = $2 AND (read_hlc, read_server) < ($3, $4)";
     Ok(sql.execute(update, &[&account, &channel, &id.hlc, &id.server])? > 0)
 }
 
@@ -177,7 +177,7 @@ pub fn follower_counts(
 /// Lets the messages expire of every direct conversation whose last participant is `account`. Call
 /// it before deleting the account.
 pub fn expire_abandoned(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
-    let update = "UPDATE channel SET keep_ms = 0 WHERE name IN (
+    let update = "UPDATE channel SET max_age_ms = 0 WHERE name IN (
         SELECT own.channel FROM conversation AS own
         WHERE account = $1 AND own.channel LIKE '$dm.%' AND NOT EXISTS
             (SELECT 1 FROM conversation WHERE conversation.channel = own.channel AND account <> $1))";

@@ -6,8 +6,6 @@
 //!
 //! The log is pruned up to a version called the *horizon*. A reader whose cursor is older than the
 //! horizon receives a snapshot of the whole table.
-//!
-//! Despite their names, the tables `mqtt_feed` and `mqtt_deletion` serve all feeds.
 
 use super::lock_hub;
 use crate::{Error, Param, Reader, Sql};
@@ -82,10 +80,10 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, 
     // All feeds share one lock. Separate locks could deadlock, because a transaction combines many
     // writes and would acquire the locks in any order.
     lock_hub(sql)?;
-    let upsert = "INSERT INTO mqtt_feed (name, version, horizon)
+    let upsert = "INSERT INTO feed (name, version, horizon)
         VALUES ($1, 1, 0)
         ON CONFLICT (name) DO UPDATE
-        SET version = mqtt_feed.version + 1
+        SET version = feed.version + 1
         RETURNING version, now_ms()";
     let row = sql.query_one(upsert, &[&feed])?;
     Ok(Version {
@@ -105,7 +103,7 @@ impl Version {
         if keys.is_empty() {
             return Ok(());
         }
-        let upsert = "INSERT INTO mqtt_deletion (feed, key, version, deleted_ms)
+        let upsert = "INSERT INTO feed_tombstone (feed, key, version, deleted_ms)
             VALUES ($1, $2, $3, $4)
             ON CONFLICT (feed, key) DO UPDATE
             SET version = excluded.version, deleted_ms = excluded.deleted_ms";
@@ -121,7 +119,7 @@ impl Version {
 
         // A single version can have many deletions, so bound the number of entries too.
         let select_nth = "SELECT version
-            FROM mqtt_deletion
+            FROM feed_tombstone
             WHERE feed = $1
             ORDER BY version DESC LIMIT 1 OFFSET $2";
         let mut horizon = self.number - DELETION_LOG_VERSIONS;
@@ -130,10 +128,10 @@ impl Version {
                 sql.query_opt(select_nth, &[&self.feed, &(5 * DELETION_LOG_VERSIONS)])?;
             horizon = horizon.max(nth_newest.map_or(Ok(0), |row| row.get(0))?);
         }
-        let prune = "DELETE FROM mqtt_deletion WHERE feed = $1 AND version <= $2";
+        let prune = "DELETE FROM feed_tombstone WHERE feed = $1 AND version <= $2";
         if sql.execute(prune, &[&self.feed, &horizon])? > 0 {
             sql.execute(
-                "UPDATE mqtt_feed SET horizon = $2 WHERE name = $1",
+                "UPDATE feed SET horizon = $2 WHERE name = $1",
                 &[&self.feed, &horizon],
             )?;
         }
@@ -160,7 +158,7 @@ pub(super) fn changes<T>(
     }
 
     if cursor.is_reachable_from(since) && horizon <= since.version {
-        let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
+        let select = "SELECT key FROM feed_tombstone WHERE feed = $1 AND version > $2";
         let keys = sql.query(select, &[&feed, &since.version])?;
         // Check the horizon again, because the log may have been pruned in the meantime.
         if version_and_horizon(sql, feed)?.1 <= since.version {
@@ -200,7 +198,7 @@ pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i6
 /// been pruned.
 pub(super) fn version_and_horizon(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
     let row = sql.query_opt(
-        "SELECT version, horizon FROM mqtt_feed WHERE name = $1",
+        "SELECT version, horizon FROM feed WHERE name = $1",
         &[&feed],
     )?;
     row.map_or(Ok((0, 0)), |row| Ok((row.get(0)?, row.get(1)?)))

@@ -5,8 +5,6 @@
 //!
 //! Servers cache the groups. Every change updates [`version`] under [`super::lock_hub`], so a
 //! single read shows whether the cache is current.
-//!
-//! Columns whose names end in `place` hold hybrid logical clock (HLC) values.
 
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
@@ -116,7 +114,7 @@ pub fn create(
 ) -> Result<Group, Error> {
     bump_version(sql)?;
     let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
-    let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_place)
+    let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_hlc)
         VALUES ($1, $2, $3, $4, now_ms(), $5)";
     sql.execute(insert, &[&queue, &name, &pattern, &owner, &hlc])?;
     Ok(Group {
@@ -333,7 +331,7 @@ pub fn charge_dead_letter(
 /// Returns the HLC value up to which a group's dead letters have been retried, or `None` if the
 /// group was deleted.
 pub fn retried_hlc(sql: &mut dyn Sql, group: GroupId) -> Result<Option<u64>, Error> {
-    let select = "SELECT retried_place FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
+    let select = "SELECT retried_hlc FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
     sql.query_opt(select, &[&group])?
         .map(|row| row.get(0))
         .transpose()
@@ -346,8 +344,7 @@ pub fn advance_retried_hlc(
     from: u64,
     to: u64,
 ) -> Result<bool, Error> {
-    let update =
-        "UPDATE consumer_group SET retried_place = $3 WHERE queue = $1 AND retried_place = $2";
+    let update = "UPDATE consumer_group SET retried_hlc = $3 WHERE queue = $1 AND retried_hlc = $2";
     Ok(sql.execute(update, &[&group, &from, &to])? > 0)
 }
 
@@ -358,7 +355,7 @@ pub fn add_backfill(
     after: u64,
     until: u64,
 ) -> Result<Backfill, Error> {
-    let insert = "INSERT INTO group_backfill (queue, after_place, until_place)
+    let insert = "INSERT INTO group_backfill (queue, after_hlc, until_hlc)
         VALUES ($1, $2, $3) RETURNING id";
     let id = sql
         .query_one(insert, &[&group.queue, &after, &until])?
@@ -374,8 +371,8 @@ pub fn add_backfill(
 
 /// Returns the unfinished backfills whose range ends before `hlc`.
 pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
-    let select = "SELECT id, queue, pattern, after_place, until_place
-        FROM group_backfill JOIN consumer_group USING (queue) WHERE until_place < $1 ORDER BY id";
+    let select = "SELECT id, queue, pattern, after_hlc, until_hlc
+        FROM group_backfill JOIN consumer_group USING (queue) WHERE until_hlc < $1 ORDER BY id";
     let decode = |row: &Row| {
         Ok(Backfill {
             id: row.get(0)?,
@@ -397,11 +394,11 @@ pub fn advance_backfill(
 ) -> Result<bool, Error> {
     let changed = match after {
         Some(after) => sql.execute(
-            "UPDATE group_backfill SET after_place = $3 WHERE id = $1 AND after_place = $2",
+            "UPDATE group_backfill SET after_hlc = $3 WHERE id = $1 AND after_hlc = $2",
             &[&backfill.id, &backfill.after, &after],
         ),
         None => sql.execute(
-            "DELETE FROM group_backfill WHERE id = $1 AND after_place = $2",
+            "DELETE FROM group_backfill WHERE id = $1 AND after_hlc = $2",
             &[&backfill.id, &backfill.after],
         ),
     };

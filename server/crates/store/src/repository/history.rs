@@ -1,8 +1,8 @@
 //! Queries on the stored messages of channels.
 //!
-//! Messages are ordered by their hybrid logical clock (HLC) value, which is the column `place`.
-//! Durable messages, whose channel has the column `kept` set, have the server number 0. Their HLC
-//! value is their *position* in commit order. All other messages are *write-behind*: they are
+//! Messages are ordered by their hybrid logical clock (HLC) value. Durable messages have the
+//! server number 0, and their HLC value is their *position* in commit order.
+//! All other messages are *write-behind*: they are
 //! stored after they have been delivered. Forward reads merge both kinds, and backward reads return
 //! the newest messages of one channel.
 //!
@@ -69,7 +69,7 @@ pub fn import(
         let state = sql.channel_state(channel)?;
         let is_full =
             |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
-        let select_is_oldest = "SELECT coalesce(min(place), 0) > $2
+        let select_is_oldest = "SELECT coalesce(min(hlc), 0) > $2
             FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1)";
         if limits.is_some_and(is_full)
@@ -84,7 +84,7 @@ pub fn import(
             "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5
             FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1)
-                AND place = $2 AND server = $3";
+                AND hlc = $2 AND server = $3";
         while let Some(row) = sql.query_opt(
             select_is_same,
             &[
@@ -107,7 +107,7 @@ pub fn import(
 /// Records that a channel's messages up to `hlc` were dropped before they could be saved.
 pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(), Error> {
     sql.execute(
-        "UPDATE channel SET evicted_place = $2 WHERE name = $1 AND evicted_place < $2",
+        "UPDATE channel SET evicted_hlc = $2 WHERE name = $1 AND evicted_hlc < $2",
         &[&channel, &hlc],
     )
     .map(drop)
@@ -158,11 +158,11 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
     if hlc == 0 {
         return Ok(());
     }
-    let upsert = "INSERT INTO eviction_watermark (id, place)
+    let upsert = "INSERT INTO eviction_watermark (id, hlc)
         VALUES (1, $1)
         ON CONFLICT (id) DO UPDATE
-        SET place = excluded.place
-        WHERE eviction_watermark.place < excluded.place";
+        SET hlc = excluded.hlc
+        WHERE eviction_watermark.hlc < excluded.hlc";
     sql.execute(upsert, &[&hlc]).map(drop)
 }
 
@@ -177,7 +177,7 @@ pub fn possible_evictions<'a>(
     after: u64,
 ) -> Result<Vec<(String, MessageId)>, Error> {
     let Some(row) = sql.query_opt(
-        "SELECT place FROM eviction_watermark WHERE place > $1",
+        "SELECT hlc FROM eviction_watermark WHERE hlc > $1",
         &[&after],
     )?
     else {
@@ -189,10 +189,10 @@ pub fn possible_evictions<'a>(
     };
 
     let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
-    // Select the channels that already existed at `after`. `stays` means permanent.
-    let select =
-        "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
-        OR (SELECT min(place) FROM message WHERE message.channel = channel.id) <= $2)";
+    // Select the channels that already existed at `after`.
+    let select = "SELECT name FROM channel WHERE name = ANY($1) AND ((is_permanent OR is_durable)
+            AND created_ms < $3
+        OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) <= $2)";
     // Add one, because `after` may lie just before the message at which the client resumes.
     let rows = sql.query(
         select,
@@ -213,7 +213,7 @@ pub fn possible_evictions<'a>(
 /// Returns the HLC value up to which a channel has lost messages, or 0.
 pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
     sql.query_opt(
-        "SELECT evicted_place FROM channel WHERE name = $1",
+        "SELECT evicted_hlc FROM channel WHERE name = $1",
         &[&channel],
     )?
     .map_or(Ok(0), |row| row.get(0))
@@ -222,8 +222,8 @@ pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
 /// Returns `true` if a channel has had messages before the HLC value `before`, whether or not they
 /// are still stored.
 pub fn had_messages_before(sql: &mut dyn Sql, channel: &str, before: u64) -> Result<bool, Error> {
-    let select = "SELECT 1 FROM channel WHERE name = $1 AND (evicted_place > 0
-        OR (SELECT min(place) FROM message WHERE message.channel = channel.id) < $2)";
+    let select = "SELECT 1 FROM channel WHERE name = $1 AND (evicted_hlc > 0
+        OR (SELECT min(hlc) FROM message WHERE message.channel = channel.id) < $2)";
     Ok(sql.query_opt(select, &[&channel, &before])?.is_some())
 }
 
@@ -236,7 +236,7 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
     let after = query.after.unwrap_or(u64::MAX);
     let rows = match query.names {
         Some(names) => {
-            let select = "SELECT name, evicted_place, kept FROM channel WHERE name = ANY($1)";
+            let select = "SELECT name, evicted_hlc, is_durable FROM channel WHERE name = ANY($1)";
             sql.query(
                 select,
                 &[&names
@@ -246,10 +246,10 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
             )?
         }
         None => {
-            // The redundant `evicted_place > 0` lets the planner use the partial index.
-            let select = "SELECT name, evicted_place, kept FROM channel
-                WHERE evicted_place > 0 AND evicted_place > $1
-                    AND evicted_place > CASE WHEN kept THEN $2 ELSE CAST($3 AS BIGINT) END
+            // The redundant `evicted_hlc > 0` lets the planner use the partial index.
+            let select = "SELECT name, evicted_hlc, is_durable FROM channel
+                WHERE evicted_hlc > 0 AND evicted_hlc > $1
+                    AND evicted_hlc > CASE WHEN is_durable THEN $2 ELSE CAST($3 AS BIGINT) END
                     AND name IS NOT NULL";
             sql.query(
                 select,
@@ -298,7 +298,7 @@ pub fn newest(
             concat!(
                 $start,
                 $table,
-                "channel = (SELECT id FROM channel WHERE name = $1) AND place > $4 AND place < $5",
+                "channel = (SELECT id FROM channel WHERE name = $1) AND hlc > $4 AND hlc < $5",
                 $end
             )
         };
@@ -307,11 +307,11 @@ pub fn newest(
     let max_messages = max_messages.min(MAX_NEWEST);
 
     let select = from_both!(
-        "SELECT * FROM (SELECT place, message.bytes FROM ",
+        "SELECT * FROM (SELECT hlc, message.bytes FROM ",
         concat!(
             " AND ",
             is_live!(),
-            " ORDER BY place DESC LIMIT $6) AS newest"
+            " ORDER BY hlc DESC LIMIT $6) AS newest"
         )
     );
     let rows = reader.query(
@@ -424,10 +424,10 @@ enum Source {
 macro_rules! select_keys {
     ($from_where:literal) => {
         concat!(
-            "SELECT place, message.bytes, (SELECT name FROM channel WHERE id = message.channel) \
+            "SELECT hlc, message.bytes, (SELECT name FROM channel WHERE id = message.channel) \
              FROM ",
             $from_where,
-            " AND place > $1 AND place <= $2 ORDER BY place LIMIT $3"
+            " AND hlc > $1 AND hlc <= $2 ORDER BY hlc LIMIT $3"
         )
     };
 }
@@ -437,9 +437,9 @@ macro_rules! select_keys {
 macro_rules! select_nth {
     ($condition:literal) => {
         concat!(
-            "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND ",
+            "SELECT id, (SELECT hlc FROM message WHERE message.channel = channel.id AND ",
             $condition,
-            " AND place > $2 ORDER BY place LIMIT 1 OFFSET $3) FROM channel WHERE id = ANY($1)"
+            " AND hlc > $2 ORDER BY hlc LIMIT 1 OFFSET $3) FROM channel WHERE id = ANY($1)"
         )
     };
 }
@@ -563,7 +563,7 @@ impl Search<'_> {
         let (ids, select_nth, select) = if source == Source::Durable {
             (
                 self.channels.with_messages_after(after),
-                select_nth!("server + 0 = 0 AND place <= $4"),
+                select_nth!("server + 0 = 0 AND hlc <= $4"),
                 select_keys!("message WHERE channel = ANY($4) AND server + 0 = 0"),
             )
         } else {
@@ -571,7 +571,7 @@ impl Search<'_> {
                 self.channels.with_write_behind_after(after),
                 select_nth!(
                     "server + 0 <> 0
-                    AND place <= CASE WHEN write_behind_place < $4 THEN write_behind_place ELSE $4 END"
+                    AND hlc <= CASE WHEN write_behind_hlc < $4 THEN write_behind_hlc ELSE $4 END"
                 ),
                 select_keys!("message WHERE channel = ANY($4) AND server + 0 <> 0"),
             )
@@ -690,28 +690,28 @@ impl Search<'_> {
                 Source::Durable,
                 concat!(
                     select_messages!(),
-                    "message WHERE server = 0 AND place = ANY($1)"
+                    "message WHERE server = 0 AND hlc = ANY($1)"
                 ),
             ),
             (
                 Source::WriteBehind,
                 concat!(
                     select_messages!(),
-                    "message WHERE server <> 0 AND place = ANY($1)"
+                    "message WHERE server <> 0 AND hlc = ANY($1)"
                 ),
             ),
             (
                 Source::Staged,
                 concat!(
                     select_messages!(),
-                    "staged_message AS message WHERE server <> 0 AND place = ANY($1)"
+                    "staged_message AS message WHERE server <> 0 AND hlc = ANY($1)"
                 ),
             ),
             (
                 Source::StagedDurable,
                 concat!(
                     select_messages!(),
-                    "staged_message AS message WHERE server = 0 AND place = ANY($1)"
+                    "staged_message AS message WHERE server = 0 AND hlc = ANY($1)"
                 ),
             ),
         ] {

@@ -41,13 +41,13 @@ impl<'a> MatchingChannels<'a> {
     pub(super) fn list_more(&mut self, sql: &mut dyn Sql, mut limit: usize) -> Result<bool, Error> {
         if let Some(names) = self.query.names.filter(|_| !self.prefixes.is_empty()) {
             let select =
-                "SELECT name, id, last_place, write_behind_place FROM channel WHERE name = ANY($1)";
+                "SELECT name, id, last_hlc, write_behind_hlc FROM channel WHERE name = ANY($1)";
             let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
             self.add(&sql.query(select, &[&names])?)?;
             self.prefixes.clear();
         }
 
-        let select = r#"SELECT name, id, last_place, write_behind_place FROM channel
+        let select = r#"SELECT name, id, last_hlc, write_behind_hlc FROM channel
             WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2 AND name <> $3
             ORDER BY name COLLATE "C" LIMIT $4"#;
         while let Some(&prefix) = self.prefixes.last() {

@@ -397,7 +397,7 @@ pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, E
 pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64, Error> {
     let select = "SELECT count(*)
         FROM (SELECT 1 FROM queue JOIN job ON job.queue = queue.id
-            WHERE queue.name LIKE $1 LIMIT $2) AS counted";
+            WHERE queue.name LIKE $1 LIMIT $2) AS channel_counter";
     sql.query_one(select, &[&name_pattern, &limit])?.get(0)
 }
 

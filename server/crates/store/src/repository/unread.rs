@@ -24,7 +24,7 @@ macro_rules! first {
     ($column:literal, $order:literal $(, $condition:literal)?) => {
         concat!(
             "(SELECT message.", $column, " FROM message WHERE message.channel = channel.id ",
-            $($condition,)? " ORDER BY place ", $order, ", server ", $order, " LIMIT 1), "
+            $($condition,)? " ORDER BY hlc ", $order, ", server ", $order, " LIMIT 1), "
         )
     };
 }
@@ -35,23 +35,19 @@ macro_rules! select_ends {
     ($condition:literal) => {
         concat!(
             "SELECT ",
-            first!("place", "DESC"),
+            first!("hlc", "DESC"),
             first!("server", "DESC"),
             first!("seq", "DESC"),
             first!("origin", "DESC"),
             first!("seq", "ASC"),
             first!("origin", "ASC"),
-            first!(
-                "seq",
-                "ASC",
-                "AND place >= $2 AND (place > $2 OR server > $3)"
-            ),
+            first!("seq", "ASC", "AND hlc >= $2 AND (hlc > $2 OR server > $3)"),
             first!(
                 "origin",
                 "ASC",
-                "AND place >= $2 AND (place > $2 OR server > $3)"
+                "AND hlc >= $2 AND (hlc > $2 OR server > $3)"
             ),
-            "id, messages, write_behind_place, revision
+            "id, messages, write_behind_hlc, revision
             FROM channel WHERE ",
             $condition
         )
@@ -102,16 +98,16 @@ pub fn count(sql: &mut dyn Sql, channels: &[String], marker: MessageId) -> Resul
 
     if !uncounted.is_empty() {
         let select = "SELECT count(*) FROM message
-            WHERE channel = ANY($1) AND place >= $2 AND (place > $2 OR server > $3)";
+            WHERE channel = ANY($1) AND hlc >= $2 AND (hlc > $2 OR server > $3)";
         let row = sql.query_one(select, &[&uncounted, &marker.hlc, &marker.server])?;
         unread.count += row.get::<u64>(0)?;
     }
     if unread.count > 0 && unread.revision > 0 {
         let select = "SELECT count(*) FROM amendment
-            WHERE channel = ANY($1) AND place >= $2 AND (place > $2 OR server > $3) AND is_deleted
+            WHERE channel = ANY($1) AND hlc >= $2 AND (hlc > $2 OR server > $3) AND is_deleted
                 AND (SELECT true FROM message
                     WHERE message.channel = (SELECT id FROM channel WHERE name = amendment.channel)
-                        AND place = amendment.place AND server + 0 = amendment.server)";
+                        AND hlc = amendment.hlc AND server + 0 = amendment.server)";
         let row = sql.query_one(select, &[&channels, &marker.hlc, &marker.server])?;
         unread.count = unread.count.saturating_sub(row.get(0)?);
     }
@@ -128,13 +124,13 @@ pub fn count_from(
 ) -> Result<u64, Error> {
     let select = "SELECT count(*) + (
             SELECT count(*) FROM staged_message
-            WHERE server = 0 AND place > $2 AND sender = $4
+            WHERE server = 0 AND hlc > $2 AND sender = $4
                 AND channel = (SELECT id FROM channel WHERE name = $1))
         FROM message
         WHERE message.channel = (SELECT id FROM channel WHERE name = $1)
-            AND place >= $2 AND (place > $2 OR server > $3) AND sender = $4
+            AND hlc >= $2 AND (hlc > $2 OR server > $3) AND sender = $4
             AND (SELECT true FROM amendment
-                WHERE amendment.channel = $1 AND amendment.place = message.place
+                WHERE amendment.channel = $1 AND amendment.hlc = message.hlc
                     AND amendment.server = message.server AND is_deleted) IS NULL";
     sql.query_one(select, &[&channel, &marker.hlc, &marker.server, &sender])?
         .get(0)
@@ -160,7 +156,7 @@ pub fn changed_channels(
 ) -> Result<Vec<String>, Error> {
     let select = r#"SELECT name FROM channel
         WHERE name COLLATE "C" > $1 AND name COLLATE "C" < $2 AND messages > 0
-            AND (last_place >= $3 OR id IN (SELECT channel FROM staged_message))
+            AND (last_hlc >= $3 OR id IN (SELECT channel FROM staged_message))
         ORDER BY name COLLATE "C" LIMIT $4"#;
     // `char::MAX` is a noncharacter, which no name contains.
     let end = format!("{prefix}{}", char::MAX);
@@ -179,7 +175,7 @@ impl Staged {
     /// Reads the staged messages of `channels`.
     pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Staged, Error> {
         let select =
-            "SELECT place, server, (SELECT name FROM channel WHERE id = staged_message.channel)
+            "SELECT hlc, server, (SELECT name FROM channel WHERE id = staged_message.channel)
             FROM staged_message WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1))";
         let mut ids = HashMap::<_, Vec<_>>::new();
         for row in sql.query(select, &[&channels])? {

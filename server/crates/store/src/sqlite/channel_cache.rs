@@ -1,7 +1,5 @@
 //! A write-back cache of channel rows, so that inserting a message requires no reads. Modified rows
 //! are written once, at commit.
-//!
-//! In the schema, `place` is a hybrid logical clock (HLC) value, and `kept` means durable.
 
 use crate::ChannelState;
 use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
@@ -182,8 +180,8 @@ impl ChannelCache {
     pub(crate) fn flush(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
             "UPDATE channel
-            SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
-                durable_seq = ?7, write_behind_place = ?8
+            SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_hlc = ?6,
+                durable_seq = ?7, write_behind_hlc = ?8
             WHERE id = ?1",
         )?;
         for index in self.dirty.drain(..) {
@@ -205,8 +203,8 @@ impl ChannelCache {
 }
 
 fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
-    let select = "SELECT id, last_seq, published, messages, bytes, last_place, write_behind_place,
-            durable_seq, kept, deleted_version, oldest_ms, monitored
+    let select = "SELECT id, last_seq, published, messages, bytes, last_hlc, write_behind_hlc,
+            durable_seq, is_durable, deleted_version, oldest_ms, monitored
         FROM channel
         WHERE name = ?1";
     let decode = |row: &rusqlite::Row<'_>| {

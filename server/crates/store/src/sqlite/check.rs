@@ -1,8 +1,5 @@
 //! The integrity check behind `hubbubd check --database`. Safe to run while a server is using the
 //! database.
-//!
-//! In the schema, `place` is a hybrid logical clock (HLC) value, and `stays` marks a permanent
-//! channel.
 
 use super::SqliteReader;
 use super::database::check_consistency;
@@ -40,7 +37,7 @@ const CONSISTENCY_CHECKS: &[&str] = &[
     ORDER BY name",
     "SELECT name || ' has a message that is newer than the one recorded as its latest'
     FROM channel JOIN temp.found ON channel.id = found.channel
-    WHERE name IS NOT NULL AND last_place < newest",
+    WHERE name IS NOT NULL AND last_hlc < newest",
     "SELECT format('%d messages belong to no channel', found) FROM temp.found
      WHERE channel NOT IN (SELECT id FROM channel)",
 ];
@@ -69,7 +66,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     connection.execute_batch(&format!(
         "CREATE TEMP TABLE found AS
             SELECT channel, count(*) AS found, sum({MESSAGE_BYTES_SQL}) AS size,
-                min(place) AS oldest, max(place) AS newest
+                min(hlc) AS oldest, max(hlc) AS newest
             FROM message GROUP BY channel;
         CREATE INDEX temp.found_channel ON found (channel);"
     ))?;
@@ -77,7 +74,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     let select =
         "SELECT count(*), ifnull(sum(found), 0), ifnull(sum(size), 0), min(oldest), max(newest)
         FROM channel LEFT JOIN temp.found ON channel.id = found.channel
-        WHERE name IS NOT NULL AND (stays OR published OR found)";
+        WHERE name IS NOT NULL AND (is_permanent OR published OR found)";
     connection.query_row(select, [], |row| {
         let time = |column| {
             let hlc = row.get::<_, Option<i64>>(column)?;
@@ -96,10 +93,10 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
         Ok(())
     })?;
 
-    // Also count the messages in the staging table. `place >> 13` is a message's time in
+    // Also count the messages in the staging table. `hlc >> 13` is a message's time in
     // milliseconds.
     let select = format!(
-        "SELECT count(*), ifnull(sum({MESSAGE_BYTES_SQL}), 0), max(place) >> 13
+        "SELECT count(*), ifnull(sum({MESSAGE_BYTES_SQL}), 0), max(hlc) >> 13
         FROM staged_message"
     );
     let (messages, bytes, newest_ms): (i64, i64, _) =

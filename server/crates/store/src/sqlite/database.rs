@@ -149,11 +149,10 @@ impl Sqlite {
         locks: Option<(WriteLock, Slot)>,
     ) -> Result<Sqlite, Error> {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
-        // The schema calls a hybrid logical clock (HLC) value a `place`.
         let select = "SELECT number, origin, max(
-                (SELECT max(last_place) FROM server),
-                (SELECT ifnull(max(last_place), 0) FROM channel),
-                (SELECT ifnull(max(place), 0) FROM staged_message))
+                (SELECT max(last_hlc) FROM server),
+                (SELECT ifnull(max(last_hlc), 0) FROM channel),
+                (SELECT ifnull(max(hlc), 0) FROM staged_message))
             FROM server, hub
             WHERE slot = ?1";
         let insert = "INSERT INTO server

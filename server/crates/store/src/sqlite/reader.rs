@@ -140,12 +140,12 @@ impl Reader for SqliteReader {
 
     fn for_each_channel(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
         // Only the first server on the file (slot 0) restores the `published` counts, because
-        // channel lists add up the counts of all running servers. `stays` means permanent, and
-        // `kept` means durable.
+        // channel lists add up the counts of all running servers.
         let select = "SELECT name, created_ms, last_seq,
                 CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0)
                     THEN 0 ELSE published END,
-                stays, kept, keep_ms, keep_bytes, messages > 0, disk_share IS NOT NULL
+                is_permanent, is_durable, max_age_ms, max_bytes, messages > 0,
+                    disk_share IS NOT NULL
             FROM channel
             WHERE name IS NOT NULL";
         self.read(|connection| {

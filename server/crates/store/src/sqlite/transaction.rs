@@ -1,7 +1,4 @@
 //! SQLite write transactions, and the state that the writer caches between them.
-//!
-//! In the schema, `place` is a hybrid logical clock (HLC) value, `kept` means durable, and `stays`
-//! means permanent. The table `once` stores idempotency keys, with their prefix in `stem`.
 
 use super::channel_cache::{CachedChannel, ChannelCache};
 use super::dialect;
@@ -148,7 +145,7 @@ impl<'a> SqliteTransaction<'a> {
         writer.space.zero_pages(connection, true)?;
         writer.channels.clear_if_full();
         let insert = connection.prepare_cached(
-            "INSERT INTO message (channel, place, seq, origin, at_ms, sender, headers,
+            "INSERT INTO message (channel, hlc, seq, origin, at_ms, sender, headers,
                 reply, is_json, payload, server, payload_bytes)
             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
         )?;
@@ -330,11 +327,11 @@ impl<'a> SqliteTransaction<'a> {
 
         let statement = match messages {
             0 => "DELETE FROM channel WHERE id = ?1",
-            _ => "UPDATE channel SET name = NULL, kept = 0 WHERE id = ?1",
+            _ => "UPDATE channel SET name = NULL, is_durable = 0 WHERE id = ?1",
         };
         self.connection.prepare_cached(statement)?.execute([id])?;
 
-        let update = "UPDATE server SET last_place = max(last_place, ?1)";
+        let update = "UPDATE server SET last_hlc = max(last_hlc, ?1)";
         self.connection
             .prepare_cached(update)?
             .execute([last_hlc as i64])?;
@@ -346,7 +343,7 @@ impl<'a> SqliteTransaction<'a> {
             return Ok(versions);
         }
         let select = "SELECT position, groups_version,
-                coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
+                coalesce((SELECT version FROM feed WHERE name = 'sessions'), 0)
             FROM durable_position, hub";
         let row = self.query_one(select, &[])?;
         let versions = Versions {
@@ -512,8 +509,8 @@ impl Transaction for SqliteTransaction<'_> {
         // Merge the staged messages of all channels at once, because channels are usually evicted
         // thousands at a time.
         self.run(|this| this.merge_staged(Scope::All))?;
-        let select_is_used =
-            "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
+        let select_is_used = "SELECT 1 FROM channel WHERE name = $1
+                AND (is_permanent OR is_durable OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.writer.server;
         if self.query_opt(select_is_used, &[&name, &server])?.is_some() {
@@ -533,8 +530,8 @@ impl Transaction for SqliteTransaction<'_> {
             let Some(cached) = this.writer.channels.find(this.connection, channel)? else {
                 return Ok(Vec::new());
             };
-            let select = "SELECT number, count, seq, place, server FROM once
-                          WHERE channel = ?1 AND stem = ?2 AND number < ?3 ORDER BY number DESC";
+            let select = "SELECT number, count, seq, hlc, server FROM idempotency_key
+                          WHERE channel = ?1 AND prefix = ?2 AND number < ?3 ORDER BY number DESC";
             let mut select = this.connection.prepare_cached(select)?;
             let mut rows = select.query(params![cached.id, prefix, numbers.end as i64])?;
 
@@ -580,8 +577,8 @@ impl Transaction for SqliteTransaction<'_> {
             let server = record.server.unwrap_or(this.writer.server);
             let [number, count, seq, hlc] = [number, count, seq, hlc].map(|n| n as i64);
             let mut insert = this.connection.prepare_cached(
-                "INSERT OR REPLACE INTO once
-                    (channel, stem, number, count, seq, place, at_ms, server)
+                "INSERT OR REPLACE INTO idempotency_key
+                    (channel, prefix, number, count, seq, hlc, at_ms, server)
                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
             )?;
             insert.execute(params![id, prefix, number, count, seq, hlc, now_ms, server])?;
@@ -636,7 +633,7 @@ fn find_seq(
     if hlc > cached.last_hlc {
         return Ok(None);
     }
-    let select = "SELECT seq FROM message WHERE channel = ?1 AND place = ?2 AND server = ?3";
+    let select = "SELECT seq FROM message WHERE channel = ?1 AND hlc = ?2 AND server = ?3";
     let seq = connection
         .prepare_cached(select)?
         .query_row((cached.id, hlc as i64, server), |row| row.get::<_, i64>(0));

@@ -216,7 +216,7 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Summary>,
 
 /// Returns the time of each channel's last update or logged deletion.
 fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
-    let select = "SELECT key, deleted_ms FROM mqtt_deletion WHERE feed = $2 AND key = ANY($1)
+    let select = "SELECT key, deleted_ms FROM feed_tombstone WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
     sql.query(select, &[&channels, &FEED])?
         .iter()

@@ -72,8 +72,7 @@ pub fn write(
         return Ok(missing);
     }
     lock_hub(sql)?;
-    // The column `holder` names the server that the session's client is connected to.
-    let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued,
+    let select = "SELECT id, mqtt_session.owner, connected_server IS NOT NULL, queued,
             queued_bytes, last_position, coalesce(bytes, 0),
             (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
         FROM mqtt_session
@@ -213,7 +212,7 @@ pub struct Backlog {
 /// a message. `server_origin` is the unique name that the server received when it started.
 pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
-        WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
+        WHERE connected_server = $1 AND (queued > 0 OR overflow_token = token)";
     let backlog = |row: &Row| {
         Ok(Backlog {
             key: row.get(0)?,
@@ -230,8 +229,8 @@ pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, 
 /// Records that the session's current connection, if any, missed a message because the queue was
 /// full.
 pub fn record_overflow(sql: &mut dyn Sql, session: SessionId) -> Result<(), Error> {
-    let update =
-        "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
+    let update = "UPDATE mqtt_session SET overflow_token = token
+        WHERE id = $1 AND connected_server IS NOT NULL";
     sql.execute(update, &[&session]).map(drop)
 }
 

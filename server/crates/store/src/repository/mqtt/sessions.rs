@@ -2,9 +2,6 @@
 //! [`super::session_queue`].
 //!
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
-//!
-//! In the schema, `holder` is the server that the client is connected to, and `left_ms` is the time
-//! of the last disconnect.
 
 use super::{redeliveries, session_queue};
 use crate::repository::feed::{self, Changes, FeedCursor, Version};
@@ -97,7 +94,7 @@ pub struct Subscription {
     /// The subscription identifier, or 0.
     pub identifier: u32,
     /// Whether some of the retained messages that match the filter have yet to be sent.
-    pub lacks_retained: bool,
+    pub retained_pending: bool,
 }
 
 /// A modification of a session.
@@ -185,7 +182,7 @@ pub struct AttachOutcome {
 pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<AttachOutcome>, Error> {
     let version = feed::advance(sql, FEED)?;
     let identity = &request.identity;
-    let select = "SELECT id, token, coalesce(left_ms + 1000 * expiry_s <= now_ms(), false)
+    let select = "SELECT id, token, coalesce(disconnected_ms + 1000 * expiry_s <= now_ms(), false)
         FROM mqtt_session WHERE key = $1";
     let row = sql.query_opt(select, &[&identity.key])?;
     let stored = row.as_ref().map(decode_fence).transpose()?;
@@ -210,7 +207,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         Some(Fence { session, .. }) => {
             cancel_expiry(sql, session)?;
             let select =
-                "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
+                "SELECT number, filter, options, identifier, retained_pending FROM mqtt_subscription
                 WHERE session = $1 ORDER BY number";
             outcome.subscriptions = sql
                 .query(select, &[&session])?
@@ -241,11 +238,11 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     };
 
     let upsert = "INSERT INTO mqtt_session (id, key, version, token, client_id, name,
-            principal, owner, extra_bytes, holder, expiry_s)
+            principal, owner, extra_bytes, connected_server, expiry_s)
         VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10)
         ON CONFLICT (id) DO UPDATE
         SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7,
-            extra_bytes = $8, holder = $9, expiry_s = $10, left_ms = NULL";
+            extra_bytes = $8, connected_server = $9, expiry_s = $10, disconnected_ms = NULL";
     let Identity {
         key,
         client_id,
@@ -323,14 +320,14 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                 filter,
                 options,
                 identifier,
-                lacks_retained,
+                retained_pending,
             }) => {
                 let upsert = "INSERT INTO mqtt_subscription
-                        (session, number, filter, options, identifier, lacks_retained, version)
+                        (session, number, filter, options, identifier, retained_pending, version)
                     VALUES ($1, $2, $3, $4, $5, $6, $7)
                     ON CONFLICT (session, number) DO UPDATE
                     SET filter = $3, options = $4, identifier = $5,
-                        lacks_retained = $6, version = $7";
+                        retained_pending = $6, version = $7";
                 let version = version.map_or(0, |version| version.number);
                 sql.execute(
                     upsert,
@@ -340,7 +337,7 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                         filter,
                         options,
                         identifier,
-                        lacks_retained,
+                        retained_pending,
                         &version,
                     ],
                 )?;
@@ -353,8 +350,8 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
             }
             Change::RetainedSent => {
                 let update = "UPDATE mqtt_subscription
-                    SET lacks_retained = false
-                    WHERE session = $1 AND lacks_retained";
+                    SET retained_pending = false
+                    WHERE session = $1 AND retained_pending";
                 sql.execute(update, &[&id])?;
             }
             Change::Receive(_) | Change::Release(_) => {}
@@ -366,7 +363,8 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
             }
             Change::Reattach(server_origin) => {
                 sql.execute(
-                    "UPDATE mqtt_session SET holder = $2, left_ms = NULL WHERE id = $1",
+                    "UPDATE mqtt_session SET connected_server = $2, disconnected_ms = NULL
+                    WHERE id = $1",
                     &[&id, server_origin],
                 )?;
                 cancel_expiry(sql, id)?;
@@ -427,7 +425,7 @@ pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
 /// Returns the fence and last disconnect time of the session with this key.
 pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
     let row = sql.query_opt(
-        "SELECT id, token, left_ms FROM mqtt_session WHERE key = $1",
+        "SELECT id, token, disconnected_ms FROM mqtt_session WHERE key = $1",
         &[&key],
     )?;
     row.map(|row| Ok((decode_fence(&row)?, row.get(2)?)))
@@ -439,7 +437,7 @@ macro_rules! select_sessions {
     ($rest:literal) => {
         concat!(
             "SELECT id, token, version, key, client_id, name, principal, owner,
-                extra_bytes, holder, expiry_s, left_ms, queued
+                extra_bytes, connected_server, expiry_s, disconnected_ms, queued
             FROM mqtt_session ",
             $rest
         )
@@ -542,9 +540,10 @@ fn detach(
     expiry_s: u32,
     will: Option<&(u32, String)>,
 ) -> Result<(), Error> {
-    let update = "UPDATE mqtt_session SET holder = NULL, left_ms = now_ms(), expiry_s = $2,
+    let update = "UPDATE mqtt_session SET connected_server = NULL,
+        disconnected_ms = now_ms(), expiry_s = $2,
             extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
-        WHERE id = $1 RETURNING left_ms";
+        WHERE id = $1 RETURNING disconnected_ms";
     let will_bytes = will.map_or(0, |(_, will)| will.len());
     let disconnected_ms: i64 = sql
         .query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?
@@ -602,8 +601,8 @@ fn load_sessions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Sess
         .iter()
         .map(|row| row.get(0))
         .collect::<Result<Vec<i64>, _>>()?;
-    let select =
-        "SELECT number, filter, options, identifier, lacks_retained, session FROM mqtt_subscription
+    let select = "SELECT number, filter, options, identifier, retained_pending, session
+            FROM mqtt_subscription
         WHERE session = ANY($1) AND version > $2";
     let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
     for row in sql.query(select, &[&ids, &after])? {
@@ -655,7 +654,7 @@ fn decode_subscription(row: &Row) -> Result<Subscription, Error> {
         filter: row.get(1)?,
         options: row.get(2)?,
         identifier: row.get(3)?,
-        lacks_retained: row.get(4)?,
+        retained_pending: row.get(4)?,
     })
 }
 

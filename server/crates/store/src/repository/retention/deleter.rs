@@ -189,7 +189,7 @@ impl<'a> Deleter<'a> {
 
         let update = "UPDATE channel
             SET messages = $2, bytes = $3, oldest_ms = $4,
-                evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END
+                evicted_hlc = CASE WHEN evicted_hlc < $5 THEN $5 ELSE evicted_hlc END
             WHERE id = $1";
         let params = |(id, channel): (&i64, &LockedChannel)| {
             vec![
@@ -226,9 +226,9 @@ impl<'a> Deleter<'a> {
 
     /// Deletes the expired messages whose timestamp does not match their HLC value.
     fn expire_skewed(&mut self, ids: &[i64], cutoff_ms: i64) -> Result<(), Error> {
-        let select = "SELECT channel, place, message.bytes
+        let select = "SELECT channel, hlc, message.bytes
             FROM message
-            WHERE channel = ANY($1) AND abs(at_ms - (place >> 13)) > 2000 AND at_ms < $2
+            WHERE channel = ANY($1) AND abs(at_ms - (hlc >> 13)) > 2000 AND at_ms < $2
             ORDER BY channel, at_ms LIMIT $3";
         let mut skewed = decode(
             &self
@@ -240,8 +240,8 @@ impl<'a> Deleter<'a> {
         // Check the timestamp again, because messages from different servers can have the same HLC
         // value.
         let delete = "DELETE FROM message
-            WHERE channel = $1 AND place = ANY($2) AND at_ms < $3
-            RETURNING channel, place, message.bytes";
+            WHERE channel = $1 AND hlc = ANY($2) AND at_ms < $3
+            RETURNING channel, hlc, message.bytes";
         for victims in skewed.chunk_by(|a, b| a.channel == b.channel) {
             let hlcs: Vec<i64> = victims.iter().map(|victim| victim.hlc).collect();
             let rows = self
@@ -260,10 +260,10 @@ impl<'a> Deleter<'a> {
         cutoff_ms: i64,
         limit: usize,
     ) -> Result<Vec<Victim>, Error> {
-        let select = "SELECT channel, place, message.bytes
+        let select = "SELECT channel, hlc, message.bytes
             FROM message
-            WHERE channel = ANY($1) AND place < $2 AND at_ms < $3
-            ORDER BY channel, place LIMIT $4";
+            WHERE channel = ANY($1) AND hlc < $2 AND at_ms < $3
+            ORDER BY channel, hlc LIMIT $4";
         let before = MessageId::hlc_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
         decode(
             &self
@@ -275,8 +275,8 @@ impl<'a> Deleter<'a> {
     /// Deletes a prefix of the result of [`Deleter::select_oldest`].
     fn delete_oldest(&mut self, victims: &[Victim], cutoff_ms: i64) -> Result<(), Error> {
         let delete = "DELETE FROM message
-            WHERE channel = ANY($1) AND place <= $2 AND at_ms < $3
-            RETURNING channel, place, message.bytes";
+            WHERE channel = ANY($1) AND hlc <= $2 AND at_ms < $3
+            RETURNING channel, hlc, message.bytes";
         // Only the last channel can have further expired messages, so the others share one bound.
         let last_channel = victims.last().map(|victim| victim.channel);
         let split = victims.partition_point(|victim| Some(victim.channel) < last_channel);
@@ -318,10 +318,10 @@ impl<'a> Deleter<'a> {
     /// must already have been deleted.
     fn update_oldest(&mut self, ids: &[i64], cutoff_ms: i64) -> Result<(), Error> {
         let select = "SELECT id,
-                (SELECT place >> 13 FROM message
-                    WHERE message.channel = channel.id AND place >= $2 ORDER BY place LIMIT 1),
+                (SELECT hlc >> 13 FROM message
+                    WHERE message.channel = channel.id AND hlc >= $2 ORDER BY hlc LIMIT 1),
                 (SELECT min(at_ms) FROM message
-                    WHERE message.channel = channel.id AND abs(at_ms - (place >> 13)) > 2000)
+                    WHERE message.channel = channel.id AND abs(at_ms - (hlc >> 13)) > 2000)
             FROM channel
             WHERE id = ANY($1)";
         let start = MessageId::hlc_at(cutoff_ms - MAX_SKEW_MS);

@@ -2,12 +2,9 @@
 //! to deleted channels.
 //!
 //! Channels with expired messages are found through the indexes on `oldest_ms`. A message's hybrid
-//! logical clock (HLC) value is the column `place`, and `place >> 13` is its time in milliseconds.
+//! logical clock (HLC) value is the column `hlc`, and `hlc >> 13` is its time in milliseconds.
 //! That time is normally within `MAX_SKEW_MS` of the message's timestamp, so a channel's expired
 //! messages come first in HLC order. The partial index `message_skewed` covers the exceptions.
-//!
-//! In the schema, `kept` means durable and `stays` means permanent. `keep_ms` and `keep_bytes` are
-//! the retention limits, and the table `once` stores idempotency keys.
 
 mod deleter;
 
@@ -45,8 +42,8 @@ const MAX_SWEEP_CHANNELS: usize = 10_000;
 macro_rules! select_channel {
     ($condition:literal) => {
         concat!(
-            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms,
-                NOT kept OR disk_share IS NOT NULL
+            "SELECT id, name IS NULL, is_durable, max_age_ms, max_bytes, messages, bytes, oldest_ms,
+                NOT is_durable OR disk_share IS NOT NULL
             FROM channel WHERE ",
             $condition
         )
@@ -96,7 +93,7 @@ impl Budget {
 /// Returns the bytes that count toward [`Budget::bytes`], excluding SQLite's staging table.
 pub(crate) fn disk_usage(sql: &mut dyn Sql) -> Result<u64, Error> {
     let select = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
-        WHERE (NOT kept OR disk_share IS NOT NULL) AND name IS NOT NULL";
+        WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL";
     sql.query_one(select, &[&MESSAGE_OVERHEAD_BYTES])?.get(0)
 }
 
@@ -142,7 +139,7 @@ pub(crate) fn trim_now<'a>(
     sql: &mut dyn Sql,
     channels: impl IntoIterator<Item = (&'a str, (u64, u64))>,
 ) -> Result<(), Error> {
-    let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
+    let select = select_channel!("name = $1 AND NOT is_durable AND (messages > $2 OR bytes > $3)");
     let mut rows = Vec::new();
     let mut targets = Vec::new();
     for (name, (messages, bytes)) in channels {
@@ -204,9 +201,10 @@ impl Cleaner {
         expiry: Expiry,
         limit: usize,
     ) -> Result<bool, Error> {
-        let delete = "DELETE FROM once
+        let delete = "DELETE FROM idempotency_key
             WHERE at_ms <= (SELECT max(at_ms)
-                FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
+                FROM (SELECT at_ms FROM idempotency_key WHERE at_ms < $1
+                    ORDER BY at_ms LIMIT $2) AS oldest)";
         let deleted_keys =
             sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
         let has_messages = self.clean_messages(sql, expiry, limit)?;
@@ -241,10 +239,10 @@ impl Cleaner {
         let select_due =
             "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
             UNION ALL SELECT id FROM (
-                SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1
-                ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
+                SELECT id FROM channel WHERE is_durable AND oldest_ms + max_age_ms < $1
+                ORDER BY oldest_ms + max_age_ms LIMIT $3) AS durable
             UNION ALL SELECT id FROM (
-                SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2
+                SELECT id FROM channel WHERE NOT is_durable AND oldest_ms < $2
                 ORDER BY oldest_ms LIMIT $3) AS others";
         let mut ids: Vec<i64> = self
             .oversized
@@ -284,12 +282,12 @@ impl Cleaner {
     ) -> Result<(), Error> {
         let written = std::mem::take(&mut self.written);
         let rows = if only_written {
-            // Unlike `kept`, the `CASE` cannot make the planner choose a partial index.
+            // Unlike `is_durable`, the `CASE` cannot make the planner choose a partial index.
             let select = "SELECT id FROM channel
-                WHERE name = ANY($1) AND bytes > CASE WHEN kept THEN keep_bytes END";
+                WHERE name = ANY($1) AND bytes > CASE WHEN is_durable THEN max_bytes END";
             sql.query(select, &[&Vec::from_iter(written)])?
         } else {
-            let select = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
+            let select = "SELECT id FROM channel WHERE is_durable AND bytes > max_bytes LIMIT $1";
             sql.query(select, &[&MAX_SWEEP_CHANNELS])?
         };
         if rows.len() == MAX_SWEEP_CHANNELS {
@@ -317,7 +315,7 @@ impl Cleaner {
         let select_shares =
             "SELECT coalesce(disk_share, ''), CAST(sum(bytes + $1 * messages) AS BIGINT) AS size
             FROM channel
-            WHERE (NOT kept OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
+            WHERE (NOT is_durable OR disk_share IS NOT NULL) AND name IS NOT NULL AND messages > 0
             GROUP BY disk_share ORDER BY size DESC";
         let shares = sql.query(select_shares, &[&MESSAGE_OVERHEAD_BYTES])?;
         let Some(largest) = shares.first() else {
@@ -329,10 +327,10 @@ impl Cleaner {
 
         let select_channels = "SELECT id, bytes + $1 * messages AS size
             FROM channel
-            WHERE CASE WHEN kept THEN disk_share ELSE '' END = $3
+            WHERE CASE WHEN is_durable THEN disk_share ELSE '' END = $3
                 AND name IS NOT NULL AND messages > 0
-                AND ($4 OR NOT kept OR name NOT IN (SELECT name FROM private_channel))
-            ORDER BY size DESC, last_place LIMIT $2";
+                AND ($4 OR NOT is_durable OR name NOT IN (SELECT name FROM private_channel))
+            ORDER BY size DESC, last_hlc LIMIT $2";
         let mut select = |include_private: bool| {
             sql.query(
                 select_channels,
@@ -414,11 +412,11 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
     if excess > 0 {
         let delete = "DELETE FROM channel WHERE id IN (
                 SELECT id FROM channel
-                WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
+                WHERE messages = 0 AND NOT is_permanent AND NOT is_durable AND deleted_ms IS NULL
                     AND (version = 0 OR created_ms < $2)
                     AND id NOT IN (SELECT channel FROM staged_message)
-                ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED)
-            RETURNING evicted_place";
+                ORDER BY last_hlc LIMIT $1 FOR UPDATE SKIP LOCKED)
+            RETURNING evicted_hlc";
         for row in sql.query(
             delete,
             &[
@@ -432,8 +430,8 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, excess: usize) -> Result<(usiz
     }
 
     let delete =
-        "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
-        AND messages = 0 AND NOT stays AND NOT kept";
+        "DELETE FROM channel WHERE deleted_ms < $1 AND last_hlc >> 13 < $1 AND evicted_hlc = 0
+        AND messages = 0 AND NOT is_permanent AND NOT is_durable";
     sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)])
         .map(|tombstones| (purged + tombstones as usize, evicted_hlc))
 }

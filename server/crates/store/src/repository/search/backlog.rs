@@ -12,7 +12,7 @@ pub(crate) struct Watermarks {
 
 impl Watermarks {
     pub(crate) fn read(sql: &mut dyn Sql) -> Result<Watermarks, Error> {
-        let select = "SELECT durable_place, write_behind_place FROM search_progress";
+        let select = "SELECT durable_hlc, write_behind_hlc FROM search_progress";
         let row = sql.query_one(select, &[])?;
         Ok(Watermarks {
             durable: row.get(0)?,
@@ -42,10 +42,10 @@ impl Watermarks {
 /// Returns the HLC value of the oldest message that is ahead of its watermark, if there is one.
 pub(super) fn tail_start(sql: &mut dyn Sql) -> Result<Option<u64>, Error> {
     let select = "SELECT
-            (SELECT place FROM message WHERE server = 0 AND place > durable_place
-                ORDER BY place LIMIT 1),
-            (SELECT place FROM message WHERE server <> 0 AND place > write_behind_place
-                ORDER BY place LIMIT 1)
+            (SELECT hlc FROM message WHERE server = 0 AND hlc > durable_hlc
+                ORDER BY hlc LIMIT 1),
+            (SELECT hlc FROM message WHERE server <> 0 AND hlc > write_behind_hlc
+                ORDER BY hlc LIMIT 1)
         FROM search_progress";
     let row = sql.query_one(select, &[])?;
     let starts: [Option<u64>; 2] = [row.get(0)?, row.get(1)?];

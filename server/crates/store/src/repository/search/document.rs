@@ -15,7 +15,7 @@ use hubbub_shared::protocol::limits::MAX_SEARCHED_BYTES;
 macro_rules! select_documents {
     ($($extra_column:literal)?) => {
         concat!(
-            "SELECT place, server, channel, at_ms, message.bytes, sender, is_json,
+            "SELECT hlc, server, channel, at_ms, message.bytes, sender, is_json,
                 CASE WHEN octet_length(payload) > $1 THEN substr(payload, 1, $1) ELSE payload END,
                 CASE WHEN octet_length(headers) <= 65536 THEN headers END",
             $(", ", $extra_column,)?
@@ -32,7 +32,7 @@ pub(super) const WHOLE_PAYLOAD: usize = i32::MAX as usize;
 /// Identifies a message by its id and the id of its channel.
 pub(super) type Key = (MessageId, i64);
 
-/// Decodes the first three columns of a row: `place`, `server` and `channel`.
+/// Decodes the first three columns of a row: `hlc`, `server` and `channel`.
 pub(super) fn decode_key(row: &Row) -> Result<Key, Error> {
     let id = MessageId {
         hlc: row.get(0)?,
@@ -48,9 +48,9 @@ pub(super) fn load(sql: &mut dyn Sql, hlcs: &[i64], max_chars: usize) -> Result<
     }
     let select = concat!(
         select_documents!(),
-        "message WHERE server = 0 AND place = ANY($2) UNION ALL ",
+        "message WHERE server = 0 AND hlc = ANY($2) UNION ALL ",
         select_documents!(),
-        "message WHERE server <> 0 AND place = ANY($2)"
+        "message WHERE server <> 0 AND hlc = ANY($2)"
     );
     sql.query(select, &[&max_chars, &hlcs])
 }

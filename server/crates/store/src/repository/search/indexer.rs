@@ -56,12 +56,12 @@ fn index_batches(database: &mut dyn Database, max_batches: usize) -> Result<bool
 /// Removes a message's old words and mentions from the index, and queues it to be indexed again.
 /// Must be called by the transaction that has rewritten its row in `message`.
 pub(crate) fn reindex(sql: &mut dyn Transaction, id: MessageId) -> Result<(), Error> {
-    let enqueue = "INSERT INTO search_queue (place, server, channel)
-        SELECT place, server, channel FROM message WHERE server = 0 AND place = $1
-        UNION ALL SELECT place, server, channel FROM message WHERE server <> 0 AND place = $1
+    let enqueue = "INSERT INTO search_queue (hlc, server, channel)
+        SELECT hlc, server, channel FROM message WHERE server = 0 AND hlc = $1
+        UNION ALL SELECT hlc, server, channel FROM message WHERE server <> 0 AND hlc = $1
         ON CONFLICT DO NOTHING";
     sql.execute(enqueue, &[&id.hlc])?;
-    sql.execute("DELETE FROM search_mention WHERE place = $1", &[&id.hlc])?;
+    sql.execute("DELETE FROM search_mention WHERE hlc = $1", &[&id.hlc])?;
     inverted_index::remove(sql, &[id.hlc as i64])
 }
 
@@ -73,9 +73,9 @@ pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error>
             concat!(
                 "DELETE FROM ",
                 $table,
-                " AS entry WHERE place = ANY($1) AND (
+                " AS entry WHERE hlc = ANY($1) AND (
                     SELECT 1 FROM message WHERE message.channel = entry.channel
-                        AND message.place = entry.place AND message.server = entry.server
+                        AND message.hlc = entry.hlc AND message.server = entry.server
                 ) IS NULL"
             )
         };
@@ -93,8 +93,8 @@ pub(crate) fn forget(sql: &mut dyn Sql, mut hlcs: Vec<i64>) -> Result<(), Error>
     }
     sql.execute(delete_from!("search_mention"), &[&hlcs])?;
 
-    let select_shared = "SELECT place FROM message WHERE server = 0 AND place = ANY($1)
-        UNION ALL SELECT place FROM message WHERE server <> 0 AND place = ANY($1)";
+    let select_shared = "SELECT hlc FROM message WHERE server = 0 AND hlc = ANY($1)
+        UNION ALL SELECT hlc FROM message WHERE server <> 0 AND hlc = ANY($1)";
     let rows = sql.query(select_shared, &[&hlcs])?;
     let shared: HashSet<i64> = rows
         .iter()
@@ -112,21 +112,21 @@ fn next_batch(
     max_batches: usize,
 ) -> Result<Option<Vec<Key>>, Error> {
     let select_new = "SELECT * FROM (
-            SELECT place, server, channel,
+            SELECT hlc, server, channel,
                 octet_length(payload) + coalesce(octet_length(headers), 0)
-            FROM message WHERE server = 0 AND place > $1 ORDER BY place LIMIT $3) AS durable
+            FROM message WHERE server = 0 AND hlc > $1 ORDER BY hlc LIMIT $3) AS durable
         UNION ALL SELECT * FROM (
-            SELECT place, server, channel,
+            SELECT hlc, server, channel,
                 octet_length(payload) + coalesce(octet_length(headers), 0)
-            FROM message WHERE server <> 0 AND place > $2 ORDER BY place LIMIT $3) AS write_behind
-        ORDER BY place";
-    let select_queued = "SELECT place, server, channel, coalesce((
+            FROM message WHERE server <> 0 AND hlc > $2 ORDER BY hlc LIMIT $3) AS write_behind
+        ORDER BY hlc";
+    let select_queued = "SELECT hlc, server, channel, coalesce((
                 SELECT octet_length(payload) + coalesce(octet_length(headers), 0) FROM message
                 WHERE message.channel = entry.channel
-                    AND message.place = entry.place AND message.server = entry.server), 0)
+                    AND message.hlc = entry.hlc AND message.server = entry.server), 0)
         FROM search_queue AS entry
-        WHERE place <= CASE WHEN server = 0 THEN $1 ELSE CAST($2 AS BIGINT) END
-        ORDER BY place LIMIT $3";
+        WHERE hlc <= CASE WHEN server = 0 THEN $1 ELSE CAST($2 AS BIGINT) END
+        ORDER BY hlc LIMIT $3";
 
     let Watermarks {
         durable,
@@ -157,7 +157,7 @@ fn index_batch(
     batch: &[Key],
 ) -> Result<bool, Error> {
     let lock = "SELECT 1 FROM search_progress
-        WHERE durable_place = $1 AND write_behind_place = $2
+        WHERE durable_hlc = $1 AND write_behind_hlc = $2
         FOR UPDATE SKIP LOCKED";
     let progress = sql.query_opt(lock, &[&watermarks.durable, &watermarks.write_behind])?;
     if progress.is_none() {
@@ -173,7 +173,7 @@ fn index_batch(
 
     // A queued message that is neither loaded nor in the batch was stored a moment ago.
     known.extend(batch);
-    let dequeue = "DELETE FROM search_queue WHERE place = ANY($1) RETURNING place, server, channel";
+    let dequeue = "DELETE FROM search_queue WHERE hlc = ANY($1) RETURNING hlc, server, channel";
     if !are_known(&sql.query(dequeue, &[&hlcs])?, &known)? {
         return Ok(false);
     }
@@ -182,7 +182,7 @@ fn index_batch(
     for (id, _) in batch {
         watermarks.advance(*id);
     }
-    let update = "UPDATE search_progress SET durable_place = $1, write_behind_place = $2";
+    let update = "UPDATE search_progress SET durable_hlc = $1, write_behind_hlc = $2";
     sql.execute(update, &[&watermarks.durable, &watermarks.write_behind])?;
     Ok(true)
 }
@@ -191,9 +191,9 @@ fn index_batch(
 fn lock_messages(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<HashSet<Key>, Error> {
     let mut locked = HashSet::new();
     for lock in [
-        "SELECT place, server, channel FROM message WHERE server = 0 AND place = ANY($1)
+        "SELECT hlc, server, channel FROM message WHERE server = 0 AND hlc = ANY($1)
             FOR UPDATE SKIP LOCKED",
-        "SELECT place, server, channel FROM message WHERE server <> 0 AND place = ANY($1)
+        "SELECT hlc, server, channel FROM message WHERE server <> 0 AND hlc = ANY($1)
             FOR UPDATE SKIP LOCKED",
     ] {
         for row in sql.query(lock, &[&hlcs])? {
@@ -225,7 +225,7 @@ fn write_entries(sql: &mut dyn Sql, rows: &[Row]) -> Result<(), Error> {
         );
     }
 
-    let insert = "INSERT INTO search_mention (place, server, channel, name)
+    let insert = "INSERT INTO search_mention (hlc, server, channel, name)
         VALUES ($1, $2, $3, $4)
         ON CONFLICT DO NOTHING";
     let mentions: Vec<_> = mentions

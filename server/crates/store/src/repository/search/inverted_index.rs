@@ -53,10 +53,10 @@ pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Re
             sql.execute(insert, &[hlc, text]).map(drop)
         }),
         Dialect::Postgres => {
-            let insert = "INSERT INTO search_index (place, terms)
-                SELECT place, terms::tsvector
-                FROM unnest($1::bigint[], $2::text[]) AS new (place, terms)
-                ON CONFLICT (place) DO UPDATE SET terms = excluded.terms";
+            let insert = "INSERT INTO search_index (hlc, terms)
+                SELECT hlc, terms::tsvector
+                FROM unnest($1::bigint[], $2::text[]) AS new (hlc, terms)
+                ON CONFLICT (hlc) DO UPDATE SET terms = excluded.terms";
             sql.execute(insert, &[&hlcs, &texts]).map(drop)
         }
     }
@@ -66,7 +66,7 @@ pub(super) fn insert(sql: &mut dyn Sql, entries: BTreeMap<u64, Vec<Term>>) -> Re
 pub(super) fn remove(sql: &mut dyn Sql, hlcs: &[i64]) -> Result<(), Error> {
     let delete = match sql.dialect() {
         Dialect::Sqlite => "DELETE FROM search_index WHERE rowid = ANY($1)",
-        Dialect::Postgres => "DELETE FROM search_index WHERE place = ANY($1)",
+        Dialect::Postgres => "DELETE FROM search_index WHERE hlc = ANY($1)",
     };
     sql.execute(delete, &[&hlcs]).map(drop)
 }
@@ -162,9 +162,9 @@ impl Scan {
         query: &str,
         range: HlcRange,
     ) -> Result<Candidates, Error> {
-        let select = "SELECT place, terms @@ (SELECT $1::text::tsquery) FROM search_index
-            WHERE place > $2 AND place < $3
-            ORDER BY place DESC LIMIT $4";
+        let select = "SELECT hlc, terms @@ (SELECT $1::text::tsquery) FROM search_index
+            WHERE hlc > $2 AND hlc < $3
+            ORDER BY hlc DESC LIMIT $4";
         let rows = sql.query(
             select,
             &[&query, &range.after, &range.before, &PROBED_ENTRIES],
@@ -198,9 +198,9 @@ impl Scan {
         let after = narrow(sql, query, HlcRange { after, ..range })?;
         let (after, periods) = cover(HlcRange { after, ..range });
 
-        let select = "SELECT place
-            FROM search_window($1::text::tsquery, $2::text::tsquery, $3, $4, $5) AS place
-            ORDER BY place DESC";
+        let select = "SELECT hlc
+            FROM search_window($1::text::tsquery, $2::text::tsquery, $3, $4, $5) AS hlc
+            ORDER BY hlc DESC";
         let periods = join(periods, " | ");
         let limit = MAX_WINDOW_MATCHES + 1;
         let started = clock::now();
@@ -221,9 +221,9 @@ impl Scan {
         if elapsed * (WINDOW_GROWTH as u32) < WINDOWS_BUDGET {
             self.window = Some(width.saturating_mul(WINDOW_GROWTH));
         }
-        let select_older = "SELECT place + 1 FROM search_index
-            WHERE place > $1 AND place <= $2
-            ORDER BY place DESC LIMIT 1";
+        let select_older = "SELECT hlc + 1 FROM search_index
+            WHERE hlc > $1 AND hlc <= $2
+            ORDER BY hlc DESC LIMIT 1";
         let older = sql.query_opt(select_older, &[&range.after, &after])?;
         Ok(Candidates {
             resume_before: older.map(|row| row.get(0)).transpose()?,
@@ -235,11 +235,11 @@ impl Scan {
 
 /// Samples the entries at 64 points of `window`. Returns its start, moved up to the newest match.
 fn narrow(sql: &mut dyn Sql, query: &str, mut window: HlcRange) -> Result<u64, Error> {
-    let select = "SELECT max(place) - 1
+    let select = "SELECT max(hlc) - 1
         FROM generate_series(0, 63) AS point, LATERAL (
-            SELECT place, terms FROM search_index
-            WHERE place > $2::bigint + ($3::bigint - $2) / 64 * point AND place < $3
-            ORDER BY place LIMIT 4) AS sample
+            SELECT hlc, terms FROM search_index
+            WHERE hlc > $2::bigint + ($3::bigint - $2) / 64 * point AND hlc < $3
+            ORDER BY hlc LIMIT 4) AS sample
         WHERE terms @@ (SELECT $1::text::tsquery)";
     for _ in 0..SAMPLING_ROUNDS {
         let row = sql.query_one(select, &[&query, &window.after, &window.before])?;

@@ -55,18 +55,18 @@ pub fn count_mentions(
 
     // Find the backlog's candidates. The index may also hold some of them.
     let select_tail = concat!(
-        "SELECT place, server, channel FROM message WHERE place >= $1 AND channel = ANY($3) AND ",
+        "SELECT hlc, server, channel FROM message WHERE hlc >= $1 AND channel = ANY($3) AND ",
         may_mention!(),
-        " ORDER BY place + 0 LIMIT $2"
+        " ORDER BY hlc + 0 LIMIT $2"
     );
     let select_queued = concat!(
-        "SELECT place, server, channel FROM search_queue AS entry
-        WHERE place >= $1 AND place < $7 AND channel + 0 = ANY($3) AND (
+        "SELECT hlc, server, channel FROM search_queue AS entry
+        WHERE hlc >= $1 AND hlc < $7 AND channel + 0 = ANY($3) AND (
             SELECT ",
         may_mention!(),
         " FROM message WHERE message.channel = entry.channel
-                AND message.place = entry.place AND message.server = entry.server)
-        ORDER BY place LIMIT $2"
+                AND message.hlc = entry.hlc AND message.server = entry.server)
+        ORDER BY hlc LIMIT $2"
     );
     let mut backlog = HashSet::new();
     let mut add = |(id, _): Key| {
@@ -84,9 +84,9 @@ pub fn count_mentions(
         tally.add_messages(&document::load(sql, hlcs, WHOLE_PAYLOAD)?, &name)?;
     }
 
-    let select_indexed = "SELECT place, server, channel FROM search_mention
-        WHERE place >= $1 AND channel + 0 = ANY($3) AND name = $4
-        ORDER BY place LIMIT $2";
+    let select_indexed = "SELECT hlc, server, channel FROM search_mention
+        WHERE hlc >= $1 AND channel + 0 = ANY($3) AND name = $4
+        ORDER BY hlc LIMIT $2";
     for_each_key(sql, select_indexed, oldest, &[&ids, &&*name], &mut |key| {
         if !backlog.contains(&(key.0.hlc as i64)) {
             tally.add(key);
@@ -135,7 +135,7 @@ struct Tally {
 impl Tally {
     fn new(sql: &mut dyn Sql, markers: &[(&str, MessageId)]) -> Result<Tally, Error> {
         let names: Vec<String> = markers.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let select = "SELECT name, id, last_place FROM channel WHERE name = ANY($1)";
+        let select = "SELECT name, id, last_hlc FROM channel WHERE name = ANY($1)";
         let rows = sql.query(select, &[&names])?;
         let mut stored: HashMap<&str, (i64, u64)> = HashMap::new();
         for row in &rows {

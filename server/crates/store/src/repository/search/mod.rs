@@ -2,7 +2,7 @@
 //!
 //! The index only finds candidates. Each is checked against the stored message, so both backends
 //! return the same results. An entry of the index holds hashes of words (see `terms`), and is
-//! keyed by a hybrid logical clock (HLC) value, the column `place`. It covers all messages with
+//! keyed by a hybrid logical clock (HLC) value, the column `hlc`. It covers all messages with
 //! that value, of which there is usually one.
 //!
 //! [`index`] adds messages in batches, in HLC order, and advances two *watermarks*: one for durable

@@ -112,12 +112,12 @@ impl Search<'_> {
         self.scan_index(channel)
     }
 
-    /// Scans SQLite's staging table, whose size is bounded. Its `id` is never less than `place`.
+    /// Scans SQLite's staging table, whose size is bounded. Its `id` is never less than `hlc`.
     fn scan_staged(&mut self, channel: Option<i64>) -> Result<(), Error> {
         let select = concat!(
             select_documents!("id"),
             "staged_message AS message
-            WHERE id > $2 AND id < $3 AND place < $4 AND channel = coalesce($5, channel)
+            WHERE id > $2 AND id < $3 AND hlc < $4 AND channel = coalesce($5, channel)
             ORDER BY id DESC LIMIT $6"
         );
         let mut before_id = i64::MAX;
@@ -142,15 +142,15 @@ impl Search<'_> {
         let start = tail_start(self.sql)?;
         if let Some(start) = start {
             let select_all = "SELECT * FROM (
-                    SELECT place FROM message WHERE server = 0 AND place > $1 AND place < $2
-                    ORDER BY place DESC LIMIT $3) AS durable
+                    SELECT hlc FROM message WHERE server = 0 AND hlc > $1 AND hlc < $2
+                    ORDER BY hlc DESC LIMIT $3) AS durable
                 UNION ALL SELECT * FROM (
-                    SELECT place FROM message WHERE server <> 0 AND place > $1 AND place < $2
-                    ORDER BY place DESC LIMIT $3) AS write_behind
-                ORDER BY place DESC LIMIT $3";
-            let select_channel = "SELECT place FROM message
-                WHERE place > $1 AND place < $2 AND channel = $4
-                ORDER BY place DESC LIMIT $3";
+                    SELECT hlc FROM message WHERE server <> 0 AND hlc > $1 AND hlc < $2
+                    ORDER BY hlc DESC LIMIT $3) AS write_behind
+                ORDER BY hlc DESC LIMIT $3";
+            let select_channel = "SELECT hlc FROM message
+                WHERE hlc > $1 AND hlc < $2 AND channel = $4
+                ORDER BY hlc DESC LIMIT $3";
             self.scan(|this, HlcRange { after, before }| {
                 let after = after.max(start - 1);
                 let limit = STEP_MESSAGES;
@@ -164,9 +164,9 @@ impl Search<'_> {
             })?;
         }
 
-        let select_queued = "SELECT place FROM search_queue
-            WHERE place > $1 AND place < $2
-            ORDER BY place DESC LIMIT $3";
+        let select_queued = "SELECT hlc FROM search_queue
+            WHERE hlc > $1 AND hlc < $2
+            ORDER BY hlc DESC LIMIT $3";
         self.scan(|this, HlcRange { after, before }| {
             let before = before.min(start.unwrap_or(u64::MAX));
             let limit = STEP_MESSAGES;
@@ -272,7 +272,7 @@ impl Search<'_> {
         }
 
         self.channels.extend(ids.iter().map(|id| (*id, None)));
-        let select = "SELECT id, name, CASE WHEN kept THEN keep_ms ELSE $2 END
+        let select = "SELECT id, name, CASE WHEN is_durable THEN max_age_ms ELSE $2 END
             FROM channel WHERE id = ANY($1)";
         for row in self.sql.query(select, &[&ids, &self.expiry.max_age_ms])? {
             if row
@@ -348,11 +348,11 @@ impl Search<'_> {
         }
         let select = concat!(
             select_messages!("channel"),
-            "message WHERE server = 0 AND place = ANY($1) UNION ALL ",
+            "message WHERE server = 0 AND hlc = ANY($1) UNION ALL ",
             select_messages!("channel"),
-            "message WHERE server <> 0 AND place = ANY($1) UNION ALL ",
+            "message WHERE server <> 0 AND hlc = ANY($1) UNION ALL ",
             select_messages!("channel"),
-            "staged_message AS message WHERE id >= $4 AND place = ANY($1)"
+            "staged_message AS message WHERE id >= $4 AND hlc = ANY($1)"
         );
         let hlcs: Vec<i64> = keys.iter().map(|(id, _)| id.hlc as i64).collect();
         let Expiry { now_ms, max_age_ms } = self.expiry;

@@ -6,8 +6,6 @@
 //! channel share those pages. `staged_message` has no index by channel, so a commit only appends.
 //! Its rows are merged into `message` thousands at a time. Until then, readers scan them, and the
 //! channel's counters exclude them. See [`durable`] for the rules that apply to durable messages.
-//!
-//! The column `place` holds a message's hybrid logical clock (HLC) value.
 
 mod durable;
 
@@ -30,8 +28,8 @@ const MAX_BYTES: u64 = 1_024;
 /// merged.
 const MAX_AGE_MS: i64 = 86_400_000;
 
-/// Stages a message. Its `id` must exceed all others, and be at least its `place`.
-pub(super) const INSERT: &str = "INSERT INTO staged_message (id, published, channel, place, server,
+/// Stages a message. Its `id` must exceed all others, and be at least its `hlc`.
+pub(super) const INSERT: &str = "INSERT INTO staged_message (id, published, channel, hlc, server,
         seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)";
 
@@ -168,10 +166,10 @@ impl SqliteTransaction<'_> {
 
         // Skip a channel unless its staged messages are its newest, or its history could get a gap.
         let select = "SELECT name, count, size FROM channel JOIN (
-                SELECT channel, count(*) AS count, sum(message.bytes) AS size, min(place) AS first
+                SELECT channel, count(*) AS count, sum(message.bytes) AS size, min(hlc) AS first
                 FROM staged_message GROUP BY channel
             ) AS staged ON staged.channel = channel.id
-            WHERE name IS NOT NULL AND first > last_place";
+            WHERE name IS NOT NULL AND first > last_hlc";
         let rows = self.query(select, &[])?;
         let mut channels = Vec::new();
         for row in &rows {
@@ -263,14 +261,14 @@ impl SqliteTransaction<'_> {
                 last_seq = max(last_seq, new.seq),
                 durable_seq = max(durable_seq, ifnull(new.durable, 0)),
                 published = max(published, new.total),
-                last_place = max(last_place, new.place),
-                write_behind_place = max(write_behind_place, ifnull(new.write_behind, 0)),
+                last_hlc = max(last_hlc, new.hlc),
+                write_behind_hlc = max(write_behind_hlc, ifnull(new.write_behind, 0)),
                 oldest_ms = min(ifnull(oldest_ms, new.at_ms), new.at_ms)
             FROM (
                 SELECT channel, count(*) AS count, sum({MESSAGE_BYTES_SQL}) AS size,
                     max(seq) AS seq, max(published) AS total,
-                    max(place) AS place, min(at_ms) AS at_ms,
-                    max(place) FILTER (WHERE server <> 0) AS write_behind,
+                    max(hlc) AS hlc, min(at_ms) AS at_ms,
+                    max(hlc) FILTER (WHERE server <> 0) AS write_behind,
                     max(seq) FILTER (WHERE server = 0) AS durable
                 FROM {staged} GROUP BY channel
             ) AS new
@@ -290,12 +288,12 @@ impl SqliteTransaction<'_> {
                 reply, is_json, payload, payload_bytes";
         let insert = format!(
             "INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY \
-             channel, place"
+             channel, hlc"
         );
         let enqueue = format!(
             "INSERT OR IGNORE INTO search_queue
-            SELECT * FROM (SELECT place, server, channel FROM {staged})
-            WHERE server <> 0 AND place <= (SELECT write_behind_place FROM search_progress)"
+            SELECT * FROM (SELECT hlc, server, channel FROM {staged})
+            WHERE server <> 0 AND hlc <= (SELECT write_behind_hlc FROM search_progress)"
         );
         for statement in [insert, enqueue, format!("DELETE FROM {staged}")] {
             self.connection
