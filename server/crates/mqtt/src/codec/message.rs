@@ -184,10 +184,8 @@ pub struct Delivery {
     pub qos: u8,
     pub retain: bool,
     /// The subscription identifier, or 0 for none.
-    #[serde(rename = "id")]
     pub subscription_id: u32,
     /// The packet ID, or 0 if none is assigned yet.
-    #[serde(rename = "packet")]
     pub packet_id: u16,
     /// Whether this is a retransmission.
     #[serde(skip)]

@@ -49,8 +49,6 @@ impl fmt::Display for SessionKey {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Will {
     pub channel: String,
-    /// The message to publish, stored under the key `draft`.
-    #[serde(rename = "draft")]
     pub message: Message<'static>,
     /// The will delay interval in seconds.
     pub delay_s: u32,

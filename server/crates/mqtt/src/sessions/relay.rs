@@ -22,8 +22,7 @@ pub(super) struct RelayRequest {
     key: String,
     session: SessionId,
     entries: Vec<QueueEntry>,
-    /// Whether the publisher is waiting for the reply. Called `is_held` on the wire.
-    #[serde(rename = "is_held")]
+    /// Whether the publisher is waiting for the reply.
     is_publisher_waiting: bool,
 }
 

@@ -50,7 +50,6 @@ pub struct Identity {
     pub extra_bytes: usize,
     /// The server that the client is connected to, if any. It is identified by its origin, a name
     /// that is unique to each start of a server.
-    #[serde(rename = "holder")]
     pub connected_server: Option<String>,
     /// The session expiry interval, in seconds.
     pub expiry_s: u32,
@@ -65,7 +64,6 @@ pub struct Session {
     pub version: i64,
     pub identity: Identity,
     /// The time of the last disconnect, in milliseconds since the Unix epoch.
-    #[serde(rename = "left_ms")]
     pub disconnected_ms: Option<i64>,
     /// The number of undelivered messages.
     pub queued: u64,
