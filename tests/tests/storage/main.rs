@@ -13,6 +13,7 @@ mod full_disk;
 mod history;
 mod mqtt;
 mod queues;
+mod schema;
 mod shared_database;
 mod sqlite_failures;
 mod staging;
