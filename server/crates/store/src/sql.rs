@@ -12,6 +12,10 @@
 //! | `now_ms()` | the database clock, in milliseconds since the Unix epoch |
 //! | `message.bytes` | [`crate::Record::bytes`], which only PostgreSQL stores |
 //!
+//! On SQLite, `now_ms()` is [`hubbub_shared::clock`], because all servers run on one machine. On
+//! PostgreSQL it is the database server's clock, so that a server whose clock is ahead cannot take
+//! over the leases of the others.
+//!
 //! PostgreSQL runs transactions at `READ COMMITTED`, so lock any rows that a decision depends on.
 //! It also requires a cast around sums, as in `CAST(sum(x) AS BIGINT)`, and cannot store U+0000 in
 //! text, so store payloads as bytes.

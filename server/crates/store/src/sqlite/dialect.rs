@@ -2,6 +2,7 @@
 //! runs them.
 
 use crate::{Param, Row, ToParam, Value};
+use hubbub_shared::clock;
 use rusqlite::types::{Null, ValueRef};
 use rusqlite::{CachedStatement, Connection, Result};
 use std::cell::RefCell;
@@ -77,9 +78,12 @@ fn prepare<'c>(connection: &'c Connection, sql: &'static str) -> Result<CachedSt
 
 fn set_params<'a>(
     statement: &mut CachedStatement<'_>,
-    params: impl Iterator<Item = Param<'a>>,
+    params: impl ExactSizeIterator<Item = Param<'a>>,
 ) -> Result<()> {
-    for (index, param) in (1_usize..).zip(params) {
+    // A statement that calls `now_ms()` has one more parameter. See `translate`.
+    let reads_clock = statement.parameter_count() == params.len() + 1;
+    let now_ms = reads_clock.then(|| Param::Int(clock::unix_ms()));
+    for (index, param) in (1_usize..).zip(params.chain(now_ms)) {
         match param {
             Param::Null => statement.raw_bind_parameter(index, Null),
             Param::Int(number) => statement.raw_bind_parameter(index, number),
@@ -96,21 +100,22 @@ fn set_params<'a>(
     Ok(())
 }
 
-/// Translates a shared statement to SQLite syntax.
+/// Translates a shared statement to SQLite syntax. `now_ms()` becomes a parameter after all others.
 fn translate(sql: &str) -> String {
     let sql = sql
         .replace("FOR UPDATE SKIP LOCKED", "")
         .replace("FOR UPDATE", "")
         .replace(r#"COLLATE "C""#, "COLLATE BINARY")
         .replace("strpos(", "instr(")
-        .replace("message.bytes", super::transaction::MESSAGE_BYTES_SQL)
-        .replace("now_ms()", "CAST(unixepoch('subsec') * 1000 AS INTEGER)");
+        .replace("message.bytes", super::transaction::MESSAGE_BYTES_SQL);
 
     let mut parts = sql.split('$');
     let mut translated = parts.next().unwrap_or_default().to_owned();
+    let mut last_param = 0;
     for part in parts {
         let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
         let number = &part[..part.len() - rest.len()];
+        last_param = number.parse().unwrap_or(0_usize).max(last_param);
         if number.is_empty() {
             translated.push('$');
         } else if let Some(before) = translated.strip_suffix("= ANY(") {
@@ -120,5 +125,5 @@ fn translate(sql: &str) -> String {
         }
         translated.push_str(rest);
     }
-    translated
+    translated.replace("now_ms()", &format!("?{}", last_param + 1))
 }
