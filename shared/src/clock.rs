@@ -36,6 +36,11 @@ pub fn scope<T>(reading: Reading, f: impl FnOnce() -> T) -> T {
     f()
 }
 
+/// Fixes the current thread's clocks at `reading`, until the enclosing [`scope`] ends.
+pub fn set(reading: Reading) {
+    INJECTED.set(Some(reading));
+}
+
 /// Reads the monotonic clock.
 #[inline]
 pub fn now() -> Instant {

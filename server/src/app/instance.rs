@@ -13,6 +13,7 @@ use hubbub_core::{GroupTasks, InvitationDefaults, Server};
 use hubbub_hub::{Hub, Now, SysEvent, TurnContext};
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_net::writer::Writer;
+use hubbub_notify::HttpOverride;
 use hubbub_paging::delivery;
 use hubbub_persistence::{DatabaseArchive, Store};
 use hubbub_runtime::files::data_dir::Marker;
@@ -48,6 +49,7 @@ pub struct Resources {
     /// The bound address of the NATS port, if there is one.
     pub nats_addr: Option<SocketAddr>,
     pub tls: Option<Arc<TlsAcceptor>>,
+    pub http_override: Option<HttpOverride>,
 }
 
 impl Resources {
@@ -63,6 +65,7 @@ impl Resources {
             client_addr,
             nats_addr: None,
             tls: None,
+            http_override: None,
         }
     }
 }
@@ -178,9 +181,15 @@ impl Instance {
             server.conversations.start(engine, &writer).await?;
             rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
         }
-        let dispatcher = start_delivery(&server, &writer, &config, resources.client_addr)
-            .await
-            .context("cannot load the routes")?;
+        let dispatcher = start_delivery(
+            &server,
+            &writer,
+            &config,
+            resources.client_addr,
+            resources.http_override,
+        )
+        .await
+        .context("cannot load the routes")?;
         let groups = GroupTasks::start(&server, &writer)
             .await
             .context("cannot load the consumer groups")?;
@@ -247,9 +256,7 @@ impl Instance {
 
     /// Commits the queued writes and closes the database. Fails if data was lost.
     pub async fn close(self) -> anyhow::Result<()> {
-        rt::unblock(move || self.store.close())
-            .await
-            .context("cannot save all data")
+        self.store.close().await.context("cannot save all data")
     }
 }
 
@@ -260,6 +267,7 @@ async fn start_delivery(
     writer: &Arc<Writer>,
     config: &Config,
     client_addr: SocketAddr,
+    http_override: Option<HttpOverride>,
 ) -> anyhow::Result<oneshot::Receiver<()>> {
     let (guard, stopped) = oneshot::channel();
     let Ok(engine) = server.engine().cloned() else {
@@ -278,6 +286,7 @@ async fn start_delivery(
             advertised_addr(&config.cluster, client_addr)
         ),
         mail: config.mail.clone(),
+        http_override,
     };
     server.routes.start(settings, &engine, writer).await?;
 

@@ -14,12 +14,13 @@ use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use ureq::Agent;
 use ureq::config::Config;
-use ureq::http::{StatusCode, Uri};
+use ureq::http::{self, StatusCode, Uri};
+use ureq::middleware::MiddlewareNext;
 use ureq::tls::{Certificate, TlsConfig};
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
+use ureq::{Agent, Body, SendBody};
 
 const USER_AGENT: &str = concat!("Hubbub/", env!("CARGO_PKG_VERSION"));
 
@@ -42,6 +43,12 @@ const MAX_DNS_CACHE_ENTRIES: usize = 256;
 const DEFAULT_RATE_LIMIT_DELAY: Duration = Duration::from_secs(60);
 const MIN_RETRY_AFTER: Duration = Duration::from_secs(1);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
+
+/// A function that responds to all HTTP requests in place of the network, for simulations.
+pub type HttpOverride = fn(
+    http::Request<SendBody<'_>>,
+    MiddlewareNext<'_>,
+) -> Result<http::Response<Body>, ureq::Error>;
 
 /// An HTTP client with one connection pool for each [`Network`], so that a restricted delivery
 /// never reuses an unrestricted connection.
@@ -72,12 +79,23 @@ pub(crate) struct Response {
 }
 
 impl HttpClient {
-    pub(crate) fn new(options: TransportOptions) -> HttpClient {
+    pub(crate) fn new(
+        options: TransportOptions,
+        http_override: Option<HttpOverride>,
+    ) -> HttpClient {
+        let agent = || match http_override {
+            Some(respond) => Config::builder()
+                .middleware(respond)
+                .build()
+                .new_agent()
+                .into(),
+            None => OnceLock::new(),
+        };
         HttpClient {
             options,
             tls: OnceLock::new(),
-            public: OnceLock::new(),
-            any: OnceLock::new(),
+            public: agent(),
+            any: agent(),
         }
     }
 

@@ -19,6 +19,7 @@ mod tests;
 mod transport;
 
 pub use address::Network;
+pub use http::HttpOverride;
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
 pub use notification::{Alert, Kind, Notification};
 pub use outcome::{Outcome, Verdict};

@@ -1,7 +1,7 @@
 //! The configuration and the connections that all attempts share.
 
 use crate::endpoint::Endpoint;
-use crate::http::{HttpClient, Request, Response};
+use crate::http::{HttpClient, HttpOverride, Request, Response};
 use crate::jwt_cache::JwtCache;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
@@ -23,7 +23,7 @@ pub struct Context<'a> {
 }
 
 /// The configuration of a [`Sender`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Settings {
     /// The hub's public URL, without a trailing slash, if the operator has configured one.
     pub base_url: Option<String>,
@@ -31,6 +31,7 @@ pub struct Settings {
     pub local_url: String,
     /// The mail relay and the sender's address.
     pub mail: Option<(SmtpUrl, MailFrom)>,
+    pub http_override: Option<HttpOverride>,
 }
 
 /// Sends notifications, and holds the connections that they share.
@@ -67,8 +68,8 @@ impl Sender {
             .clone()
             .map(|(url, from)| Arc::new(Relay::new(url, from, options.clone())));
         Sender {
+            http: HttpClient::new(options, settings.http_override),
             settings,
-            http: HttpClient::new(options),
             relay,
             jwt_cache: JwtCache::default(),
         }

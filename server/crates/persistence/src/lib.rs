@@ -21,10 +21,13 @@ pub use retention_policy::{
 };
 
 use flush::FlushRequest;
+use futures::channel::oneshot;
+use futures::task::AtomicWaker;
 use history_writer::{HistoryWriter, NextTick};
 use hubbub_hub::quota::{Tenant, memory};
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::Marker;
+use hubbub_runtime::rt;
 use hubbub_services::fair_queue::{FairQueue, Flow};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -33,10 +36,11 @@ use hubbub_store::repository::{channels, history};
 use hubbub_store::{
     Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, WriteIntent,
 };
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread::{self, JoinHandle};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// The limits of one group commit, chosen so that it takes on the order of 10 ms.
@@ -172,14 +176,15 @@ pub struct Store {
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
     callbacks: async_channel::Receiver<Vec<Callback>>,
-    threads: Mutex<Vec<JoinHandle<Result<(), Error>>>>,
+    threads: Mutex<Vec<oneshot::Receiver<Result<(), Error>>>>,
 }
 
 /// State shared between the [`Store`] handle and its threads.
 #[derive(Default)]
 struct Shared {
     queue: Mutex<WriteQueue>,
-    wakeup: Condvar,
+    /// Wakes the writer thread after a change to `queue`.
+    wakeup: AtomicWaker,
     reads: Mutex<FairQueue<ReadOp>>,
     /// The replication state last reported by the database.
     replication: Mutex<Option<Replication>>,
@@ -220,7 +225,7 @@ impl Store {
         let notifier = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
             notifier.queue.lock().has_changes = true;
-            notifier.wakeup.notify_one();
+            notifier.wakeup.wake();
         }));
 
         let writer = WriterThread {
@@ -228,14 +233,15 @@ impl Store {
             shared: shared.clone(),
             marker,
             in_doubt: Vec::new(),
+            timer: rt::LazyTimer::default(),
             next_flush_round: clock::now(),
             callbacks: callbacks.clone(),
         };
 
         let reader_shared = shared.clone();
         let reader_hub = hub.clone();
-        let run_reader = move || {
-            while pending_reads.recv_blocking().is_ok() {
+        let run_reader = async move {
+            while pending_reads.recv().await.is_ok() {
                 let Some((_, read)) = reader_shared.reads.lock().pop() else {
                     continue;
                 };
@@ -245,16 +251,11 @@ impl Store {
             Ok(())
         };
 
-        let spawn = |name: &str, work: Box<dyn FnOnce() -> Result<(), Error> + Send>| {
-            thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(work)
-                .expect("failed to spawn a database thread")
-        };
-        let threads = vec![
-            spawn("store", Box::new(|| writer.run())),
-            spawn("read", Box::new(run_reader)),
-        ];
+        let threads = [
+            rt::spawn_thread("store", None, writer.run()),
+            rt::spawn_thread("read", None, run_reader),
+        ]
+        .map(|thread| thread.expect("failed to spawn a database thread"));
         Ok(Store {
             is_in_memory,
             server,
@@ -263,7 +264,7 @@ impl Store {
             read_signal,
             next_read_id: AtomicU64::new(0),
             callbacks: callback_receiver,
-            threads: Mutex::new(threads),
+            threads: Mutex::new(threads.into()),
         })
     }
 
@@ -272,7 +273,7 @@ impl Store {
         let mut queue = self.shared.queue.lock();
         queue.bytes += op.bytes();
         queue.ops.push(op);
-        self.shared.wakeup.notify_one();
+        self.shared.wakeup.wake();
     }
 
     /// Installs the hook for all later transactions. Only the first call has an effect.
@@ -283,7 +284,7 @@ impl Store {
     /// Makes the writer delete obsolete messages now, instead of at its next interval.
     pub fn request_cleanup(&self) {
         self.shared.queue.lock().cleanup_requested = true;
-        self.shared.wakeup.notify_one();
+        self.shared.wakeup.wake();
     }
 
     /// Returns `true` if data may currently be expired by age. See [`Hub::may_expire`].
@@ -360,20 +361,23 @@ impl Store {
         self.callbacks.recv().await.ok()
     }
 
-    /// Flushes all pending writes and blocks until the threads exit.
+    /// Flushes all pending writes and waits until the threads have finished.
     ///
     /// # Errors
     ///
     /// Fails if changes were lost because of a database error or a panic in one of the threads.
-    pub fn close(&self) -> Result<(), Error> {
+    pub async fn close(&self) -> Result<(), Error> {
         self.shared.queue.lock().is_closing = true;
-        self.shared.wakeup.notify_one();
+        self.shared.wakeup.wake();
         self.read_signal.close();
         let panicked = || Error::new(ErrorKind::Other, "a database thread panicked");
-        let join = |thread: JoinHandle<_>| thread.join().unwrap_or_else(|_| Err(panicked()));
-        let results: Vec<_> = self.threads.lock().drain(..).map(join).collect();
+        let threads = std::mem::take(&mut *self.threads.lock());
+        let mut result = Ok(());
+        for thread in threads {
+            result = result.and(thread.await.unwrap_or_else(|_| Err(panicked())));
+        }
         // Ignore errors for an in-memory database, which is lost on exit anyway.
-        results.into_iter().filter(|_| !self.is_in_memory).collect()
+        if self.is_in_memory { Ok(()) } else { result }
     }
 }
 
@@ -385,6 +389,7 @@ struct WriterThread {
     /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
     /// to every transaction until a transaction commits.
     in_doubt: Vec<Box<dyn WriteOp>>,
+    timer: rt::LazyTimer,
     /// The earliest time at which to serve calls of [`Store::flush`].
     next_flush_round: Instant,
     shared: Arc<Shared>,
@@ -400,13 +405,13 @@ impl WriterThread {
         }
     }
 
-    fn run(mut self) -> Result<(), Error> {
+    async fn run(mut self) -> Result<(), Error> {
         let mut next = NextTick {
             at: clock::now(),
             on_change: None,
         };
         loop {
-            let (ops, is_closing) = self.next_ops(&mut next);
+            let (ops, is_closing) = poll_fn(|context| self.poll_ops(&mut next, context)).await;
             let is_idle = ops.is_empty();
             if !is_idle || self.is_recovering() {
                 self.commit(ops);
@@ -449,35 +454,32 @@ impl WriterThread {
             )
     }
 
-    /// Blocks until operations are queued or a flush is due. Returns the next group to commit and
+    /// Waits until operations are queued or a flush is due. Returns the next group to commit and
     /// whether the store is closing.
-    fn next_ops(&mut self, next: &mut NextTick) -> (Vec<Box<dyn WriteOp>>, bool) {
+    fn poll_ops(
+        &mut self,
+        next: &mut NextTick,
+        context: &mut Context<'_>,
+    ) -> Poll<(Vec<Box<dyn WriteOp>>, bool)> {
+        self.shared.wakeup.register(context.waker());
         let mut queue = self.shared.queue.lock();
-        loop {
-            if let Some(at) = next
-                .on_change
-                .take_if(|_| std::mem::take(&mut queue.has_changes))
-            {
-                next.at = next.at.min(at);
-            }
-            if std::mem::take(&mut queue.cleanup_requested) {
-                next.at = clock::now();
-                self.history_writer.next_cleanup = next.at;
-            }
-            if !queue.flushes.is_empty() {
-                next.at = next.at.min(self.next_flush_round);
-            }
-            if !queue.ops.is_empty() || queue.is_closing {
-                break;
-            }
-            if self
-                .shared
-                .wakeup
-                .wait_until(&mut queue, next.at)
-                .timed_out()
-            {
-                break;
-            }
+        if let Some(at) = next
+            .on_change
+            .take_if(|_| std::mem::take(&mut queue.has_changes))
+        {
+            next.at = next.at.min(at);
+        }
+        if std::mem::take(&mut queue.cleanup_requested) {
+            next.at = clock::now();
+            self.history_writer.next_cleanup = next.at;
+        }
+        if !queue.flushes.is_empty() {
+            next.at = next.at.min(self.next_flush_round);
+        }
+        if queue.ops.is_empty() && !queue.is_closing {
+            drop(queue);
+            ready!(self.timer.poll(Some(next.at), context));
+            return Poll::Ready((Vec::new(), false));
         }
 
         let mut bytes = 0;
@@ -489,7 +491,7 @@ impl WriterThread {
         let count = fitting.count();
         let ops: Vec<Box<dyn WriteOp>> = queue.ops.drain(..count).collect();
         queue.bytes -= ops.iter().map(|op| op.bytes()).sum::<usize>();
-        (ops, queue.is_closing)
+        Poll::Ready((ops, queue.is_closing))
     }
 
     /// Commits `ops` in one transaction and reports their results.

@@ -1,11 +1,13 @@
 //! The async runtime facade. All use of async-std and async-io goes through this module, so that
-//! the runtime can be replaced in one place.
+//! the runtime can be replaced in one place, and a simulation can [`inject`] its own.
 
 // This is the only module that may use the runtime's types and functions directly.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
-use futures::future::BoxFuture;
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, Either};
 use hubbub_shared::clock;
+use std::cell::Cell;
 use std::future::Future;
 use std::io;
 use std::io::Write;
@@ -26,6 +28,30 @@ pub type DatagramSocket = async_io::Async<UdpSocket>;
 /// A fair mutex that may be held across an `await`.
 pub type Mutex<T> = async_std::sync::Mutex<T>;
 
+/// A future that resolves to its deadline once that has passed.
+pub type BoxTimer = Pin<Box<dyn Future<Output = Instant> + Send + Sync>>;
+
+/// A replacement for the executor, the timers and the threads. It does not replace sockets.
+pub trait Runtime: Sync {
+    /// Starts a detached task.
+    fn spawn(&self, future: BoxFuture<'static, ()>);
+    /// Starts a task that would otherwise have a thread of its own.
+    fn spawn_thread(&self, future: BoxFuture<'static, ()>);
+    /// Runs `work` in place of the blocking pool. The future completes after the work.
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
+    /// Creates a timer. It must yield to other tasks even if `deadline` has passed.
+    fn timer(&self, deadline: Instant) -> BoxTimer;
+}
+
+thread_local! {
+    static INJECTED: Cell<Option<&'static dyn Runtime>> = const { Cell::new(None) };
+}
+
+/// Makes this module use `runtime` for all later calls on the current thread.
+pub fn inject(runtime: &'static dyn Runtime) {
+    INJECTED.set(Some(runtime));
+}
+
 /// Starts the executor with `threads` worker threads.
 ///
 /// Has no effect once a task has been spawned.
@@ -43,8 +69,42 @@ pub fn init(threads: usize) {
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     // The runtime's task code is large. Boxing compiles it once instead of once per future type.
     let future: BoxFuture<'static, ()> = Box::pin(future);
-    // Dropping the handle detaches the task.
-    drop(async_std::task::spawn(future));
+    match INJECTED.get() {
+        Some(runtime) => runtime.spawn(future),
+        // Dropping the handle detaches the task.
+        None => drop(async_std::task::spawn(future)),
+    }
+}
+
+/// Runs a future that may block on a thread of its own, optionally with a nice value (see
+/// sched(7)). Returns a receiver for its output, which is canceled if the future panics.
+///
+/// # Errors
+///
+/// Fails if the system cannot create a thread.
+pub fn spawn_thread<T: Send + 'static>(
+    name: &'static str,
+    niceness: Option<i32>,
+    future: impl Future<Output = T> + Send + 'static,
+) -> io::Result<oneshot::Receiver<T>> {
+    let (sender, output) = oneshot::channel();
+    let future = Box::pin(async move { drop(sender.send(future.await)) });
+    if let Some(runtime) = INJECTED.get() {
+        runtime.spawn_thread(future);
+        return Ok(output);
+    }
+
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    thread.spawn(move || {
+        // On Linux this sets the priority of this thread only.
+        if let Some(niceness) = niceness
+            && let Err(error) = rustix::process::setpriority_process(None, niceness)
+        {
+            log::debug!(error:%; "cannot lower the priority of a {name} thread");
+        }
+        futures::executor::block_on(future);
+    })?;
+    Ok(output)
 }
 
 /// Runs a future on the executor and blocks until it completes.
@@ -67,7 +127,13 @@ pub async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>> {
 
 /// Runs `work` on the blocking pool.
 pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    async_std::task::spawn_blocking(work).await
+    let Some(runtime) = INJECTED.get() else {
+        return async_std::task::spawn_blocking(work).await;
+    };
+    let (sender, output) = oneshot::channel();
+    let work = Box::new(|| drop(sender.send(work())));
+    runtime.unblock(work).await;
+    output.await.expect("the runtime has run the work")
 }
 
 /// Drops a large value on the blocking pool.
@@ -75,8 +141,12 @@ pub fn drop_in_background(value: impl Send + 'static) {
     drop(async_std::task::spawn_blocking(|| drop(value)));
 }
 
+/// Waits for `duration` on the monotonic clock.
 pub async fn sleep(duration: Duration) {
-    async_io::Timer::after(duration).await;
+    match clock::now().checked_add(duration) {
+        Some(deadline) => timer(deadline).await,
+        None => std::future::pending().await,
+    };
 }
 
 /// Yields to all ready tasks, including those with pending I/O events.
@@ -86,6 +156,10 @@ pub async fn sleep(duration: Duration) {
 pub async fn yield_now() {
     type Pair = (async_io::Async<UnixStream>, UnixStream);
     static ALWAYS_READABLE: OnceLock<Option<Pair>> = OnceLock::new();
+    if INJECTED.get().is_some() {
+        return sleep(Duration::ZERO).await;
+    }
+
     let pair = ALWAYS_READABLE.get_or_init(|| {
         let (reader, mut writer) = UnixStream::pair().ok()?;
         writer.write_all(&[0]).ok()?;
@@ -107,6 +181,10 @@ pub async fn acquire_time_slice() {
     /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);
     static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
+    if INJECTED.get().is_some() {
+        return yield_now().await;
+    }
+
     let last_yield = LAST_YIELD.get_or_init(|| async_std::sync::Mutex::new(clock::now()));
     let mut last_yield = last_yield.lock().await;
     if clock::since(*last_yield) >= YIELD_INTERVAL {
@@ -121,7 +199,7 @@ pub async fn acquire_time_slice() {
 /// deadline moves later, the timer is left to fire early and is re-armed then. If the deadline
 /// moves earlier, it is re-armed immediately.
 #[derive(Default)]
-pub struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
+pub struct LazyTimer(Option<Box<(Instant, Timer)>>);
 
 impl LazyTimer {
     /// Returns `Poll::Ready` once `deadline` has passed. `None` disarms the timer.
@@ -134,7 +212,7 @@ impl LazyTimer {
             self.0.take_if(|armed| armed.0 > deadline);
             let (at, timer) = &mut **self
                 .0
-                .get_or_insert_with(|| Box::new((deadline, async_io::Timer::at(deadline))));
+                .get_or_insert_with(|| Box::new((deadline, timer(deadline))));
             ready!(Pin::new(timer).poll(context));
             let is_due = *at == deadline;
             self.0 = None;
@@ -148,8 +226,17 @@ impl LazyTimer {
 /// Awaits `future`, or returns `None` if `deadline` passes first.
 pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
-    match futures::future::select(future, async_io::Timer::at(deadline)).await {
-        futures::future::Either::Left((value, _)) => Some(value),
-        futures::future::Either::Right(_) => None,
+    match futures::future::select(future, timer(deadline)).await {
+        Either::Left((value, _)) => Some(value),
+        Either::Right(_) => None,
+    }
+}
+
+type Timer = Either<async_io::Timer, BoxTimer>;
+
+fn timer(deadline: Instant) -> Timer {
+    match INJECTED.get() {
+        None => Either::Left(async_io::Timer::at(deadline)),
+        Some(runtime) => Either::Right(runtime.timer(deadline)),
     }
 }

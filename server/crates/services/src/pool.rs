@@ -5,10 +5,11 @@
 //! Dropping a [`Ticket`] cancels its job, even after it has started.
 
 use super::fair_queue::{EntryKey, FairQueue, Flow};
+use event_listener::Event;
 use hubbub_builtin::CancellationFlag;
-use hubbub_runtime::supervisor;
+use hubbub_runtime::{rt, supervisor};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The nice value of [`Priority::Low`]. The maximum, 19, would cause requests to time out on busy
@@ -66,7 +67,7 @@ pub struct WorkerPool {
 struct Shared {
     priority: Priority,
     queue: Mutex<Queue>,
-    work_available: Condvar,
+    work_available: Event,
     outcomes: async_channel::Sender<Outcome>,
 }
 
@@ -107,7 +108,7 @@ impl WorkerPool {
         let shared = Shared {
             priority,
             queue: Mutex::new(queue),
-            work_available: Condvar::new(),
+            work_available: Event::new(),
             outcomes: sender,
         };
         WorkerPool {
@@ -153,7 +154,7 @@ impl WorkerPool {
             },
         );
         drop(queue);
-        self.shared.work_available.notify_one();
+        self.shared.work_available.notify_additional(1);
         Ok(Ticket {
             shared: self.shared.clone(),
             key,
@@ -173,10 +174,8 @@ impl WorkerPool {
     }
 
     fn start_thread(&self, queue: &mut Queue) -> bool {
-        let shared = self.shared.clone();
-        let started = std::thread::Builder::new()
-            .name("worker".to_owned())
-            .spawn(move || shared.run_worker());
+        let niceness = (self.shared.priority == Priority::Low).then_some(NICENESS);
+        let started = rt::spawn_thread("worker", niceness, self.shared.clone().run_worker());
         match started {
             Ok(_) => queue.threads += 1,
             Err(ref error) => log::warn!(error:%; "cannot start a worker thread"),
@@ -188,7 +187,7 @@ impl WorkerPool {
 impl Drop for WorkerPool {
     fn drop(&mut self) {
         self.shared.queue.lock().closed = true;
-        self.shared.work_available.notify_all();
+        self.shared.work_available.notify(usize::MAX);
     }
 }
 
@@ -205,41 +204,33 @@ pub(crate) fn catch_panic(
 }
 
 impl Shared {
-    fn run_worker(&self) {
-        if self.priority == Priority::Low {
-            // On Linux this sets the priority of this thread only.
-            if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-                log::debug!(error:%; "cannot lower the priority of a worker thread");
-            }
-        }
-        while let Some((key, Job { work, cancelled })) = self.next_job() {
-            let response = catch_panic(|| work(&cancelled));
-            if !cancelled.is_set()
-                && self
-                    .outcomes
-                    .send_blocking(Outcome {
-                        request_id: key.1,
-                        response,
-                    })
-                    .is_err()
-            {
+    async fn run_worker(self: Arc<Self>) {
+        while let Some((key, Job { work, cancelled })) = self.next_job().await {
+            let outcome = Outcome {
+                request_id: key.1,
+                response: catch_panic(|| work(&cancelled)),
+            };
+            if !cancelled.is_set() && self.outcomes.send(outcome).await.is_err() {
                 return;
             }
         }
     }
 
-    fn next_job(&self) -> Option<(EntryKey, Job)> {
-        let mut queue = self.queue.lock();
+    async fn next_job(&self) -> Option<(EntryKey, Job)> {
         loop {
-            if queue.closed {
-                return None;
-            }
-            if let Some(next) = queue.waiting.pop() {
-                return Some(next);
-            }
-            queue.idle += 1;
-            self.work_available.wait(&mut queue);
-            queue.idle -= 1;
+            let work_available = {
+                let mut queue = self.queue.lock();
+                if queue.closed {
+                    return None;
+                }
+                if let Some(next) = queue.waiting.pop() {
+                    return Some(next);
+                }
+                queue.idle += 1;
+                self.work_available.listen()
+            };
+            work_available.await;
+            self.queue.lock().idle -= 1;
         }
     }
 }

@@ -197,6 +197,7 @@ pub(crate) fn start(
         client_addr,
         nats_addr: ports.get("nats").copied(),
         tls: listener.tls.clone(),
+        http_override: None,
     };
 
     let ready_info = ReadyInfo {

@@ -68,6 +68,7 @@ fn sender_with(timeout: Duration, smtp: Option<&str>) -> Sender {
         base_url: Some(HUB_URL.into()),
         local_url: "http://127.0.0.1:1".into(),
         mail: smtp.map(|url| (url.parse().expect("the URL is valid"), from)),
+        http_override: None,
     };
     Sender::with_options(
         settings,

@@ -71,7 +71,7 @@ impl Store {
                 includes_backlog,
                 done,
             });
-            self.shared.wakeup.notify_one();
+            self.shared.wakeup.wake();
         }
         receiver.map(|result| result.unwrap_or(false))
     }
