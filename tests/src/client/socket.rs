@@ -6,9 +6,22 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+/// A blocking byte stream: a TCP connection, or a simulated one that has its own timeout.
+pub trait Transport: Read + Write + Send + Sync {
+    fn as_tcp(&self) -> Option<&TcpStream> {
+        None
+    }
+}
+
+impl Transport for TcpStream {
+    fn as_tcp(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
+}
+
 /// A raw connection to a hub.
 pub struct Socket {
-    stream: TcpStream,
+    stream: Box<dyn Transport>,
     /// Received bytes, of which the first `consumed` have been returned to the caller.
     buffer: Vec<u8>,
     consumed: usize,
@@ -40,22 +53,26 @@ impl Socket {
     fn from_stream(stream: TcpStream) -> std::io::Result<Socket> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(current_timeout()))?;
-        Ok(Socket {
-            stream,
+        Ok(Socket::new(stream))
+    }
+
+    pub fn new(stream: impl Transport + 'static) -> Socket {
+        Socket {
+            stream: Box::new(stream),
             buffer: Vec::new(),
             consumed: 0,
             eof: false,
             chunks: None,
             timeout: current_timeout(),
-        })
+        }
     }
 
     pub fn stream(&self) -> &TcpStream {
-        &self.stream
+        self.stream.as_tcp().expect("not a TCP connection")
     }
 
     pub fn local_addr(&self) -> SocketAddr {
-        self.stream
+        self.stream()
             .local_addr()
             .expect("failed to get the local address")
     }
@@ -73,7 +90,7 @@ impl Socket {
 
     /// Shuts down the write half of the connection.
     pub fn shutdown_write(&mut self) {
-        self.stream
+        self.stream()
             .shutdown(Shutdown::Write)
             .unwrap_or_else(|e| panic!("shutting down the write half: {e}"));
     }
@@ -197,14 +214,14 @@ impl Socket {
 
     /// Closes the connection with a TCP reset.
     pub fn reset(self) {
-        rustix::net::sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO))
+        rustix::net::sockopt::set_socket_linger(self.stream(), Some(Duration::ZERO))
             .expect("failed to set SO_LINGER");
     }
 
     /// Shrinks the receive buffer, so that backpressure reaches the hub soon after the test stops
     /// reading.
     pub fn shrink_receive_buffer(&self) {
-        rustix::net::sockopt::set_socket_recv_buffer_size(&self.stream, 32 << 10)
+        rustix::net::sockopt::set_socket_recv_buffer_size(self.stream(), 32 << 10)
             .expect("failed to set SO_RCVBUF");
     }
 
@@ -266,9 +283,10 @@ impl Socket {
         if remaining.is_zero() {
             return false;
         }
-        self.stream
-            .set_read_timeout(Some(remaining))
-            .expect("failed to set the read timeout");
+        if let Some(tcp) = self.stream.as_tcp() {
+            tcp.set_read_timeout(Some(remaining))
+                .expect("failed to set the read timeout");
+        }
         let mut scratch = [0; 64 << 10];
         match self.stream.read(&mut scratch) {
             Ok(0) => self.eof = true,

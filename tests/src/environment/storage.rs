@@ -26,7 +26,11 @@ pub struct Storage {
 impl Backend {
     /// Creates empty storage.
     pub fn storage(self) -> Storage {
-        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        self.storage_in(tempfile::tempdir().expect("failed to create a temporary directory"))
+    }
+
+    /// Creates empty storage with `dir` as its data directory.
+    pub fn storage_in(self, dir: tempfile::TempDir) -> Storage {
         let database = match self {
             Backend::Sqlite => None,
             Backend::Postgres => {

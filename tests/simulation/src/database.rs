@@ -1,0 +1,220 @@
+//! Fault injection for a real database.
+
+use hubbub_shared::clock;
+use hubbub_shared::message::id::MessageId;
+use hubbub_store::repository::groups::GroupId;
+use hubbub_store::repository::queue::NewJob;
+use hubbub_store::sql::Dialect;
+use hubbub_store::{
+    Budget, ChannelRow, ChannelState, Database, DedupRecord, Durability, Error, ErrorKind, Expiry,
+    Param, Reader, Record, Row, Sql, ToParam, Transaction, Watch, WriteIntent,
+};
+use hubbub_tests::Storage;
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, Error>;
+
+/// A way in which the database fails for all servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DatabaseFault {
+    /// Reads and writes fail.
+    Down,
+    /// Commits fail and are rolled back. Reads work.
+    RejectsCommits,
+    /// Commits are applied, but the server does not learn their outcome.
+    LosesConfirmations,
+    /// Commits are rolled back, but the server does not learn their outcome.
+    LosesCommits,
+}
+
+/// The state that all connections share.
+pub(crate) struct Injector {
+    pub fault: Option<DatabaseFault>,
+    pub commits: u64,
+    /// The connection that sets PostgreSQL's clock, and the Unix milliseconds that it last set.
+    postgres_clock: Option<(Box<dyn Database>, i64)>,
+}
+
+impl Injector {
+    /// Creates the schema, and replaces the database's own randomness or clock.
+    pub(crate) fn new(storage: &Storage) -> Injector {
+        let database = storage.open("alpha");
+        let is_postgres = storage.postgres_url().is_some();
+        if is_postgres {
+            storage.sql(
+                "CREATE SEQUENCE virtual_clock;
+                CREATE OR REPLACE FUNCTION now_ms() RETURNS bigint LANGUAGE sql STABLE
+                AS 'SELECT last_value FROM hubbub.virtual_clock'",
+            );
+        } else {
+            storage.sql("UPDATE hub SET origin = 'hub-000000'");
+            storage.sql("DELETE FROM server");
+            storage.sql(
+                "INSERT INTO server SELECT value + 1, 0, value FROM json_each('[0, 1, 2, 3, 4]')",
+            );
+        }
+        Injector {
+            fault: None,
+            commits: 0,
+            postgres_clock: is_postgres.then_some((database, 0)),
+        }
+    }
+
+    fn before_statement(&mut self) -> Result<()> {
+        if self.fault == Some(DatabaseFault::Down) {
+            return Err(injected(ErrorKind::Unavailable));
+        }
+        if let Some((database, now_ms)) = &mut self.postgres_clock
+            && *now_ms != clock::unix_ms()
+        {
+            *now_ms = clock::unix_ms();
+            let mut transaction = database.begin(Durability::Relaxed, &[])?;
+            transaction.query("SELECT setval('virtual_clock', $1)", &[&*now_ms])?;
+            transaction.commit()?;
+        }
+        Ok(())
+    }
+}
+
+fn injected(kind: ErrorKind) -> Error {
+    Error::new(kind, format!("injected fault: {kind:?}"))
+}
+
+/// A [`Database`], [`Transaction`] or [`Reader`] that fails as its [`Injector`] directs.
+pub(crate) struct Faulty<T: ?Sized> {
+    inner: Box<T>,
+    injector: Arc<Mutex<Injector>>,
+}
+
+impl<T: ?Sized> Faulty<T> {
+    pub(crate) fn new(inner: Box<T>, injector: &Arc<Mutex<Injector>>) -> Box<Self> {
+        Box::new(Faulty {
+            inner,
+            injector: injector.clone(),
+        })
+    }
+}
+
+/// Delegates fallible methods that take `&mut self`, unless the database is down.
+macro_rules! delegate {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        fn $name(&mut self, $($argument: $type),*) -> Result<$output> {
+            self.injector.lock().before_statement()?;
+            self.inner.$name($($argument),*)
+        }
+    )*};
+}
+
+impl Database for Faulty<dyn Database> {
+    fn server(&self) -> u16 {
+        self.inner.server()
+    }
+
+    fn last_hlc(&self) -> u64 {
+        self.inner.last_hlc()
+    }
+
+    fn origin(&self) -> &str {
+        self.inner.origin()
+    }
+
+    fn reader(&self) -> Result<Box<dyn Reader>> {
+        Ok(Faulty::new(self.inner.reader()?, &self.injector))
+    }
+
+    fn watch(&self) -> Result<Box<dyn Watch>> {
+        self.inner.watch()
+    }
+
+    fn begin<'a>(
+        &'a mut self,
+        durability: Durability,
+        intents: &[WriteIntent],
+    ) -> Result<Box<dyn Transaction + 'a>> {
+        self.injector.lock().before_statement()?;
+        Ok(Faulty::new(
+            self.inner.begin(durability, intents)?,
+            &self.injector,
+        ))
+    }
+
+    delegate! {
+        fn sync() -> ();
+        fn clean(expiry: Expiry, budget: Option<Budget>, limit: usize) -> bool;
+        fn checkpoint() -> ();
+        fn scrub() -> ();
+        fn finish() -> ();
+    }
+}
+
+impl<T: Sql + ?Sized> Sql for Faulty<T> {
+    fn dialect(&self) -> Dialect {
+        self.inner.dialect()
+    }
+
+    fn request_scrub(&mut self) {
+        self.inner.request_scrub();
+    }
+
+    delegate! {
+        fn query(sql: &'static str, params: &[&dyn ToParam]) -> Vec<Row>;
+        fn execute(sql: &'static str, params: &[&dyn ToParam]) -> u64;
+        fn query_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<Vec<Row>>;
+        fn execute_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<u64>;
+    }
+}
+
+impl Reader for Faulty<dyn Reader> {
+    fn set_expiry(&mut self, expiry: Expiry) {
+        self.inner.set_expiry(expiry);
+    }
+
+    fn expiry(&self) -> Expiry {
+        self.inner.expiry()
+    }
+
+    delegate! {
+        fn snapshot(work: &mut dyn FnMut(&mut dyn Sql) -> Result<()>) -> ();
+        fn for_each_channel(visit: &mut dyn FnMut(ChannelRow<'_>)) -> ();
+    }
+}
+
+impl Transaction for Faulty<dyn Transaction + '_> {
+    fn commit(self: Box<Self>) -> Result<()> {
+        let mut injector = self.injector.lock();
+        injector.commits += 1;
+        match injector.fault {
+            None => self.inner.commit(),
+            Some(DatabaseFault::Down | DatabaseFault::RejectsCommits) => {
+                Err(injected(ErrorKind::Unavailable))
+            }
+            Some(DatabaseFault::LosesConfirmations) => {
+                self.inner.commit().and(Err(injected(ErrorKind::InDoubt)))
+            }
+            Some(DatabaseFault::LosesCommits) => Err(injected(ErrorKind::InDoubt)),
+        }
+    }
+
+    delegate! {
+        fn append(channel: &str, floor: u64, record: &Record<'_>) -> u64;
+        fn last_position() -> u64;
+        fn channel_last_hlc(channel: &str) -> u64;
+        fn init_durable_seq(channel: &str, seq: u64) -> ();
+        fn save(channel: &str, record: &Record<'_>) -> ();
+        fn stage(channel: &str, records: &[Record<'_>], published: u64, limits: (u64, u64)) -> bool;
+        fn update_counters(channel: &str, last_seq: u64, published: u64, now_ms: i64) -> ();
+        fn channel_state(name: &str) -> ChannelState;
+        fn flush_channel(name: &str) -> ();
+        fn reset_channel(name: &str) -> ();
+        fn evict_channel(name: &str) -> u64;
+        fn find_dedup_records(channel: &str, prefix: &str, numbers: Range<u64>) -> Vec<DedupRecord>;
+        fn save_dedup_record(channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> ();
+        fn groups_version() -> i64;
+        fn sessions_version() -> i64;
+        fn enqueue_for_groups(groups: &[GroupId], jobs: &[NewJob<'_>]) -> ();
+        fn set_message_size(channel: &str, id: MessageId, size: u64) -> ();
+        fn skip_zeroing() -> ();
+    }
+}

@@ -1,0 +1,224 @@
+//! Starts and stops simulated servers.
+
+use crate::database::Faulty;
+use crate::executor::{self, ProcessId};
+use crate::mesh::{Host, Mesh};
+use crate::{Pipe, SECOND, World, receiver};
+use hubbub_auth::operator::OperatorToken;
+use hubbub_auth::{AccessControl, AnonymousPolicy};
+use hubbub_cluster::Member;
+use hubbub_net::connection_handler;
+use hubbub_net::listener::Port;
+use hubbub_runtime::files::data_dir::Marker;
+use hubbub_server::app::{Instance, Resources};
+use hubbub_server::config::{self, Config, HostInfo};
+use hubbub_shared::{Encoding, clock};
+use hubbub_store::Replication;
+use hubbub_tests::client::http::{self, Response};
+use hubbub_tests::{Client, Socket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use uuid::Uuid;
+
+/// The address of every server and client.
+const ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7411);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Configures and starts a [`Hub`].
+pub struct Builder<'a> {
+    pub(crate) world: &'a World,
+    pub(crate) name: String,
+    pub(crate) args: Vec<String>,
+}
+
+/// A running server. It crashes on drop.
+pub struct Hub {
+    instance: Instance,
+    port: Arc<Port>,
+    token: String,
+    guard: CrashGuard,
+}
+
+struct CrashGuard {
+    host: Rc<Host>,
+    mesh: Rc<Mesh>,
+}
+
+impl Drop for CrashGuard {
+    fn drop(&mut self) {
+        self.mesh.leave(&self.host);
+        self.host.process.kill();
+        log::info!("{} has exited", self.host.member.name);
+    }
+}
+
+impl Builder<'_> {
+    /// Adds command-line arguments.
+    pub fn args<S: Into<String>>(mut self, args: impl IntoIterator<Item = S>) -> Self {
+        self.args.extend(args.into_iter().map(Into::into));
+        self
+    }
+
+    /// Starts the server, and links it to the others. Panics if the database is down.
+    pub fn start(self) -> Hub {
+        let Builder { world, name, .. } = &self;
+        let process = ProcessId(executor::next_id());
+        let id = Uuid::from_u128(process.0.into());
+        let dir = world.storage.path();
+        let token = OperatorToken::create(dir).expect("failed to create the token");
+        let database = Faulty::new(world.storage.open(name), &world.injector);
+        let resources = Resources {
+            access: AccessControl::new(token, AnonymousPolicy::Open),
+            marker: Some(Marker::new(dir)),
+            http_override: Some(receiver::serve),
+            ..Resources::new(name, id, ADDR, database)
+        };
+        let config = self.config();
+        let instance = process
+            .block_on(async move { Instance::start(&config, resources).await })
+            .expect("failed to start the server");
+        let engine = instance
+            .server
+            .engine()
+            .expect("the server has no shared state");
+        engine.store.set_replication(Replication::LocalFile);
+
+        let host = Rc::new(Host {
+            process,
+            member: Member {
+                id,
+                generation: 0,
+                name: name.clone(),
+                pid: 0,
+                client_addr: ADDR,
+                peer_addr: ADDR,
+                version: String::new(),
+            },
+            view: instance.server.cluster.clone(),
+            writer: instance.writer.clone(),
+            connections: Default::default(),
+        });
+        world.mesh.join(&host);
+        process.spawn(host.clone().send_heartbeats());
+        world.advance(SECOND / 100);
+        let instance = process.block_on(async move {
+            instance.on_peers_connected().await;
+            instance
+        });
+        log::info!("{name} is ready");
+
+        let token = std::fs::read_to_string(dir.join("operator.token"));
+        Hub {
+            port: Arc::new(instance.protocols.client_port()),
+            instance,
+            token: token.expect("failed to read the token").trim().to_owned(),
+            guard: CrashGuard {
+                host,
+                mesh: world.mesh.clone(),
+            },
+        }
+    }
+
+    fn config(&self) -> Config {
+        let dir = self.world.storage.path();
+        let host = HostInfo {
+            environment: Default::default(),
+            host_name: self.name.clone(),
+            temp_dir: dir.to_owned(),
+            data_home: Some(dir.to_owned()),
+            runtime_dir: None,
+            uid: 1000,
+            prefers_text_logs: false,
+            fd_limit: Some(65_536),
+            cores: 2,
+            memory: 4 << 30,
+        };
+        let matches = config::command()
+            .no_binary_name(true)
+            .try_get_matches_from(&self.args)
+            .expect("invalid arguments");
+        config::load(&matches, &host)
+            .expect("invalid configuration")
+            .config
+    }
+}
+
+impl Hub {
+    /// Connects to the client port, for use in a [task](World::spawn).
+    pub fn connect(&self) -> Pipe {
+        let host = &self.guard.host;
+        let client_end = Pipe::default();
+        let mut server_end = client_end.opposite();
+        host.connections.borrow_mut().push(client_end.opposite());
+
+        let writer = host.writer.clone();
+        let port = self.port.clone();
+        host.process.spawn(async move {
+            server_end.guard = Some(writer.sockets.register());
+            connection_handler::start(&writer, &port, Box::new(server_end), ADDR);
+        });
+        client_end
+    }
+
+    /// Opens a blocking connection to the client port.
+    pub fn socket(&self) -> Socket {
+        Socket::new(self.connect())
+    }
+
+    /// Connects an anonymous client.
+    pub fn client(&self, encoding: Encoding) -> Client {
+        Client::from_socket(self.socket(), encoding)
+    }
+
+    /// Connects a client and sets its name.
+    pub fn named(&self, encoding: Encoding, name: &str) -> Client {
+        let mut client = self.client(encoding);
+        client.call(&format!("name {name}")).ok();
+        client
+    }
+
+    /// Connects a JSON client that is authenticated as the operator.
+    pub fn operator(&self) -> Client {
+        let mut client = self.client(Encoding::Json);
+        client.call(&format!("operator {}", self.token)).ok();
+        client
+    }
+
+    /// Sends an HTTP request on a new connection.
+    pub fn http(
+        &self,
+        method_and_path: &str,
+        headers: &[&str],
+        body: impl AsRef<[u8]>,
+    ) -> Response {
+        http::request_on(&mut self.socket(), method_and_path, headers, body)
+    }
+
+    /// Suspends the server for the next `duration`, like `SIGSTOP`.
+    pub fn freeze(&self, duration: Duration) {
+        self.guard.host.process.pause(/* threads */ false, duration);
+        self.stall_database(duration);
+    }
+
+    /// Blocks the server's database and worker threads for the next `duration`.
+    pub fn stall_database(&self, duration: Duration) {
+        self.guard.host.process.pause(/* threads */ true, duration);
+    }
+
+    /// Crashes the server. Only what it has committed survives.
+    pub fn kill(self) {}
+
+    /// Shuts the server down gracefully. Panics if it cannot save its data.
+    pub fn stop(self) {
+        let mut instance = self.instance;
+        let closed = self.guard.host.process.block_on(async move {
+            instance.server.request_drain(DRAIN_TIMEOUT);
+            instance.drain(clock::now() + DRAIN_TIMEOUT).await;
+            instance.flush().await;
+            instance.close().await
+        });
+        closed.expect("failed to stop the server");
+    }
+}

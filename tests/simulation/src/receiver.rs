@@ -1,0 +1,98 @@
+//! The target of all outgoing HTTP requests.
+
+use crate::{executor, wait};
+use hubbub_notify::SEND_TIMEOUT;
+use hubbub_tests::environment::receiver::{Request, Response};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Read;
+use std::time::Duration;
+use ureq::middleware::MiddlewareNext;
+use ureq::{Body, SendBody, Timeout, http};
+
+const RESPONSE_TIME: Duration = Duration::from_millis(5);
+
+/// Records the requests to every host by path, and accepts them unless told otherwise.
+pub struct Receiver;
+
+#[derive(Default)]
+struct Endpoint {
+    response: Option<Response>,
+    /// The requests that the test has not taken yet.
+    requests: VecDeque<Request>,
+}
+
+thread_local! {
+    static ENDPOINTS: RefCell<BTreeMap<String, Endpoint>> = RefCell::default();
+}
+
+impl Receiver {
+    /// Returns the URL of `path`, which has no leading slash.
+    pub fn url(&self, path: &str) -> String {
+        format!("http://127.0.0.1:8080/{path}")
+    }
+
+    /// Sets the response to future requests for `path`. A request that is held always times out.
+    pub fn respond(&self, path: &str, response: Response) {
+        with_endpoint(path, |endpoint| endpoint.response = Some(response));
+    }
+
+    /// Removes and returns the oldest request for `path`, waiting for one if necessary.
+    #[track_caller]
+    pub fn next(&self, path: &str) -> Request {
+        wait::until(&format!("a request for /{path}"), || {
+            with_endpoint(path, |endpoint| endpoint.requests.pop_front())
+        })
+    }
+
+    /// Removes and returns the requests for `path` that have arrived so far.
+    pub fn take(&self, path: &str) -> Vec<Request> {
+        with_endpoint(path, |endpoint| endpoint.requests.drain(..).collect())
+    }
+}
+
+pub(crate) fn reset() {
+    ENDPOINTS.take();
+}
+
+/// Records and answers one request.
+pub(crate) fn serve(
+    request: http::Request<SendBody<'_>>,
+    _: MiddlewareNext<'_>,
+) -> Result<http::Response<Body>, ureq::Error> {
+    let (head, content) = request.into_parts();
+    let mut body = Vec::new();
+    content.into_reader().read_to_end(&mut body)?;
+    let headers = head.headers.iter().map(|(name, value)| {
+        (
+            name.to_string(),
+            String::from_utf8_lossy(value.as_bytes()).into_owned(),
+        )
+    });
+    let response = with_endpoint(&head.uri.path()[1..], |endpoint| {
+        let response = endpoint.response.unwrap_or(Response::OK);
+        endpoint.requests.push_back(Request {
+            headers: headers.collect(),
+            body,
+            response,
+        });
+        response
+    });
+    log::info!("POST {}: {response:?}", head.uri.path());
+
+    let builder = http::Response::builder();
+    let builder = match response {
+        Response::Status(status) => builder.status(status),
+        Response::RetryAfter(seconds) => builder.status(503).header("retry-after", seconds),
+        Response::Hold => {
+            executor::elapse(SEND_TIMEOUT);
+            return Err(ureq::Error::Timeout(Timeout::Global));
+        }
+    };
+    executor::elapse(RESPONSE_TIME);
+    Ok(builder.body(Body::builder().data(""))?)
+}
+
+fn with_endpoint<T>(path: &str, f: impl FnOnce(&mut Endpoint) -> T) -> T {
+    ENDPOINTS.with_borrow_mut(|endpoints| f(endpoints.entry(path.to_owned()).or_default()))
+}

@@ -1,0 +1,162 @@
+//! The environment of the servers: time, the database and the network.
+
+use crate::database::Injector;
+use crate::executor::{self, ProcessId};
+use crate::logger::FailureReport;
+use crate::mesh::Mesh;
+use crate::{Builder, DatabaseFault, SECOND, receiver};
+use hubbub_shared::clock::{self, Reading};
+use hubbub_store::Reader;
+use hubbub_tests::{Backend, Storage};
+use parking_lot::Mutex;
+use std::cell::RefCell;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time after which every server has polled the database, and has acted on the result.
+const POLL_ROUND: Duration = Duration::from_millis(1_100);
+
+/// Returns the seeds to run: `HUBBUB_SEED`, or the first `HUBBUB_SEEDS`, or the first `count`.
+pub fn seeds(count: u64) -> Range<u64> {
+    let variable = |name| Some(std::env::var(name).ok()?.parse::<u64>().expect(name));
+    match variable("HUBBUB_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..variable("HUBBUB_SEEDS").unwrap_or(count),
+    }
+}
+
+/// One run of a simulation. It starts on Monday, 2035-01-01, at 00:00 UTC.
+pub struct World {
+    pub(crate) injector: Arc<Mutex<Injector>>,
+    pub(crate) mesh: Rc<Mesh>,
+    /// A connection that faults do not affect.
+    reader: RefCell<Box<dyn Reader>>,
+    pub(crate) storage: Storage,
+}
+
+impl World {
+    /// Runs `test` on an empty database. If it panics, prints the log and the seed.
+    ///
+    /// The seed also applies to the global functions of `fastrand`. Secrets, client IDs and the
+    /// order of hash tables stay random.
+    pub fn run<T>(backend: Backend, seed: u64, test: impl FnOnce(&World) -> T) -> T {
+        let _report = FailureReport::new(seed);
+        receiver::reset();
+        // On a disk, waiting for fsync would take half of the time.
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        let storage = backend.storage_in(dir.expect("failed to create a temporary directory"));
+        let reader = storage.open("alpha").reader().expect("failed to connect");
+        let world = World {
+            injector: Arc::new(Mutex::new(Injector::new(&storage))),
+            mesh: Rc::default(),
+            reader: RefCell::new(reader),
+            storage,
+        };
+        executor::scope(seed, || test(&world))
+    }
+
+    /// Returns a builder for a server named `alpha`.
+    pub fn hub(&self) -> Builder<'_> {
+        self.hub_named("alpha")
+    }
+
+    /// Returns a builder for a server named `name`.
+    pub fn hub_named(&self, name: &str) -> Builder<'_> {
+        Builder {
+            world: self,
+            name: name.to_owned(),
+            args: Vec::new(),
+        }
+    }
+
+    /// Executes a statement. See [`Storage::sql`].
+    pub fn sql(&self, sql: &str) -> Vec<String> {
+        self.storage.sql(sql)
+    }
+
+    /// Starts a task, such as a concurrent client. It can use [`hubbub_runtime::rt`] for timers, and
+    /// must not call functions that run the simulation.
+    pub fn spawn(&self, future: impl Future<Output = ()> + 'static) {
+        ProcessId::default().spawn(future);
+    }
+
+    /// Runs the servers for `duration`. Every timer fires on time.
+    pub fn advance(&self, duration: Duration) {
+        executor::run_until(duration, || false);
+    }
+
+    /// Like [`World::advance`], but skips the periods in which no stored job is leased or due, so
+    /// that the cost depends on the number of events rather than on `duration`.
+    ///
+    /// Deliveries, schedules and the timers of alerts, monitors and MQTT sessions are jobs, and run
+    /// on time. Timers in memory, such as polls and keepalives, fire once after each skipped period,
+    /// as if the servers had been frozen.
+    pub fn fast_forward(&self, duration: Duration) {
+        let end = clock::now() + duration;
+        let remaining = || end.saturating_duration_since(clock::now());
+        while !remaining().is_zero() {
+            let since_ms = clock::unix_ms();
+            self.advance(remaining().min(POLL_ROUND));
+            executor::elapse(
+                self.idle_time(since_ms)
+                    .min(remaining().saturating_sub(POLL_ROUND)),
+            );
+        }
+    }
+
+    /// Runs the servers until one has tried to commit, and has not yet acted on the result. Gives up
+    /// after a second.
+    pub fn advance_to_commit(&self) {
+        let commits = self.injector.lock().commits;
+        executor::run_until(SECOND, || self.injector.lock().commits > commits);
+    }
+
+    /// Sets the wall clock of all servers and of the database forward or, if negative, back.
+    pub fn jump_clock(&self, seconds: i64) {
+        log::info!("the clock jumps by {seconds} s");
+        let distance = Duration::from_secs(seconds.unsigned_abs());
+        let wall = if seconds < 0 {
+            clock::wall() - distance
+        } else {
+            clock::wall() + distance
+        };
+        clock::set(Reading {
+            monotonic: clock::now(),
+            wall,
+        });
+    }
+
+    /// Makes the database fail, or with `None`, recover.
+    pub fn set_database_fault(&self, fault: Option<DatabaseFault>) {
+        log::info!("database fault: {fault:?}");
+        self.injector.lock().fault = fault;
+    }
+
+    /// Closes the links between the running servers. They can still reach the database.
+    pub fn partition(&self) {
+        self.mesh.partition();
+    }
+
+    /// Ends a [partition](World::partition).
+    pub fn heal(&self) {
+        self.mesh.heal();
+    }
+
+    /// Returns the time until a job needs a server. Jobs that were already due at `since_ms` do not
+    /// count, because they wait for something else, such as a worker.
+    fn idle_time(&self, since_ms: i64) -> Duration {
+        let select = "SELECT min(at_ms) FROM (
+                SELECT CASE WHEN is_leased THEN 0 ELSE due_ms END AS at_ms FROM job WHERE due_ms > $1
+                UNION ALL SELECT paused_until_ms FROM route WHERE paused_until_ms > $1
+            ) AS events";
+        let row = self.reader.borrow_mut().query_one(select, &[&since_ms]);
+        let next_ms: Option<i64> = row
+            .and_then(|row| row.get(0))
+            .expect("failed to read the jobs");
+        next_ms.map_or(Duration::MAX, |at_ms| {
+            Duration::from_millis((at_ms - clock::unix_ms()).try_into().unwrap_or(0))
+        })
+    }
+}

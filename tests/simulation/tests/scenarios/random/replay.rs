@@ -1,0 +1,87 @@
+//! Publishers retry with idempotency keys, and subscribers resume from their cursors.
+
+use super::client::{Connection, text};
+use super::{Check, Run, up_to};
+use hubbub_runtime::rt;
+use hubbub_shared::clock;
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_simulation::{SECOND, World};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+const CHANNELS: [&str; 2] = ["log.a", "log.b"];
+const SUBSCRIBERS: [&str; 2] = ["received by ann", "received by bob"];
+/// Half the time for which the hub remembers an idempotency key.
+const RETRY_WINDOW_MS: u64 = 60_000;
+
+pub(super) fn start(world: &World, run: &Rc<Run>) -> Check {
+    for channel in CHANNELS {
+        run.operator()
+            .call(&format!("create {channel} keep=forever"))
+            .ok();
+        run.produce(world, async move |run, number| {
+            publish(run, channel, number).await
+        });
+    }
+    for name in SUBSCRIBERS {
+        let mut cursor = Cursor {
+            id: Default::default(),
+            position: Some(0),
+        };
+        run.consume(world, async move |run| {
+            subscribe(run, name, &mut cursor).await
+        });
+    }
+    check
+}
+
+async fn publish(run: &Run, channel: &str, number: u32) -> Option<()> {
+    let data = format!("{channel} {number}");
+    let mut command =
+        json!({"op": "publish", "channel": channel, "data": data, "once": format!("k{number}")});
+    let started_ms = clock::unix_ms();
+    while clock::unix_ms().abs_diff(started_ms) < RETRY_WINDOW_MS {
+        if let Some(mut connection) = Connection::open(run).await
+            && connection.call_json(command.clone()).await.is_some()
+        {
+            run.record("published", data);
+            return Some(());
+        }
+        command["repeat"] = true.into();
+        rt::sleep(up_to(2 * SECOND)).await;
+    }
+    None
+}
+
+async fn subscribe(run: &Run, name: &'static str, cursor: &mut Cursor) -> Option<()> {
+    let mut connection = Connection::open(run).await?;
+    connection
+        .call_json(json!({"op": "hello", "ids": true}))
+        .await?;
+    connection
+        .call(&format!("subscribe log.* since={cursor}"))
+        .await?;
+    while !run.should_disconnect() {
+        let message = connection.message().await?;
+        *cursor = Cursor::advance(Some(*cursor), text(&message["id"]).parse().unwrap());
+        run.record(name, text(&message["data"]));
+    }
+    Some(())
+}
+
+fn check(run: &Run) {
+    run.assert_implies("published", SUBSCRIBERS[0]);
+    let [received, other] = SUBSCRIBERS.map(|name| run.values(name));
+    assert_eq!(received, other, "the subscribers disagree");
+    assert_eq!(
+        BTreeSet::from_iter(&received).len(),
+        received.len(),
+        "duplicates in {received:?}"
+    );
+    for channel in CHANNELS {
+        let mut expected = received.clone();
+        expected.retain(|data| data.starts_with(channel));
+        assert_eq!(run.history(channel), expected);
+    }
+}
