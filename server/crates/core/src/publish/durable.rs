@@ -6,53 +6,34 @@
 use super::deliver;
 use super::effects::{Admission, AlertAuthor, EffectContext, Effects, alert_state};
 use super::enqueue::matching_groups;
-use crate::context::Server;
+use super::submission::{Partition, Submission};
 use hubbub_engine::{Envelope, GroupJob};
 use hubbub_hub::channel::tail::LocalPublisher;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
 use hubbub_hub::groups::GroupId;
-use hubbub_hub::quota::memory;
 use hubbub_hub::{
-    AcceptedBatch, Channel, Client, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item,
-    PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp, TurnContext,
+    AcceptedBatch, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item, PendingCommand,
+    PublishOutcome, Publisher, TurnContext,
 };
 use hubbub_persistence::{WriteOp, to_stored_record, to_stored_retention};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::channels;
 use hubbub_store::repository::mqtt::sessions::{self, Change, Fence};
-use hubbub_store::repository::queue::{self, Lease};
+use hubbub_store::repository::queue;
 use hubbub_store::{self as store, Error, Transaction, WriteIntent};
-use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// An acknowledgment that is owed to the publisher for one message of a batch.
-#[derive(Clone)]
-pub struct PublishAck {
-    /// The message's index in the batch.
-    pub index: usize,
-    /// The id of the publish command. Text commands have none.
-    pub id: Option<Box<str>>,
-}
 
 /// A batch of messages for a durable channel, queued as one operation for the database writer.
 #[derive(Clone)]
 pub(crate) struct DurableBatch {
-    channel: Arc<Channel>,
+    batch: Submission,
     from: ClientName,
-    client: Option<Arc<Client>>,
-    pending: Option<PendingCommand>,
-    echo: bool,
-    messages: RecordBuffer,
-    keys: Vec<IdempotencyKeys<'static>>,
-    acks: Vec<PublishAck>,
     /// The id of the first message, assigned by the transaction.
     first_id: MessageId,
-    at: Timestamp,
     /// The result of the transaction: the batch split into new and duplicate messages.
     segments: Vec<Segment>,
     /// The consumer groups for which the transaction has enqueued jobs.
@@ -60,67 +41,43 @@ pub(crate) struct DurableBatch {
     effects: Effects,
     /// Set if the transaction has rejected the batch without writing it.
     rejection: Option<ProtocolError>,
-    /// The lease (time-limited claim) on a queue job that this publish completes. The job is
-    /// acknowledged in the same transaction. If the lease is no longer valid, nothing is published.
-    job: Option<Lease>,
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
     /// rejected if another connection has taken over the session.
     session: Option<(Fence, Vec<Change>)>,
     /// Shared by the batches of a publisher whose messages must stay in order. See
     /// [`DurableBatch::with_pipeline_receipt`].
     pipeline_receipt: Option<CommitReceipt>,
-    /// Receives the result of a single-message batch.
-    result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
 }
 
-/// Consecutive messages of a batch that are either all new or all duplicates.
+/// A [`Partition`] after it has been written.
 #[derive(Clone)]
 struct Segment {
     messages: Range<usize>,
     /// Whether the messages were already committed under the same idempotency keys.
     is_duplicate: bool,
-    first_seq: u64,
-    first_id: MessageId,
+    published: PublishOutcome,
     /// The position of the preceding message in the global order of durable messages.
     previous_position: u64,
 }
 
 impl DurableBatch {
-    /// Copies `items` into a new batch.
-    pub(crate) fn new(
-        context: &Arc<EffectContext>,
-        channel: &Arc<Channel>,
-        publisher: &Publisher<'_>,
-        from: &ClientName,
+    /// Creates the operation for `batch`, which is a copy of `items`.
+    pub(super) fn new(
+        batch: Submission,
         items: &[Item<'_>],
-        acks: Vec<PublishAck>,
-        at: Timestamp,
+        from: &ClientName,
+        context: &Arc<EffectContext>,
     ) -> DurableBatch {
-        let first_id = MessageId::default();
-        let messages = RecordBuffer::pack(publisher.name, items, first_id, at.unix_ms());
         DurableBatch {
-            channel: channel.clone(),
+            effects: Effects::new(context, &batch.channel, items, &batch.messages),
+            batch,
             from: from.clone(),
-            client: publisher.client.cloned(),
-            pending: publisher.pending_command(),
-            echo: publisher.echo,
-            effects: Effects::new(context, channel, items, &messages),
             rejection: None,
-            messages,
-            keys: publisher
-                .idempotency_keys
-                .iter()
-                .map(IdempotencyKeys::to_owned)
-                .collect(),
-            acks,
-            first_id,
-            at,
+            first_id: MessageId::default(),
             segments: Vec::new(),
             groups: Vec::new(),
-            job: None,
             session: None,
             pipeline_receipt: None,
-            result_tx: None,
         }
     }
 
@@ -150,61 +107,13 @@ impl DurableBatch {
         DurableBatch { session, ..self }
     }
 
-    /// Submits a single-message batch. The future resolves after the commit, to `None` if the lease
-    /// on `job` was lost.
-    pub(crate) fn submit_and_wait(
-        self,
-        job: Option<Lease>,
-        server: &Server,
-    ) -> impl Future<Output = Result<Option<PublishOutcome>, ProtocolError>> + Send + 'static {
-        let (sender, receiver) = async_channel::bounded(1);
-        let submitted = DurableBatch {
-            job,
-            result_tx: Some(sender),
-            ..self
-        }
-        .submit(server);
-        async move {
-            submitted?;
-            receiver.recv().await.unwrap_or(Ok(None))
-        }
-    }
-
-    /// Clones the batch without its connection to the publisher, for use in an [`InDoubtCommit`].
-    pub(crate) fn clone_detached(&self) -> DurableBatch {
-        DurableBatch {
-            client: None,
-            pending: None,
-            echo: true,
-            acks: Vec::new(),
-            result_tx: None,
-            ..self.clone()
-        }
-    }
-
-    /// Queues the batch for the database writer.
-    pub(crate) fn submit(self, server: &Server) -> Result<(), ProtocolError> {
-        // The tail has an origin (the identity of the database) only if the database is shared.
-        let Some(store) = server
-            .store
-            .as_ref()
-            .filter(|_| server.hub.channels.tail.origin().is_some())
-        else {
-            let message = format!(
-                "durable messages and alerts require a shared database, so {} cannot accept them",
-                self.channel.name
-            );
-            return Err(ProtocolError::new(Code::Storage, message));
-        };
-        if !store.has_capacity(self.bytes()) {
-            return Err(memory::exhausted_error());
-        }
-        store.write(Box::new(self));
-        Ok(())
-    }
-
-    /// Delivers the new messages, and acknowledges both new and duplicate ones.
-    fn deliver(&self, hub: &Hub, turn: &mut TurnContext) -> Result<(), ProtocolError> {
+    /// Delivers the new messages, and acknowledges both new and duplicate ones. Returns the outcome
+    /// of the last segment, or `None` if the transaction has skipped the batch.
+    fn fan_out(
+        &self,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PublishOutcome>, ProtocolError> {
         if let Some(error) = &self.rejection {
             return Err(error.clone());
         }
@@ -219,162 +128,57 @@ impl DurableBatch {
         if !self.segments.is_empty() {
             self.effects.finish();
         }
-        let items: Vec<Item<'_>> = self
-            .messages
-            .iter()
-            .map(|(_, record)| record.item)
-            .collect();
-        for Segment {
-            messages,
-            is_duplicate,
-            first_seq,
-            first_id,
-            previous_position,
-        } in &self.segments
-        {
-            let first_seq = *first_seq;
-            let first_id = *first_id;
-            let keys: Vec<IdempotencyKeys<'_>> = self
-                .keys
-                .iter()
-                .filter_map(|keys| keys.slice(messages))
-                .collect();
+        let batch = &self.batch;
+        let items = batch.items();
+        let mut outcome = None;
+        for segment in &self.segments {
+            let messages = &segment.messages;
+            let mut published = segment.published;
+            let keys = batch.keys.iter().filter_map(|keys| keys.slice(messages));
+            let keys: Vec<_> = keys.collect();
             let publisher = Publisher {
                 name: self.from.as_str(),
-                client: self.client.as_ref(),
-                receipt: self.pending.as_ref().and_then(PendingCommand::receipt),
-                echo: self.echo,
+                client: batch.client(),
+                receipt: batch.pending.as_ref().and_then(PendingCommand::receipt),
+                echo: batch.echo,
                 receive_buffer: None,
                 idempotency_keys: &keys,
                 scope: DeliveryScope::Cluster,
                 commit: Some(CommitInfo {
-                    first_seq,
-                    first_id,
-                    at: self.at,
-                    previous_position: *previous_position,
+                    first_seq: published.first_seq,
+                    first_id: published.first_id,
+                    at: batch.at,
+                    previous_position: segment.previous_position,
                 }),
             };
-            let published = if *is_duplicate {
-                PublishOutcome {
-                    first_seq,
-                    first_id,
-                    receivers: 0,
-                }
-            } else {
+            if !segment.is_duplicate {
                 let items = &items[messages.clone()];
-                let mut published = deliver(hub, &self.channel, &publisher, items, turn)?;
+                published = deliver(hub, &batch.channel, &publisher, items, turn)?;
                 // The `alert` command, which has no connection here, reports routes separately.
-                if self.client.is_some() {
+                if batch.client().is_some() {
                     published.receivers += self.effects.route_count();
                 }
-                published
-            };
+            }
 
-            if !keys.is_empty() {
+            for keys in keys {
                 let receipt = PublishReceipt {
                     origin: hub.channels.tail.origin().cloned(),
-                    published,
+                    published: published.advanced_by(keys.index),
                 };
+                let keys = IdempotencyKeys { index: 0, ..keys };
                 let mut dedup = hub.dedup.lock();
-                for keys in &keys {
-                    let receipt = PublishReceipt {
-                        published: published.advanced_by(keys.index),
-                        ..receipt.clone()
-                    };
-                    dedup.record_remote(
-                        &self.channel.name,
-                        &IdempotencyKeys {
-                            index: 0,
-                            ..keys.clone()
-                        },
-                        &receipt,
-                        turn.now.instant,
-                    );
-                }
+                dedup.record_remote(&batch.channel.name, &keys, &receipt, turn.now.instant);
             }
-
-            self.reply(messages, published, hub, turn);
-            if let Some(result_tx) = &self.result_tx {
-                let _ = result_tx.try_send(Ok(Some(published)));
-            }
+            batch.acknowledge(messages, published, origin(hub), hub, turn);
+            outcome = Some(published);
         }
-        Ok(())
-    }
-
-    fn reply(
-        &self,
-        range: &Range<usize>,
-        published: PublishOutcome,
-        hub: &Hub,
-        turn: &mut TurnContext,
-    ) {
-        let Some(client) = &self.client else {
-            return;
-        };
-        for PublishAck { index, id } in self.acks.iter().filter(|ack| range.contains(&ack.index)) {
-            let published = published.advanced_by(index - range.start);
-            let reply = PublishedRef {
-                origin: origin(hub),
-                seq: published.first_seq,
-                id: published.first_id,
-                subscribers: published.receivers,
-            };
-            hub.send(
-                client,
-                &Outgoing::Published(id.as_deref(), &self.channel.name, reply),
-                0,
-                turn,
-            );
-        }
-    }
-
-    /// Returns the index ranges of the messages that are already in the database, each with the
-    /// deduplication record of its first message.
-    fn find_duplicates(
-        &self,
-        transaction: &mut dyn Transaction,
-    ) -> Result<Vec<(Range<usize>, store::DedupRecord)>, Error> {
-        let mut duplicates = Vec::new();
-        for keys in &self.keys {
-            let numbers = keys.number..keys.number + keys.count as u64;
-            for stored in
-                transaction.find_dedup_records(&self.channel.name, &keys.prefix, numbers.clone())?
-            {
-                let start = numbers.start.max(stored.number);
-                let end = numbers.end.min(stored.number + stored.count);
-                let index = |number: u64| keys.index + (number - keys.number) as usize;
-                let skipped = start - stored.number;
-                let stored = store::DedupRecord {
-                    seq: stored.seq + skipped,
-                    hlc: stored.hlc + skipped,
-                    ..stored
-                };
-                duplicates.push((index(start)..index(end), stored));
-            }
-        }
-        duplicates.sort_by_key(|(messages, _)| messages.start);
-        Ok(duplicates)
-    }
-
-    fn reject(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
-        let (Some(client), Some(pending)) = (&self.client, &self.pending) else {
-            return;
-        };
-        pending.fail(error);
-        hub.channels.tail.lock().remove_publisher(self.first_id);
-        let mut acks = self.acks.iter().peekable();
-        for index in 0..self.messages.len() {
-            let id = acks
-                .next_if(|ack| ack.index == index)
-                .and_then(|ack| ack.id.as_deref());
-            hub.send_error(client, id, error, turn);
-        }
+        Ok(outcome)
     }
 }
 
 impl WriteOp for DurableBatch {
     fn bytes(&self) -> usize {
-        self.messages.memory() + self.effects.weight()
+        self.batch.messages.memory() + self.effects.weight()
     }
 
     fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
@@ -382,22 +186,15 @@ impl WriteOp for DurableBatch {
     }
 
     fn write_intents(&self) -> Vec<WriteIntent> {
-        let key = |keys: &IdempotencyKeys<'_>| {
-            (
-                keys.prefix.to_string(),
-                keys.number..keys.number + keys.count as u64,
-            )
-        };
-        vec![WriteIntent {
-            channel: self.channel.name.to_string(),
-            keys: self.keys.iter().map(key).collect(),
-        }]
+        vec![self.batch.write_intent()]
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
         self.segments.clear();
         self.rejection = None;
-        match self.effects.admit(transaction, hub, &self.channel.name)? {
+        let batch = &mut self.batch;
+        let name = &batch.channel.name;
+        match self.effects.admit(transaction, hub, name)? {
             Admission::Publish => {}
             Admission::Skip => return Ok(()),
             Admission::Reject(error) => {
@@ -405,7 +202,7 @@ impl WriteOp for DurableBatch {
                 return Ok(());
             }
         }
-        if let Some(lease) = self.job
+        if let Some(lease) = batch.job
             && queue::ack(transaction, &[lease])? != [true]
         {
             return Ok(());
@@ -419,7 +216,6 @@ impl WriteOp for DurableBatch {
             }
         }
 
-        let name = &self.channel.name;
         let state = transaction.channel_state(name)?;
         if !state.is_durable {
             // The channel is durable only because of a retention rule on this server. Store that
@@ -440,116 +236,85 @@ impl WriteOp for DurableBatch {
         let mut previous_position = transaction.last_position()?;
         history.observe(previous_position.max(transaction.channel_last_hlc(name)?));
         self.first_id =
-            MessageId::durable(history.next_id(clock::unix_ms(), self.messages.len()).hlc);
+            MessageId::durable(history.next_id(clock::unix_ms(), batch.messages.len()).hlc);
         // A database failover may have lost messages that were already delivered. Do not reuse
         // their sequence numbers.
-        let mut min_seq = self.channel.durable_seq();
+        let mut min_seq = batch.channel.durable_seq();
         if !state.has_durable_seq {
             min_seq = min_seq.max(channels::sequence_watermark(transaction, name)?);
         }
 
-        let duplicates = self.find_duplicates(transaction)?;
-        let is_duplicate = |index| duplicates.iter().any(|(range, _)| range.contains(&index));
+        let partitions = batch.partition(transaction)?;
+        let is_duplicate = |index| {
+            let mut duplicates = partitions.iter().filter(|part| part.original.is_some());
+            duplicates.any(|part| part.messages.contains(&index))
+        };
         if let Some(messages) =
             self.effects
                 .change_alerts(transaction, name, self.first_id, is_duplicate)?
         {
-            self.messages = messages;
+            batch.messages = messages;
         }
 
-        let mut duplicates = duplicates.into_iter().peekable();
-        let mut segments: Vec<Segment> = Vec::new();
-        let mut duplicates_end = 0;
+        let mut segments = Vec::new();
         self.groups = matching_groups(transaction, hub, name)?;
         let mut jobs = Vec::new();
         let mut forwarded = Vec::new();
         let should_forward = state.is_monitored || self.effects.is_routed();
-        for (index, (_, record)) in self.messages.iter().enumerate() {
-            if let Some((messages, stored)) =
-                duplicates.next_if(|(messages, _)| messages.start == index)
-            {
-                duplicates_end = messages.end;
-                let server = stored.server.unwrap_or(MessageId::DURABLE);
-                let first_id = MessageId {
-                    hlc: stored.hlc,
-                    server,
-                };
-                segments.push(Segment {
-                    messages,
-                    is_duplicate: true,
-                    first_seq: stored.seq,
-                    first_id,
-                    previous_position,
-                });
-            }
-            if index < duplicates_end {
-                continue;
-            }
-
-            let position = self.first_id.offset_by(index).hlc;
-            let stored = store::Record {
-                hlc: position,
-                server: Some(MessageId::DURABLE),
-                ..to_stored_record(0, origin(hub), &record)
+        let mut records = batch.messages.iter();
+        for Partition { messages, original } in partitions {
+            let mut segment = Segment {
+                messages: messages.clone(),
+                is_duplicate: original.is_some(),
+                published: original.unwrap_or_default(),
+                previous_position,
             };
-            let seq = transaction.append(name, min_seq, &stored)?;
-            let stored = store::Record { seq, ..stored };
-            if !self.groups.is_empty() {
-                jobs.push(GroupJob::new(name, &stored, self.first_id.server));
-            }
-            if should_forward && alert_state(name, &record.item).is_none() {
-                forwarded.push((
-                    Envelope::new(&stored, self.first_id.server),
-                    record.item.clone(),
-                ));
-            }
-            match segments.last_mut().filter(|last| !last.is_duplicate) {
-                Some(last) => last.messages.end = index + 1,
-                None => {
-                    let first_id = self.first_id.offset_by(index);
-                    segments.push(Segment {
-                        messages: index..index + 1,
-                        is_duplicate: false,
-                        first_seq: seq,
-                        first_id,
-                        previous_position,
-                    });
+            for (index, (_, record)) in messages.zip(&mut records) {
+                if segment.is_duplicate {
+                    continue;
                 }
+                let position = self.first_id.offset_by(index).hlc;
+                let stored = store::Record {
+                    hlc: position,
+                    server: Some(MessageId::DURABLE),
+                    ..to_stored_record(0, origin(hub), &record)
+                };
+                let seq = transaction.append(name, min_seq, &stored)?;
+                let stored = store::Record { seq, ..stored };
+                if !self.groups.is_empty() {
+                    jobs.push(GroupJob::new(name, &stored, self.first_id.server));
+                }
+                if should_forward && alert_state(name, &record.item).is_none() {
+                    forwarded.push((
+                        Envelope::new(&stored, self.first_id.server),
+                        record.item.clone(),
+                    ));
+                }
+                if index == segment.messages.start {
+                    segment.published.first_seq = seq;
+                    segment.published.first_id = MessageId::durable(position);
+                }
+                previous_position = position;
             }
-            previous_position = position;
+            segments.push(segment);
         }
 
         GroupJob::enqueue(transaction, &self.groups, &jobs)?;
         self.effects
             .forward(transaction, name, state.is_monitored, &forwarded)?;
         for segment in segments.iter().filter(|segment| !segment.is_duplicate) {
-            for keys in self
-                .keys
-                .iter()
-                .filter_map(|keys| keys.slice(&segment.messages))
-            {
-                let stored = store::DedupRecord {
-                    number: keys.number,
-                    count: keys.count as u64,
-                    seq: segment.first_seq + keys.index as u64,
-                    hlc: segment.first_id.offset_by(keys.index).hlc,
-                    server: Some(MessageId::DURABLE),
-                };
-                transaction.save_dedup_record(name, &keys.prefix, &stored, self.at.unix_ms())?;
-            }
+            batch.save_keys(transaction, &segment.messages, segment.published)?;
         }
 
-        if let Some(client) = self
-            .client
-            .clone()
-            .filter(|_| segments.iter().any(|segment| !segment.is_duplicate))
+        if let Some(client) = batch.client()
+            && segments.iter().any(|segment| !segment.is_duplicate)
         {
-            let positions = self.first_id.hlc..self.first_id.offset_by(self.messages.len()).hlc;
+            let positions = self.first_id.hlc..self.first_id.offset_by(batch.messages.len()).hlc;
             let publisher = LocalPublisher {
                 positions,
                 name: self.from.shared(),
-                client,
-                echo: self.echo,
+                client: client.clone(),
+                echo: batch.echo,
             };
             hub.channels.tail.lock().add_publisher(publisher);
         }
@@ -558,30 +323,22 @@ impl WriteOp for DurableBatch {
     }
 
     fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
-        let items: Vec<Item<'_>> = self
-            .messages
-            .iter()
-            .map(|(_, record)| record.item)
-            .collect();
-        for Segment {
-            messages, first_id, ..
-        } in self.segments.iter().filter(|segment| !segment.is_duplicate)
-        {
-            let channel = &*self.channel.name;
-            let items = &items[messages.clone()];
-            let publisher = self.client.as_ref();
+        let items = self.batch.items();
+        for segment in self.segments.iter().filter(|segment| !segment.is_duplicate) {
             visit(&AcceptedBatch {
-                channel,
-                first_id: *first_id,
-                items,
-                publisher,
+                channel: &self.batch.channel.name,
+                first_id: segment.published.first_id,
+                items: &items[segment.messages.clone()],
+                publisher: self.batch.client(),
                 receipt: None,
             });
         }
     }
 
     fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
-        Some(Box::new(InDoubtCommit(vec![self.clone_detached()])))
+        let mut copy = self.clone();
+        copy.batch.detach();
+        Some(Box::new(InDoubtCommit(vec![copy])))
     }
 
     fn finish(
@@ -590,17 +347,11 @@ impl WriteOp for DurableBatch {
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        if let Err(error) = result.and_then(|()| self.deliver(hub, turn)) {
-            self.reject(&error, hub, turn);
-            if let Some(result_tx) = &self.result_tx {
-                let _ = result_tx.try_send(Err(error));
-            }
+        let result = result.and_then(|()| self.fan_out(hub, turn));
+        if result.is_err() && self.batch.client().is_some() {
+            hub.channels.tail.lock().remove_publisher(self.first_id);
         }
-        if self.client.is_some() {
-            // During a graceful shutdown, the server watches this counter to detect that a reply
-            // has been sent.
-            hub.counters.deferred_replies.add(1);
-        }
+        self.batch.finish(result, hub, turn);
     }
 }
 
@@ -621,9 +372,9 @@ impl WriteOp for InDoubtCommit {
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
-        for batch in &mut self.0 {
-            batch.segments.retain(|segment| !segment.is_duplicate);
-            let Some(first) = batch.segments.first() else {
+        for op in &mut self.0 {
+            op.segments.retain(|segment| !segment.is_duplicate);
+            let Some(first) = op.segments.first() else {
                 continue;
             };
             // Compare more than the position, because after a rollback another server may have
@@ -631,21 +382,14 @@ impl WriteOp for InDoubtCommit {
             // The `hlc` column holds the position, and server 0 marks durable messages.
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
                 WHERE server = 0 AND hlc = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
-            let position = first.first_id.hlc;
-            let at_ms = batch.at.unix_ms();
+            let position = first.published.first_id.hlc;
+            let at_ms = op.batch.at.unix_ms();
+            let name = &*op.batch.channel.name;
             if transaction
-                .query_opt(
-                    select,
-                    &[
-                        &position,
-                        &&*batch.channel.name,
-                        &at_ms,
-                        &batch.from.as_str(),
-                    ],
-                )?
+                .query_opt(select, &[&position, &name, &at_ms, &op.from.as_str()])?
                 .is_none()
             {
-                batch.segments.clear();
+                op.segments.clear();
             }
         }
         Ok(())

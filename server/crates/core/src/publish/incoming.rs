@@ -8,6 +8,7 @@
 
 use super::durable::{DurableBatch, InDoubtCommit};
 use super::effects::{AlertAuthor, EffectContext};
+use super::submission::Submission;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{
     AcceptedBatch, Channel, DeliveryScope, Hub, Item, Principal, Publisher, Timestamp, TurnContext,
@@ -96,8 +97,8 @@ impl WriteOp for PublishIncoming {
                 headers: headers.as_json(),
                 ..to_item(&record)
             }];
-            let batch =
-                DurableBatch::new(context, channel, &publisher, &from, &items, Vec::new(), at);
+            let batch = Submission::new(channel, &publisher, &items, Vec::new(), at);
+            let batch = DurableBatch::new(batch, &items, &from, context);
             batches.push(batch.with_alert_author(|| {
                 let actor = Actor {
                     id: "$database".to_owned(),

@@ -9,11 +9,13 @@ pub(crate) mod effects;
 pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
+pub(crate) mod submission;
 
-use self::durable::{DurableBatch, PublishAck};
+use self::durable::DurableBatch;
 use self::effects::{AlertAuthor, alert_state};
 use self::enqueue::EnqueueJobs;
 use self::idempotency::scope_keys;
+use self::submission::{PublishAck, Submission, submit};
 use super::context::{Caller, Outcome, RequestContext, Server, payload, scatter_gather};
 use futures::future::{BoxFuture, FutureExt};
 use hubbub_auth::changes_channel;
@@ -281,17 +283,12 @@ impl Server {
                         &self.access,
                     )
                     .and_then(|()| {
-                        EnqueueJobs::new(
-                            &channel.name,
-                            &publisher,
-                            messages.items,
-                            receipt,
-                            acks(&range),
-                            queue_count,
-                            turn,
-                        )
-                        .with_new_ids(&self.hub)
-                        .submit(self)
+                        let at = turn.timestamp;
+                        let batch =
+                            Submission::new(channel, &publisher, messages.items, acks(&range), at);
+                        let jobs =
+                            EnqueueJobs::new(batch, receipt.published, queue_count, &self.routes);
+                        submit(jobs.retry_of(receipt, &self.hub), self)
                     });
                 return (range, submitted.map(|()| None));
             }
@@ -464,42 +461,19 @@ impl Server {
         let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
         let items = [item];
         if channel.is_durable() || alert_state(&channel.name, &items[0]).is_some() {
-            let batch = DurableBatch::new(
-                &self.effects,
-                channel,
-                &publisher,
-                from,
-                &items,
-                Vec::new(),
-                turn.timestamp,
-            );
-            return Ok(batch
-                .with_alert_author(|| author)
-                .submit_and_wait(job, self)
-                .boxed());
+            let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
+            return Ok(batch.submit_and_wait(job, self, |batch| {
+                DurableBatch::new(batch, &items, from, &self.effects).with_alert_author(|| author)
+            }));
         }
 
         turn.matched_queues = self.routes.jobs_per_message(channel, &items);
         let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
         if turn.matched_queues > 0 {
-            let receipt = PublishReceipt {
-                origin: None,
-                published,
-            };
-            let queue_count = turn.matched_queues;
-            let jobs = EnqueueJobs::new(
-                &channel.name,
-                &publisher,
-                &items,
-                receipt,
-                Vec::new(),
-                queue_count,
-                turn,
-            );
-            return Ok(jobs
-                .submit_and_wait(job, self)
-                .map(move |result| result.map(|()| Some(published)))
-                .boxed());
+            let batch = Submission::new(channel, &publisher, &items, Vec::new(), turn.timestamp);
+            return Ok(batch.submit_and_wait(job, self, |batch| {
+                EnqueueJobs::new(batch, published, turn.matched_queues, &self.routes)
+            }));
         }
         Ok(self.ack_job(Some(published), job))
     }
@@ -524,10 +498,11 @@ impl Server {
             idempotency_keys: key.as_slice(),
             ..Publisher::named(from.as_str(), DeliveryScope::Cluster)
         };
-        let acks = Vec::new();
-        let at = turn.timestamp;
-        let batch = DurableBatch::new(&self.effects, &channel, &publisher, from, &[item], acks, at);
-        Ok(batch.submit_and_wait(None, self).boxed())
+        let items = [item];
+        let batch = Submission::new(&channel, &publisher, &items, Vec::new(), turn.timestamp);
+        Ok(batch.submit_and_wait(None, self, |batch| {
+            DurableBatch::new(batch, &items, from, &self.effects)
+        }))
     }
 
     /// Tells the clients of the account with this name, on all servers, that one of its
@@ -654,25 +629,20 @@ impl Server {
                     .channels
                     .open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
             if has_alert || reopened.is_durable() && !is_transient {
-                let batch = DurableBatch::new(
-                    &self.effects,
-                    &reopened,
-                    &publisher,
-                    &caller.name,
-                    items,
-                    acks(),
-                    turn.timestamp,
-                );
+                let batch = Submission::new(&reopened, &publisher, items, acks(), turn.timestamp);
                 // After a failed commit, the pipeline receipt makes all publishes fail until the
                 // client retries. Clients retry only publishes with idempotency keys, so it applies
                 // only to those.
-                let pipeline_receipt = caller.pipeline_receipt.clone().filter(|_| !keys.is_empty());
-                return batch
+                let pipeline_receipt = if keys.is_empty() {
+                    None
+                } else {
+                    caller.pipeline_receipt.clone()
+                };
+                let batch = DurableBatch::new(batch, items, &caller.name, &self.effects)
                     .with_pipeline_receipt(pipeline_receipt)
                     .with_session(session.cloned())
-                    .with_alert_author(|| AlertAuthor::publisher(tenant(), Some(caller.actor())))
-                    .submit(self)
-                    .map(|()| PublishState::Committing);
+                    .with_alert_author(|| AlertAuthor::publisher(tenant(), Some(caller.actor())));
+                return submit(batch, self).map(|()| PublishState::Committing);
             }
             &reopened
         } else {
@@ -684,21 +654,9 @@ impl Server {
             return Ok(PublishState::Delivered(published));
         }
 
-        let receipt = PublishReceipt {
-            origin: None,
-            published,
-        };
-        let queue_count = turn.matched_queues;
-        EnqueueJobs::new(
-            &grant.channel.name,
-            &publisher,
-            items,
-            receipt,
-            acks(),
-            queue_count,
-            turn,
-        )
-        .submit(self)?;
+        let batch = Submission::new(channel, &publisher, items, acks(), turn.timestamp);
+        let jobs = EnqueueJobs::new(batch, published, turn.matched_queues, &self.routes);
+        submit(jobs, self)?;
         Ok(PublishState::Enqueuing(published))
     }
 }

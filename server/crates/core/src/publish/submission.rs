@@ -1,0 +1,249 @@
+//! The steps that all publishes with a commit share: submission to the database writer, idempotency
+//! keys, and replies.
+
+use super::PublishFuture;
+use crate::context::Server;
+use futures::FutureExt;
+use hubbub_hub::dedup::IdempotencyKeys;
+use hubbub_hub::quota::memory;
+use hubbub_hub::{
+    Channel, Client, Hub, Item, PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp,
+    TurnContext,
+};
+use hubbub_persistence::WriteOp;
+use hubbub_shared::encoding::{Outgoing, PublishedRef};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::queue::Lease;
+use hubbub_store::{DedupRecord, Error, Transaction, WriteIntent};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// An acknowledgment that is owed to the publisher for one message of a batch.
+#[derive(Clone)]
+pub struct PublishAck {
+    /// The message's index in the batch.
+    pub index: usize,
+    /// The id of the publish command. Text commands have none.
+    pub id: Option<Box<str>>,
+}
+
+/// A batch of messages whose publisher is waiting for a commit.
+#[derive(Clone)]
+pub(super) struct Submission {
+    pub channel: Arc<Channel>,
+    pub messages: RecordBuffer,
+    pub keys: Vec<IdempotencyKeys<'static>>,
+    pub at: Timestamp,
+    /// The lease on a job that this publish completes. The same transaction acknowledges the job.
+    pub job: Option<Lease>,
+    /// The publisher's connection, if it has one.
+    pub pending: Option<PendingCommand>,
+    /// Whether that connection receives its own messages.
+    pub echo: bool,
+    acks: Vec<PublishAck>,
+    result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
+}
+
+/// Consecutive messages of a batch that are either all new or all duplicates.
+pub(super) struct Partition {
+    pub messages: Range<usize>,
+    /// For duplicates, the outcome of the earlier commit with the same idempotency keys.
+    pub original: Option<PublishOutcome>,
+}
+
+impl Submission {
+    /// Copies `items` into a new batch.
+    pub(super) fn new(
+        channel: &Arc<Channel>,
+        publisher: &Publisher<'_>,
+        items: &[Item<'_>],
+        acks: Vec<PublishAck>,
+        at: Timestamp,
+    ) -> Submission {
+        let keys = publisher.idempotency_keys.iter();
+        Submission {
+            channel: channel.clone(),
+            messages: RecordBuffer::pack(publisher.name, items, MessageId::default(), at.unix_ms()),
+            keys: keys.map(IdempotencyKeys::to_owned).collect(),
+            at,
+            job: None,
+            pending: publisher.pending_command(),
+            echo: publisher.echo,
+            acks,
+            result_tx: None,
+        }
+    }
+
+    /// Submits the operation that `to_op` builds from a single-message batch. The future resolves
+    /// after the commit, which also acknowledges `job`.
+    pub(super) fn submit_and_wait<W: WriteOp + 'static>(
+        mut self,
+        job: Option<Lease>,
+        server: &Server,
+        to_op: impl FnOnce(Submission) -> W,
+    ) -> PublishFuture {
+        let (sender, receiver) = async_channel::bounded(1);
+        self.job = job;
+        self.result_tx = Some(sender);
+        let submitted = submit(to_op(self), server);
+        async move {
+            submitted?;
+            let stopping = |_| ProtocolError::new(Code::Storage, "this server is stopping");
+            receiver.recv().await.map_err(stopping)?
+        }
+        .boxed()
+    }
+
+    /// Disconnects the batch from its publisher, which then receives no reply.
+    pub(super) fn detach(&mut self) {
+        self.pending = None;
+        self.echo = true;
+        self.result_tx = None;
+    }
+
+    pub(super) fn client(&self) -> Option<&Arc<Client>> {
+        self.pending.as_ref().map(PendingCommand::client)
+    }
+
+    pub(super) fn items(&self) -> Vec<Item<'_>> {
+        let records = self.messages.iter();
+        records.map(|(_, record)| record.item).collect()
+    }
+
+    pub(super) fn write_intent(&self) -> WriteIntent {
+        let key = |keys: &IdempotencyKeys<'_>| (keys.prefix.to_string(), numbers(keys));
+        WriteIntent {
+            channel: self.channel.name.to_string(),
+            keys: self.keys.iter().map(key).collect(),
+        }
+    }
+
+    /// Looks up the idempotency keys, and splits the batch into new and duplicate messages.
+    pub(super) fn partition(&self, sql: &mut dyn Transaction) -> Result<Vec<Partition>, Error> {
+        let new = |messages| Partition {
+            messages,
+            original: None,
+        };
+        let mut partitions = Vec::new();
+        let mut next = 0;
+        for keys in &self.keys {
+            let index = |number: u64| keys.index + (number - keys.number) as usize;
+            let mut rest = numbers(keys);
+            let mut found =
+                sql.find_dedup_records(&self.channel.name, &keys.prefix, rest.clone())?;
+            found.sort_by_key(|stored| stored.number);
+            for stored in found {
+                let start = rest.start.max(stored.number);
+                let end = rest.end.min(stored.number + stored.count);
+                if start >= end {
+                    continue;
+                }
+                let original = PublishOutcome {
+                    first_seq: stored.seq,
+                    first_id: MessageId {
+                        hlc: stored.hlc,
+                        server: stored.server.unwrap_or(MessageId::DURABLE),
+                    },
+                    receivers: 0,
+                };
+                partitions.push(new(next..index(start)));
+                partitions.push(Partition {
+                    messages: index(start)..index(end),
+                    original: Some(original.advanced_by((start - stored.number) as usize)),
+                });
+                next = index(end);
+                rest.start = end;
+            }
+        }
+        partitions.push(new(next..self.messages.len()));
+        partitions.retain(|partition| !partition.messages.is_empty());
+        Ok(partitions)
+    }
+
+    /// Stores the idempotency keys of `messages`, the first of which has the outcome `published`.
+    pub(super) fn save_keys(
+        &self,
+        sql: &mut dyn Transaction,
+        messages: &Range<usize>,
+        published: PublishOutcome,
+    ) -> Result<(), Error> {
+        for keys in self.keys.iter().filter_map(|keys| keys.slice(messages)) {
+            let first = published.advanced_by(keys.index);
+            let stored = DedupRecord {
+                number: keys.number,
+                count: keys.count as u64,
+                seq: first.first_seq,
+                hlc: first.first_id.hlc,
+                server: Some(first.first_id.server),
+            };
+            sql.save_dedup_record(&self.channel.name, &keys.prefix, &stored, self.at.unix_ms())?;
+        }
+        Ok(())
+    }
+
+    /// Acknowledges `messages`, the first of which has the outcome `published`.
+    pub(super) fn acknowledge(
+        &self,
+        messages: &Range<usize>,
+        published: PublishOutcome,
+        origin: &str,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
+        let Some(client) = self.client() else {
+            return;
+        };
+        for ack in self.acks.iter().filter(|ack| messages.contains(&ack.index)) {
+            let published = published.advanced_by(ack.index - messages.start);
+            let reply = PublishedRef {
+                origin,
+                seq: published.first_seq,
+                id: published.first_id,
+                subscribers: published.receivers,
+            };
+            let reply = Outgoing::Published(ack.id.as_deref(), &self.channel.name, reply);
+            hub.send(client, &reply, 0, turn);
+        }
+    }
+
+    /// Ends the publisher's wait. An error is reported once for each message.
+    pub(super) fn finish(
+        self,
+        result: Result<Option<PublishOutcome>, ProtocolError>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
+        if let Some(pending) = &self.pending {
+            if let Err(error) = &result {
+                pending.fail(error);
+                let mut acks = self.acks.iter().peekable();
+                for index in 0..self.messages.len() {
+                    let ack = acks.next_if(|ack| ack.index == index);
+                    let id = ack.and_then(|ack| ack.id.as_deref());
+                    hub.send_error(pending.client(), id, error, turn);
+                }
+            }
+            hub.counters.deferred_replies.add(1);
+        }
+        if let Some(result_tx) = self.result_tx {
+            let _ = result_tx.try_send(result);
+        }
+    }
+}
+
+/// Queues an operation for the database writer. Fails if the servers share no database, or if
+/// memory is exhausted.
+pub(super) fn submit(op: impl WriteOp + 'static, server: &Server) -> Result<(), ProtocolError> {
+    let store = &server.engine()?.store;
+    if !store.has_capacity(op.bytes()) {
+        return Err(memory::exhausted_error());
+    }
+    store.write(Box::new(op));
+    Ok(())
+}
+
+/// Returns the numeric suffixes of `keys`.
+fn numbers(keys: &IdempotencyKeys<'_>) -> Range<u64> {
+    keys.number..keys.number + keys.count as u64
+}
