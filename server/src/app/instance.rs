@@ -15,7 +15,7 @@ use hubbub_net::tls::TlsAcceptor;
 use hubbub_net::writer::Writer;
 use hubbub_notify::HttpOverride;
 use hubbub_paging::delivery;
-use hubbub_persistence::{DatabaseArchive, Store};
+use hubbub_persistence::Store;
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::rt;
 use hubbub_services::Services;
@@ -163,13 +163,6 @@ impl Instance {
             writer.clone(),
         ));
         if has_shared_state {
-            let archive = DatabaseArchive {
-                store: store.clone(),
-                services: server.services.clone(),
-                server: hub.channels.history.id(0).server,
-                is_failing: Arc::default(),
-            };
-            let _ = server.services.archive.set(Arc::new(archive));
             rt::spawn(hubbub_engine::follow_commits(store.clone(), writer.clone()));
         }
         rt::spawn(tasks::enforce_acls(server.clone(), writer.clone()));

@@ -7,7 +7,8 @@ use futures::executor::block_on;
 use hubbub_auth::AccessControl;
 use hubbub_cluster::ClusterView;
 use hubbub_core::{Caller, Server};
-use hubbub_engine::{Engine, Seek};
+use hubbub_engine::Engine;
+use hubbub_engine::history::{ForwardRead, read_before};
 use hubbub_hub::{Hub, Now, Principal, Retention, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{RetentionPolicy, Store};
@@ -52,23 +53,37 @@ fn start() -> (Server, Arc<Writer>) {
     )
 }
 
-/// Reads all matching messages, in pages of three.
-fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Message<'static>)> {
-    let (entries, next) = block_on(engine.read(
-        Pattern::parse(filter).unwrap(),
-        seek,
-        /* limit */ 3,
-        /* tenant */ 0,
-    ))
-    .unwrap();
-    let rest = next
-        .map(|next| read_all(engine, filter, next))
-        .unwrap_or_default();
-    entries
-        .into_iter()
-        .map(|entry| (entry.envelope.id, entry.message))
-        .chain(rest)
+/// An ID that follows those of all messages.
+const END: MessageId = MessageId::durable(u64::MAX);
+
+/// Reads the first page of matching messages after an HLC value.
+fn read_after(engine: &Engine, filter: &str, hlc: u64) -> Vec<(MessageId, Message<'static>)> {
+    let read = ForwardRead::new(Pattern::parse(filter).unwrap(), hlc);
+    let page = block_on(engine.store.query(0, move |sql| read.records(sql))).unwrap();
+    page.iter()
+        .map(|(_, record)| {
+            (
+                hubbub_persistence::message_id(&record, 0),
+                record.item().to_message(),
+            )
+        })
         .collect()
+}
+
+/// Returns the IDs of all messages before `id`, which it reads backward in pages of `limit`.
+fn ids_before(
+    engine: &Engine,
+    channel: &'static str,
+    id: MessageId,
+    limit: usize,
+) -> Vec<MessageId> {
+    let read = engine
+        .store
+        .query(0, move |sql| read_before(sql, channel, id, limit, 0));
+    let page = block_on(read).unwrap();
+    let older = page.older.map(|id| ids_before(engine, channel, id, limit));
+    let ids = page.messages.iter().filter_map(|message| message.id);
+    older.into_iter().flatten().chain(ids).collect()
 }
 
 #[test]
@@ -99,20 +114,11 @@ fn task_publishes_and_reads_history_in_both_directions() {
     );
 
     let engine = server.engine().unwrap();
-    assert_eq!(read_all(engine, "photos.*", Seek::after_hlc(0)), sent);
-    assert_eq!(
-        read_all(engine, "photos.new", Seek::After(sent[0].0.into())),
-        sent[1..]
-    );
-    assert!(
-        read_all(engine, "photos.new", Seek::NEWEST)
-            .iter()
-            .eq(sent.iter().rev())
-    );
-    assert_eq!(
-        read_all(engine, "photos.new", Seek::Before(sent[1].0)),
-        sent[..1]
-    );
+    assert_eq!(read_after(engine, "photos.*", 0), sent);
+    assert_eq!(read_after(engine, "photos.new", sent[0].0.hlc), sent[1..]);
+    let ids: Vec<_> = sent.iter().map(|(id, _)| *id).collect();
+    assert_eq!(ids_before(engine, "photos.new", END, 3), ids);
+    assert_eq!(ids_before(engine, "photos.new", ids[1], 3), ids[..1]);
 }
 
 #[test]
@@ -147,16 +153,12 @@ fn paging_includes_messages_with_equal_hlc() {
     });
     block_on(import).unwrap();
 
-    let read = |seek| {
-        read_all(&engine, "ops", seek)
-            .into_iter()
-            .map(|(id, _)| id)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(read(Seek::after_hlc(0)), ids);
-    assert_eq!(read(Seek::After(ids[2].into())), ids[3..]);
-    assert!(read(Seek::NEWEST).iter().eq(ids.iter().rev()));
-    assert_eq!(read(Seek::Before(ids[2])), [ids[1], ids[0]]);
+    let forward = read_after(&engine, "ops", 0);
+    assert!(forward.iter().map(|(id, _)| id).eq(&ids));
+    for limit in 1..=3 {
+        assert_eq!(ids_before(&engine, "ops", END, limit), ids);
+        assert_eq!(ids_before(&engine, "ops", ids[2], limit), ids[..2]);
+    }
 }
 
 #[test]

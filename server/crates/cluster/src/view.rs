@@ -238,7 +238,6 @@ impl ClusterView {
         GatherTargets {
             missing: missing.map(|s| s.member.name.clone()).collect(),
             servers: into_remote_servers(peers),
-            lookup: None,
         }
     }
 

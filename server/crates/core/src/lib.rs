@@ -11,6 +11,7 @@ mod clients;
 mod context;
 mod conversations;
 mod groups;
+mod history;
 mod mqtt;
 mod paging;
 mod people;
@@ -36,6 +37,7 @@ pub use context::{
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 pub use groups::tasks::GroupTasks;
+pub use history::reader::check_database;
 pub use paging::links::{LinkedAlert, acknowledge_link};
 pub use paging::pings::publish_ping;
 pub use paging::timers::TimerMessage;
@@ -45,7 +47,7 @@ pub use publish::incoming::PublishIncoming;
 pub use publish::submission::PublishAck;
 pub use publish::{Messages, PublishFuture, PublishGrant, publish_one};
 pub use replay::latest::replay_latest;
-pub use replay::{ReplayMode, ReplayStart, check_database, replay};
+pub use replay::{ReplayMode, ReplayStart, replay};
 pub use schedules::{
     DueTime, cancel_notification, list_scheduled, parse_due, schedule_notification,
 };
@@ -111,7 +113,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Groups => groups::groups,
         Op::Group => groups::group,
         Op::Who => channels::who,
-        Op::History => channels::history,
+        Op::History => history::history,
         Op::Conversations => conversations::list::conversations,
         Op::Conversation => conversations::conversation,
         Op::MarkRead => conversations::read,

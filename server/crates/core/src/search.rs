@@ -6,9 +6,9 @@
 
 use super::context::{Call, Outcome, RequestContext, Result, parse_time, spawn_then};
 use hubbub_auth::AccessControl;
+use hubbub_cluster::rpc::history::message_bytes;
 use hubbub_cluster::rpc::lists::truncate_rows;
 use hubbub_hub::Login;
-use hubbub_services::message_bytes;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{Pattern, is_system_channel, quote};

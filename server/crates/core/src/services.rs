@@ -165,7 +165,7 @@ pub(super) fn respond(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn services(call: Call<'_>) -> Result<Outcome> {
-    gather_list(call, PeerRequest::Services, lists::services, true, None)
+    gather_list(call, PeerRequest::Services, lists::services, true)
 }
 
 pub(super) fn reverse(call: Call<'_>) -> Result<Outcome> {

@@ -1,192 +1,189 @@
-//! Paginated reads of stored messages, forward or backward.
+//! Reads pages of stored messages. Authorization is the caller's responsibility.
 //!
-//! Authorization is the caller's responsibility.
+//! The `server` argument is the number that identifies this server in message IDs.
 
-use super::{Engine, Envelope};
-use hubbub_shared::message::Message;
-use hubbub_shared::message::cursor::Cursor;
+use hubbub_cluster::rpc::history::{HistoryPage, RetentionWindow};
+use hubbub_hub::{Since, is_server_local};
+use hubbub_persistence::{message_id, to_message};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::reply::HistoryReply;
+use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::{Error, HlcRange, Reader};
+use hubbub_store::{Error, HlcRange, Page, Reader, Record};
 
-/// Page size limit in bytes. Reading a page takes a few milliseconds.
-const PAGE_BYTES: usize = 2 << 20;
+/// The maximum number of messages and bytes in a page of a [`ForwardRead`]. Reading a full page takes
+/// roughly a millisecond.
+const PAGE_MESSAGES: usize = 1_000;
+const PAGE_BYTES: usize = 512 << 10;
+/// The maximum size of the result of [`read_latest`], in bytes.
+const LATEST_BYTES: usize = 4 << 20;
+/// The approximate maximum size of the result of [`read_before`], in bytes.
+const BACKWARD_PAGE_BYTES: usize = 2 << 20;
 
-/// The starting point and direction of a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seek {
-    /// After a cursor, oldest first.
-    After(Cursor),
-    /// Before a message ID, newest first.
-    Before(MessageId),
+/// A read of the next messages in the channels that match some patterns.
+pub struct ForwardRead {
+    pub patterns: Vec<Pattern>,
+    /// The HLC value after which non-durable messages are read.
+    pub hlc: u64,
+    /// The position after which durable messages are read.
+    pub position: u64,
+    /// Whether to look for messages that retention has already deleted.
+    pub finds_gaps: bool,
 }
 
-impl Seek {
-    /// Reads backward from the newest message.
-    pub const NEWEST: Seek = Seek::Before(MessageId::durable(u64::MAX));
+impl ForwardRead {
+    /// Starts all messages of `pattern` after the same HLC value, and ignores gaps.
+    pub fn new(pattern: Pattern, hlc: u64) -> ForwardRead {
+        ForwardRead {
+            patterns: vec![pattern],
+            hlc,
+            position: hlc,
+            finds_gaps: false,
+        }
+    }
 
-    /// Reads forward from the first message whose hybrid logical clock value ([`MessageId::hlc`])
-    /// is greater than `hlc`.
-    pub fn after_hlc(hlc: u64) -> Seek {
-        Seek::After(Cursor {
-            id: MessageId {
+    /// Returns the stored records. Gaps are added to [`Page::expired`]. An empty page is not
+    /// necessarily the last.
+    pub fn records(&self, reader: &mut dyn Reader) -> Result<Page, Error> {
+        let patterns = &self.patterns;
+        let names: Vec<_> = patterns.iter().map(Pattern::as_str).collect();
+        let prefixes: Vec<_> = patterns.iter().map(Pattern::literal_prefix).collect();
+        let query = Query {
+            after: Some(self.hlc),
+            position: self.position,
+            names: (!patterns.iter().any(Pattern::has_wildcards)).then_some(&names[..]),
+            prefixes: &prefixes,
+            accept: &|channel| patterns.iter().any(|pattern| pattern.matches(channel)),
+            max_messages: PAGE_MESSAGES,
+            max_bytes: PAGE_BYTES,
+        };
+        let mut page = history::read(reader, &query)?;
+        if self.finds_gaps {
+            page.expired.extend(history::evictions(reader, &query)?);
+            // This comes last, to account for channels that were deleted during the other queries.
+            let possible = history::possible_evictions(reader, names.into_iter(), self.hlc)?;
+            page.expired.extend(possible);
+        }
+        Ok(page)
+    }
+
+    /// Like [`ForwardRead::records`], but returns the messages as clients see them.
+    pub fn messages(&self, reader: &mut dyn Reader, server: u16) -> Result<HistoryPage, Error> {
+        let head = history::last_position(reader)?;
+        let page = self.records(reader)?;
+        Ok(HistoryPage {
+            messages: to_messages(page.iter(), server),
+            // With the highest server number, the bound covers all IDs with this HLC value.
+            until: page.resume_after().map(|hlc| MessageId {
                 hlc,
                 server: u16::MAX,
-            },
-            position: Some(hlc),
+            }),
+            head: Some(head),
+            evicted: page.expired,
+            ..HistoryPage::default()
         })
     }
 }
 
-/// A message read from the history.
-#[derive(Debug)]
-pub struct HistoryEntry {
-    pub channel: String,
-    pub envelope: Envelope,
-    pub message: Message<'static>,
-}
-
-/// A page of entries and the start of the next page, if any. An empty page is not necessarily the
-/// last.
-pub type Page = (Vec<HistoryEntry>, Option<Seek>);
-
-impl Engine {
-    /// Reads about `limit` messages from the channels that match `filter`. The query is charged to
-    /// `tenant`.
-    ///
-    /// Pagination never skips a durable message. Non-durable messages appear only after they are
-    /// flushed, which takes up to two seconds.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `bad-argument` for a wildcard with [`Seek::Before`], and with `storage` if the
-    /// database cannot be read.
-    pub async fn read(
-        &self,
-        filter: Pattern,
-        seek: Seek,
-        limit: usize,
-        tenant: u64,
-    ) -> Result<Page, ProtocolError> {
-        if filter.has_wildcards() && matches!(seek, Seek::Before(_)) {
-            return Err(ProtocolError::bad_argument(
-                "only a single channel can be read backwards",
-            ));
-        }
-
-        let server = self.store.server;
-        let read = self.store.query(tenant, move |reader| match seek {
-            Seek::After(cursor) => read_after(reader, &filter, cursor, limit, server),
-            Seek::Before(id) => read_before(reader, filter.as_str(), id, limit, server),
-        });
-        read.await
-    }
-}
-
-fn read_after(
+/// Returns the last `limit` messages of a channel after `since`. With a `window`, the result is within
+/// the channel's retention and has no gaps.
+pub fn read_latest(
     reader: &mut dyn Reader,
-    filter: &Pattern,
-    cursor: Cursor,
+    channel: &str,
+    since: Since,
     limit: usize,
+    mut window: Option<RetentionWindow>,
     server: u16,
-) -> Result<Page, Error> {
-    // Start at the cursor's own clock value, not after it, because messages from other servers may
-    // have the same value.
-    let after = cursor
-        .id
-        .hlc
-        .saturating_sub(u64::from(cursor.id.server < u16::MAX));
-    let position = cursor.position.unwrap_or(after);
-    let name = [filter.as_str()];
-    let names = (!filter.has_wildcards()).then_some(&name[..]);
-    let accept = &|name: &str| filter.matches(name);
-
-    // A position is a durable message's place in the global order. Read the last one before reading
-    // the page. A message that is committed in between may still sort before the end of the page,
-    // so the next cursor must not advance past `last_position`.
-    let last_position = history::last_position(reader)?;
-    let query = Query {
-        after: Some(after),
-        position,
-        names,
-        prefixes: &[filter.literal_prefix()],
-        accept,
-        max_messages: limit,
-        max_bytes: PAGE_BYTES,
+) -> Result<HistoryPage, Error> {
+    // Another server may have just made the channel durable.
+    if window.is_some() && channels::get(reader, channel)?.metadata.retention.is_some() {
+        window = None;
+    }
+    let limit = window
+        .as_ref()
+        .map_or(limit, |window| window.limits.messages.min(limit));
+    let after = match since {
+        Since::Start | Since::AfterSeq(_) => 0,
+        Since::Time(at_ms) => MessageId::last_before(at_ms).hlc,
+        Since::AfterId(id) => id.hlc,
     };
-    let page = history::read(reader, &query)?;
-
-    let unseen: Vec<_> = entries(&page, server)
-        .filter(|entry| cursor.precedes(entry.envelope.id))
-        .collect();
-    let position = unseen
+    let range = HlcRange {
+        after,
+        ..HlcRange::ALL
+    };
+    let page = history::newest(reader, channel, range, limit, LATEST_BYTES)?;
+    let mut truncated = page.has_more() && page.len() < limit;
+    let selected = page
         .iter()
-        .filter_map(|entry| entry.envelope.id.position())
-        .fold(position, u64::max);
-    let next = page.resume_after().map(|hlc| Cursor {
-        id: cursor.id.max(MessageId {
-            hlc,
-            server: u16::MAX,
-        }),
-        position: Some(position.max(hlc.min(last_position))),
-    });
-    Ok((unseen, next.map(Seek::After)))
+        .filter(|(_, record)| since.includes(record.seq, record.hlc, record.at_ms));
+    let mut messages = to_messages(selected, server);
+
+    if let Some(window) = window {
+        let sizes = page
+            .iter()
+            .map(|(_, record)| (message_id(&record, server), record.bytes() as usize));
+        let retained = window.retained(sizes);
+        messages.retain(|message| message.id.is_some_and(|id| retained.contains(&id)));
+
+        // Drop everything up to the last lost message. Look it up after the page, so that it
+        // reflects every write that the page includes.
+        let lost = history::evicted_hlc(reader, channel)?.max(window.evicted_hlc);
+        let count = messages.partition_point(|message| message.id.is_some_and(|id| id.hlc <= lost));
+        truncated |= count > 0 && retained.iter().filter(|id| id.hlc > lost).count() < limit;
+        messages.drain(..count);
+    }
+    Ok(HistoryPage {
+        messages,
+        truncated,
+        ..HistoryPage::default()
+    })
 }
 
-fn read_before(
+/// Returns about `limit` messages of a channel that directly precede `id`, oldest first.
+pub fn read_before(
     reader: &mut dyn Reader,
     channel: &str,
     id: MessageId,
     limit: usize,
     server: u16,
-) -> Result<Page, Error> {
+) -> Result<HistoryReply, Error> {
     let before = id.hlc.saturating_add(u64::from(id.server > 0));
-    let mut page = history::newest(
-        reader,
-        channel,
-        HlcRange { after: 0, before },
-        limit,
-        PAGE_BYTES,
-    )?;
-    let oldest = page
-        .iter()
-        .next()
-        .map(|(_, record)| record.hlc)
-        .filter(|_| page.has_more());
-    if let Some(hlc) = oldest {
-        // The limit may have split a group of messages that share a clock value but come from
-        // different servers. Read the same range again without a limit, so that the page includes
-        // the whole group.
-        page = history::newest(
-            reader,
-            channel,
-            HlcRange {
-                after: hlc.saturating_sub(1),
-                before,
-            },
-            usize::MAX,
-            usize::MAX,
-        )?;
+    let range = HlcRange { after: 0, before };
+    let mut page = history::newest(reader, channel, range, limit, BACKWARD_PAGE_BYTES)?;
+    let oldest = |page: &Page| Some(message_id(&page.iter().next()?.1, server));
+    let mut older = None;
+    if page.has_more()
+        && let Some(MessageId { hlc, .. }) = oldest(&page)
+    {
+        // The limit may have split the messages that share an HLC value. Include all of them.
+        let after = hlc.saturating_sub(1);
+        let range = HlcRange { after, before };
+        page = history::newest(reader, channel, range, usize::MAX, usize::MAX)?;
+        // If the page holds nothing before `id`, the next one must skip this HLC value.
+        let earlier = oldest(&page).filter(|oldest| *oldest < id);
+        older = earlier.or(Some(MessageId { hlc, server: 0 }));
     }
-
-    let older = entries(&page, server)
-        .rev()
-        .filter(|entry| entry.envelope.id < id);
-    Ok((
-        older.collect(),
-        oldest.map(|hlc| Seek::Before(MessageId { hlc, server: 0 })),
-    ))
+    let mut messages = to_messages(page.iter(), server);
+    messages.retain(|message| message.id < Some(id));
+    let end = oldest(&page).unwrap_or(id).hlc;
+    Ok(HistoryReply {
+        messages,
+        older,
+        expired: older.is_none() && history::had_messages_before(reader, channel, end)?,
+        ..HistoryReply::default()
+    })
 }
 
-fn entries(
-    page: &hubbub_store::Page,
+/// Converts records to the messages that this server's clients see.
+fn to_messages<'a>(
+    records: impl Iterator<Item = (&'a str, Record<'a>)>,
     server: u16,
-) -> impl DoubleEndedIterator<Item = HistoryEntry> + '_ {
-    page.iter().map(move |(channel, record)| HistoryEntry {
-        channel: channel.to_owned(),
-        envelope: Envelope::new(&record, server),
-        message: record.item().to_message(),
-    })
+) -> Vec<Message> {
+    // Each server stores its own copy of the events about its peers.
+    records
+        .filter(|(channel, record)| record.server == Some(server) || !is_server_local(channel))
+        .filter_map(|(channel, record)| to_message(channel, &record, server))
+        .collect()
 }

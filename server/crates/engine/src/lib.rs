@@ -5,7 +5,7 @@ pub mod attachments;
 mod barrier;
 pub mod channel_sync;
 pub mod conversations;
-mod history;
+pub mod history;
 mod inbox;
 mod poller;
 mod queue;
@@ -14,7 +14,6 @@ mod tail;
 
 pub use acl_sync::AclSync;
 pub use barrier::Barrier;
-pub use history::{HistoryEntry, Page, Seek};
 pub use hubbub_cluster::peers::hints::Hint;
 pub use hubbub_cluster::rpc::Rpc;
 pub use hubbub_persistence::{CommitHook, FlushScope, WriteOp};

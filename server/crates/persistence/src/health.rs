@@ -3,6 +3,18 @@
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::{Error, ErrorKind, Replication};
+use std::time::Duration;
+
+/// How long a command waits for a database read. This is enough for a heavily loaded disk.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the error for a database read that has failed or exceeded [`READ_TIMEOUT`].
+pub fn read_error() -> ProtocolError {
+    ProtocolError::new(
+        Code::Storage,
+        "cannot read from the database; try again later",
+    )
+}
 
 /// Describes the replication state for the `servers` command and `/v1/health`. Returns `None` for a
 /// healthy SQLite database.

@@ -13,8 +13,9 @@ mod people;
 mod retention_policy;
 mod transaction;
 
-pub use archive::{DatabaseArchive, import, timestamp_and_hlc, to_message};
+pub use archive::{import, message_id, timestamp_and_hlc, to_message};
 pub use flush::FlushScope;
+pub use health::{READ_TIMEOUT, read_error};
 pub use history_writer::to_stored_record;
 pub use retention_policy::{
     RetentionPolicy, from_stored_retention, stored_rules, to_stored_retention,
@@ -24,7 +25,7 @@ use flush::FlushRequest;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use history_writer::{HistoryWriter, NextTick};
-use hubbub_hub::quota::{Tenant, memory};
+use hubbub_hub::quota::memory;
 use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::rt;
@@ -176,6 +177,7 @@ pub struct Store {
     read_signal: async_channel::Sender<()>,
     next_read_id: AtomicU64,
     callbacks: async_channel::Receiver<Vec<Callback>>,
+    callback_sender: async_channel::WeakSender<Vec<Callback>>,
     threads: Mutex<Vec<oneshot::Receiver<Result<(), Error>>>>,
 }
 
@@ -218,6 +220,7 @@ impl Store {
         let shared = Arc::new(Shared::default());
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
+        let callback_sender = callbacks.downgrade();
         let (read_signal, pending_reads) = async_channel::unbounded();
         let mut reader = database.reader()?;
         let server = database.server();
@@ -264,6 +267,7 @@ impl Store {
             read_signal,
             next_read_id: AtomicU64::new(0),
             callbacks: callback_receiver,
+            callback_sender,
             threads: Mutex::new(threads.into()),
         })
     }
@@ -332,12 +336,14 @@ impl Store {
         }
     }
 
-    /// Runs `read` on the reader thread, then the callback that it returns on the executor.
-    pub fn read(&self, read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static) {
-        self.read_for(Tenant::default().id, read);
+    /// Queues `callback` behind those of the completed operations, unless the store is closed.
+    pub fn defer(&self, callback: Callback) {
+        if let Some(sender) = self.callback_sender.upgrade() {
+            let _ = sender.try_send(vec![callback]);
+        }
     }
 
-    /// Like [`Store::read`], but charged to `tenant`. The reader thread serves tenants round-robin.
+    /// Runs `read` on the reader thread, which serves tenants round-robin.
     fn read_for(
         &self,
         tenant: u64,

@@ -112,7 +112,7 @@ impl Store {
             if !sender.is_canceled() {
                 let result = work(reader).map_err(|error| {
                     log::debug!("cannot read from the database: {error}");
-                    hubbub_services::database_read_error()
+                    crate::read_error()
                 });
                 let _ = sender.send(result);
             }

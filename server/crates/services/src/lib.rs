@@ -13,9 +13,7 @@ mod service;
 
 pub use pending::{GatherOutcome, GatheredResponses, ReplyTo};
 pub use remote::{
-    Archive, DATABASE_SOURCE, DATABASE_TIMEOUT, GatherRequest, GatherTargets, Lookup, Offer,
-    PEER_QUERY_SERVICE, Page, RemoteRequest, RemoteServer, RetentionWindow, database_read_error,
-    message_bytes,
+    GatherRequest, GatherTargets, Offer, PEER_QUERY_SERVICE, RemoteRequest, RemoteServer,
 };
 
 use dispatch::{Dispatcher, builtins, find_builtin, reply};
@@ -36,8 +34,8 @@ use pool::{Outcome, WorkerPool};
 use service::{LocalProvider, Service};
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Estimated bookkeeping overhead of a pending request, in bytes, charged in addition to its
@@ -64,8 +62,6 @@ const MAX_DEPARTED: usize = 1_000;
 /// Pending replies identify their responder by a client or peer key. This reserved key stands for
 /// the worker pool.
 const POOL_KEY: u64 = u64::MAX;
-/// The reserved responder key that stands for the database.
-const DATABASE_KEY: u64 = u64::MAX - 1;
 
 /// A client's request to a service.
 pub struct NewRequest<'a> {
@@ -99,8 +95,6 @@ pub struct Services {
     last_reply_count: AtomicU64,
     /// Runs slow requests to built-in services.
     pub pool: Arc<WorkerPool>,
-    /// Reads stored messages from the database. Unset if the server has no database.
-    pub archive: OnceLock<Arc<dyn Archive>>,
 }
 
 impl Default for Services {
@@ -126,7 +120,6 @@ impl Default for Services {
             reply_sent: Event::new(),
             last_reply_count: AtomicU64::new(0),
             pool,
-            archive: OnceLock::new(),
         }
     }
 }
@@ -572,13 +565,8 @@ impl Services {
                     reply(pending, Err(&error), hub, turn);
                 }
                 PendingKind::ScatterGather(gather) => {
-                    for (key, name) in gather.waiting.drain(..) {
-                        if key == DATABASE_KEY {
-                            gather.responses.push(Err(database_read_error()));
-                        } else {
-                            gather.missing.push(name.to_string());
-                        }
-                    }
+                    let late = gather.waiting.drain(..).map(|(_, name)| name.to_string());
+                    gather.missing.extend(late);
                     reply(pending, Ok(Payload::Json("null")), hub, turn);
                 }
             }

@@ -3,8 +3,8 @@
 //! A response, a timeout or a disconnect completes an entry. Each of them removes the entry from
 //! the table before acting on it, so an entry is completed exactly once.
 
+use super::RemoteServer;
 use super::pool::Ticket;
-use super::{DATABASE_KEY, DATABASE_TIMEOUT, RemoteServer};
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{Client, Hub, PendingCommand, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
@@ -314,48 +314,11 @@ impl PendingReplies {
 
     /// Removes one entry whose deadline has passed.
     pub(super) fn take_expired(&mut self, now: Instant) -> Option<Box<Pending>> {
-        loop {
-            let (_, id) = *self
-                .by_deadline
-                .first()
-                .filter(|(deadline, _)| *deadline <= now)?;
-            if !self.extend_for_database(id, now) {
-                return self.remove(id);
-            }
+        let (deadline, id) = *self.by_deadline.first()?;
+        if deadline > now {
+            return None;
         }
-    }
-
-    /// Grants an overdue scatter-gather query more time if it is still waiting for the database.
-    /// The new deadline is [`DATABASE_TIMEOUT`] after the query started. Peers that have not
-    /// responded get no more time and are marked as missing.
-    ///
-    /// Returns `true` if the deadline was extended.
-    fn extend_for_database(&mut self, id: u64, now: Instant) -> bool {
-        let Some(Pending {
-            started,
-            kind: PendingKind::ScatterGather(gather),
-            ..
-        }) = self.get(id, DATABASE_KEY)
-        else {
-            return false;
-        };
-        let deadline = *started + DATABASE_TIMEOUT;
-        if deadline <= now {
-            return false;
-        }
-
-        let late: Vec<_> = gather
-            .waiting
-            .extract_if(.., |(key, _)| *key != DATABASE_KEY)
-            .collect();
-        gather
-            .missing
-            .extend(late.iter().map(|(_, name)| name.to_string()));
-        for (key, _) in late {
-            self.by_responder.remove(&(key, id));
-        }
-        self.set_deadline(id, |_| deadline);
-        true
+        self.remove(id)
     }
 
     /// Returns the earliest deadline.

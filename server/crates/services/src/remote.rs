@@ -1,18 +1,16 @@
 //! The cluster side of services: exchanging offers with peers, forwarding requests, and
-//! scatter-gather queries to peers and the database.
+//! scatter-gather queries to peers.
 
+use super::Services;
 use super::dispatch::reply;
 use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, Request, ScatterGather};
 use super::service::Service;
-use super::{DATABASE_KEY, Services};
-use hubbub_hub::{HistoryLimits, Hub, PendingCommand, Remote, Since, TurnContext};
+use hubbub_hub::{Hub, PendingCommand, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::event::Message;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +50,7 @@ pub struct Offer {
 /// The internal service that carries scatter-gather queries. Clients can neither offer nor call it.
 pub const PEER_QUERY_SERVICE: &str = "$server.ask";
 
-/// A scatter-gather query to peers and, optionally, the database.
+/// A scatter-gather query to peers.
 pub struct GatherRequest<'a> {
     /// The query sent to peers, as JSON.
     pub query: &'a str,
@@ -63,166 +61,6 @@ pub struct GatherRequest<'a> {
     pub on_complete: GatherCallback,
 }
 
-/// A query for stored messages.
-#[derive(Debug, Clone)]
-pub enum Lookup {
-    /// The latest messages of a channel, at most `limit`. The result is a [`HistoryReply`], or null
-    /// if no stored messages match.
-    ///
-    /// [`HistoryReply`]: hubbub_shared::protocol::reply::HistoryReply
-    Last {
-        channel: String,
-        /// Only messages after this point are returned.
-        since: Since,
-        limit: usize,
-        /// The retention to apply, unless the channel is durable.
-        window: Option<RetentionWindow>,
-    },
-    /// The next messages in the channels that match `patterns`. The result is a [`Page`].
-    After {
-        patterns: Vec<Pattern>,
-        /// Non-durable messages are returned if the hybrid logical clock (HLC) timestamp in their
-        /// ID is greater than this value.
-        hlc: u64,
-        /// Durable messages are returned if their position in the global order is greater than this
-        /// value.
-        position: u64,
-        /// Whether to fill in [`Page::evicted`].
-        include_evicted: bool,
-    },
-}
-
-/// The retention limits of a non-durable channel, which apply to its messages in memory and in the
-/// database combined.
-///
-/// Old messages are deleted from the database lazily. A lookup uses this window to skip those that
-/// are already outside the limits.
-#[derive(Debug, Clone)]
-pub struct RetentionWindow {
-    /// The maximum number of messages, and their maximum total size.
-    pub limits: HistoryLimits,
-    /// The IDs and sizes in bytes of the messages in memory.
-    pub in_memory: Vec<(MessageId, usize)>,
-    /// The HLC timestamp of the newest message that this server evicted from memory, or 0 if there
-    /// is none. Messages up to that timestamp may never have been written to the database.
-    pub evicted_hlc: u64,
-}
-
-impl RetentionWindow {
-    /// Returns the IDs of the newest messages that fit the limits, given the IDs and sizes of the
-    /// stored messages.
-    ///
-    /// A message that exceeds the size limit on its own is skipped without evicting others.
-    pub fn retained(
-        &self,
-        stored: impl Iterator<Item = (MessageId, usize)>,
-    ) -> BTreeSet<MessageId> {
-        let sizes: BTreeMap<MessageId, usize> =
-            stored.chain(self.in_memory.iter().copied()).collect();
-        let mut total = 0;
-        sizes
-            .into_iter()
-            .rev()
-            .filter(|(_, bytes)| *bytes <= self.limits.bytes)
-            .take(self.limits.messages)
-            .take_while(|(_, bytes)| {
-                total += bytes;
-                total <= self.limits.bytes
-            })
-            .map(|(id, _)| id)
-            .collect()
-    }
-}
-
-/// A page of messages, ordered by ID.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Page {
-    pub messages: Vec<Message>,
-    /// The last ID covered by this page, or `None` if no messages follow.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<MessageId>,
-    /// Whether at least one of the requested channels exists on some server, even if it has no
-    /// messages.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_known: bool,
-    /// The position of the newest durable message, or `None` if the database was not read.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub head: Option<u64>,
-    /// The channels that have a gap, because retention removed messages that come after the start
-    /// of the page. Each is paired with the ID of its last removed message.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub evicted: Vec<(String, MessageId)>,
-}
-
-impl Page {
-    /// Truncates the page to the given limits, retaining at least one message, and updates `until`.
-    ///
-    /// Messages whose IDs have the same HLC timestamp stay on one page, because the next page
-    /// starts after that timestamp.
-    pub fn truncate(&mut self, limit: usize, max_bytes: usize) {
-        let mut bytes = 0;
-        let fits = self.messages.iter().take(limit).take_while(|message| {
-            bytes += message_bytes(message);
-            bytes <= max_bytes
-        });
-        let mut count = fits.count().max(1);
-        let hlc = |index: usize| self.messages.get(index)?.id.map(|id| id.hlc);
-        while hlc(count).is_some() && hlc(count) == hlc(count - 1) {
-            count += 1;
-        }
-        if count < self.messages.len() {
-            self.messages.truncate(count);
-            self.until = self.messages.last().and_then(|last| last.id);
-        }
-    }
-
-    /// Merges pages from several sources, limited to the range that all of them cover.
-    pub fn merge(pages: impl IntoIterator<Item = Page>) -> Page {
-        let mut merged = Page::default();
-        for page in pages {
-            merged.is_known |= page.is_known;
-            merged.head = merged.head.max(page.head);
-            merged.until = [merged.until, page.until].into_iter().flatten().min();
-            merged.messages.extend(page.messages);
-            merged.evicted.extend(page.evicted);
-        }
-        merged
-            .messages
-            .retain(|message| merged.until.is_none_or(|until| message.id <= Some(until)));
-        merged.messages.sort_by_key(|message| message.id);
-        merged.messages.dedup_by_key(|message| message.id);
-        merged
-    }
-}
-
-/// Returns the approximate size of a message in a reply, in bytes.
-pub fn message_bytes(message: &Message) -> usize {
-    250 + message.channel.len() + message.data.get().len() + message.headers.byte_len()
-}
-
-/// Timeout for the database's part of a scatter-gather query, long enough for a heavily loaded
-/// disk.
-pub const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The name that represents the database in a list of sources that did not respond. Server names
-/// cannot contain spaces, so it cannot collide with one.
-pub const DATABASE_SOURCE: &str = "the database";
-
-/// Returns the error for a database read that failed or exceeded [`DATABASE_TIMEOUT`].
-pub fn database_read_error() -> ProtocolError {
-    ProtocolError::new(
-        Code::Storage,
-        "cannot read from the database; try again later",
-    )
-}
-
-/// The interface through which scatter-gather queries read stored messages from the database.
-pub trait Archive: Send + Sync {
-    /// Queues a lookup that counts toward the quota of `tenant`, an account or IP address. The
-    /// result is passed to [`Services::on_archive_response`].
-    fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup);
-}
-
 /// The targets of a scatter-gather query.
 #[derive(Default)]
 pub struct GatherTargets {
@@ -230,24 +68,12 @@ pub struct GatherTargets {
     pub servers: Vec<Arc<dyn RemoteServer>>,
     /// The names of unreachable servers.
     pub missing: Vec<String>,
-    /// The database lookup to run, if any.
-    pub lookup: Option<Lookup>,
-}
-
-impl GatherTargets {
-    /// Returns `true` if there is neither a peer nor a lookup.
-    pub fn is_empty(&self) -> bool {
-        self.servers.is_empty() && self.lookup.is_none()
-    }
 }
 
 impl Services {
-    /// Sends a query to peers and the database, and calls `on_complete` once all have responded or
-    /// the timeout expires.
-    ///
-    /// The database is allowed at least [`DATABASE_TIMEOUT`], after which its response is
-    /// [`database_read_error`].
-    pub fn scatter_gather(&self, hub: &Hub, gather: GatherRequest<'_>, turn: &mut TurnContext) {
+    /// Sends a query to at least one peer, and calls `on_complete` once all have responded or the
+    /// timeout expires.
+    pub fn scatter_gather(&self, gather: GatherRequest<'_>, turn: &mut TurnContext) {
         let GatherRequest {
             query,
             targets,
@@ -255,31 +81,20 @@ impl Services {
             reply_to,
             on_complete,
         } = gather;
-        let (from, tenant, _pending_command) = match &reply_to {
-            ReplyTo::Client(client, _) => (
-                client.name().to_string(),
-                client.tenant().id,
-                Some(PendingCommand::new(client)),
-            ),
-            _ => ("server".to_owned(), 0, None),
+        let (from, _pending_command) = match &reply_to {
+            ReplyTo::Client(client, _) => {
+                (client.name().to_string(), Some(PendingCommand::new(client)))
+            }
+            _ => ("server".to_owned(), None),
         };
 
         let key_and_name = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
-        let archive = self.archive.get().zip(targets.lookup);
-        let database = archive
-            .is_some()
-            .then(|| (DATABASE_KEY, Arc::from(hub.name.as_str())));
         let pending = Box::new(Pending {
             reply_to,
             started: turn.now.instant,
             deadline: turn.now.instant + timeout,
             kind: PendingKind::ScatterGather(ScatterGather {
-                waiting: targets
-                    .servers
-                    .iter()
-                    .map(key_and_name)
-                    .chain(database)
-                    .collect(),
+                waiting: targets.servers.iter().map(key_and_name).collect(),
                 missing: targets.missing,
                 responses: Vec::new(),
                 on_complete,
@@ -293,9 +108,6 @@ impl Services {
             dispatcher.pending.insert(pending).0
         };
 
-        if let Some((archive, lookup)) = archive {
-            archive.lookup(id, tenant, lookup);
-        }
         let payload = Payload::Json(query);
         let request = RemoteRequest {
             id,
@@ -308,31 +120,6 @@ impl Services {
             let remote: Arc<dyn Remote> = server.clone();
             turn.write_to_peer(&remote, |out| server.push_request(&request, out));
         }
-    }
-
-    /// Returns `true` if a query is still waiting for the database, meaning that it has not timed
-    /// out and its client is still connected.
-    pub fn is_waiting_for_archive(&self, id: u64) -> bool {
-        self.dispatcher
-            .lock()
-            .pending
-            .get(id, DATABASE_KEY)
-            .is_some()
-    }
-
-    /// Handles the database's response to a scatter-gather query.
-    pub fn on_archive_response(
-        &self,
-        hub: &Hub,
-        id: u64,
-        response: Result<String, ProtocolError>,
-        turn: &mut TurnContext,
-    ) {
-        let result = response
-            .as_ref()
-            .map(|response| Payload::Text(response))
-            .map_err(Clone::clone);
-        self.on_peer_reply(hub, DATABASE_KEY, id, result, turn);
     }
 
     /// Starts recording provider changes for peers.
@@ -466,7 +253,7 @@ impl Services {
                 return;
             };
             if let PendingKind::ScatterGather(gather) = &mut pending.kind {
-                if result.is_err() && server != DATABASE_KEY {
+                if result.is_err() {
                     let failed = gather.waiting.iter().find(|(key, _)| *key == server);
                     gather
                         .missing
@@ -501,32 +288,5 @@ impl Services {
         if let Some((pending, result)) = completed {
             reply(pending, result.as_ref().copied(), hub, turn);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn truncation_keeps_equal_clock_values_together() {
-        let message = |(hlc, server)| {
-            let json = r#"{"channel":"a","from":"ann","seq":1,"origin":"o","at":"now","data":1}"#;
-            Message {
-                id: Some(MessageId { hlc, server }),
-                ..serde_json::from_str(json).expect("a message")
-            }
-        };
-        let messages = [(1, 1), (2, 1), (2, 2), (3, 1)].map(message).into();
-        let mut page = Page {
-            messages,
-            ..Page::default()
-        };
-
-        page.truncate(2, usize::MAX);
-        assert_eq!(
-            (page.messages.len(), page.until),
-            (3, Some(MessageId { hlc: 2, server: 2 }))
-        );
     }
 }

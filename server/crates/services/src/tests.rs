@@ -166,55 +166,6 @@ fn received_lines(client: &Client) -> Vec<String> {
 }
 
 #[test]
-fn hanging_lookup_fails_after_database_timeout() {
-    struct Hanging;
-    impl Archive for Hanging {
-        fn lookup(&self, _: u64, _: u64, _: Lookup) {}
-    }
-    let fixture = Fixture::new();
-    let _ = fixture.services.archive.set(Arc::new(Hanging));
-    let client = fixture.client();
-    let since = hubbub_hub::Since::Start;
-    let lookup = Some(Lookup::Last {
-        channel: "ops".into(),
-        since,
-        limit: 1,
-        window: None,
-    });
-    let gather = GatherRequest {
-        query: "null",
-        targets: GatherTargets {
-            lookup,
-            ..GatherTargets::default()
-        },
-        timeout: Duration::from_secs(1),
-        reply_to: ReplyTo::Client(client.clone(), None),
-        on_complete: Box::new(|gathered| {
-            gathered
-                .responses
-                .into_iter()
-                .try_for_each(|response| response.map(drop))
-                .map(|()| GatherOutcome::Deferred)
-        }),
-    };
-    fixture
-        .services
-        .scatter_gather(&fixture.hub, gather, &mut TurnContext::new(fixture.now));
-
-    fixture.expire(DATABASE_TIMEOUT / 2);
-    assert_eq!(
-        (received_lines(&client).len(), client.pending_commands()),
-        (0, 1)
-    );
-    fixture.expire(DATABASE_TIMEOUT);
-    assert!(
-        received_lines(&client)
-            .concat()
-            .starts_with("error storage: ")
-    );
-}
-
-#[test]
 fn peer_that_responds_with_an_error_is_missing() {
     const PEER: u64 = 7;
     let fixture = Fixture::new();
@@ -222,7 +173,7 @@ fn peer_that_responds_with_an_error_is_missing() {
     let query = Box::new(Pending {
         reply_to: ReplyTo::Client(fixture.client(), None),
         started: fixture.now.instant,
-        deadline: fixture.now.instant + DATABASE_TIMEOUT,
+        deadline: fixture.now.instant + Duration::from_secs(1),
         kind: PendingKind::ScatterGather(pending::ScatterGather {
             waiting: vec![(PEER, "beta".into())],
             missing: Vec::new(),

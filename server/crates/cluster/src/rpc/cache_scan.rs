@@ -4,10 +4,10 @@
 //! under the patterns' prefixes, and the [`ActivityIndex`]. The scan advances through both in turn
 //! and stops when one is exhausted. The pages are then a k-way merge of the channels that it found.
 
-use super::lists::{ENTRY_COST, SCAN_CHUNK, to_messages};
+use super::history::{HistoryPage, message_bytes, to_messages};
+use super::lists::{ENTRY_COST, SCAN_CHUNK};
 use hubbub_hub::quota::memory;
 use hubbub_hub::{ActivityIndex, Channel, Hub, RecordBuffer, Since, TurnContext};
-use hubbub_services::{Page, message_bytes};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use std::collections::BTreeSet;
@@ -44,7 +44,7 @@ pub struct CacheScan {
     /// Whether they account for all messages that were published before the page was requested.
     is_current: bool,
     /// The page in progress, and whether its end has been chosen.
-    page: Page,
+    page: HistoryPage,
     is_page_planned: bool,
     page_bytes: usize,
 }
@@ -71,7 +71,7 @@ impl CacheScan {
             visited: Vec::new(),
             complete_until: hub.channels.history.next_id(turn.now.unix_ms, 1).hlc,
             is_current: true,
-            page: Page::default(),
+            page: HistoryPage::default(),
             is_page_planned: false,
             page_bytes: 0,
         }
@@ -86,7 +86,12 @@ impl CacheScan {
     /// first page can be the last one, without an `until`.
     ///
     /// Returns `None` if the turn must yield. In that case, call this again with the same `hlc`.
-    pub fn next_page(&mut self, hlc: u64, hub: &Hub, turn: &mut TurnContext) -> Option<Page> {
+    pub fn next_page(
+        &mut self,
+        hlc: u64,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> Option<HistoryPage> {
         while let Some(search) = &mut self.search {
             if turn.should_yield() {
                 return None;
@@ -185,19 +190,19 @@ impl CacheScan {
         self.page_bytes += messages.iter().map(message_bytes).sum::<usize>();
         page.messages.extend(messages);
         if self.page_bytes > 2 * PAGE_BYTES {
-            *page = Page::merge([std::mem::take(page)]);
+            *page = HistoryPage::merge([std::mem::take(page)]);
             page.truncate(usize::MAX, PAGE_BYTES);
             self.page_bytes = page.messages.iter().map(message_bytes).sum();
         }
     }
 
-    fn take_page(&mut self, hlc: u64, hub: &Hub) -> Page {
+    fn take_page(&mut self, hlc: u64, hub: &Hub) -> HistoryPage {
         let history = &hub.channels.history;
         (self.is_current, self.is_page_planned, self.page_bytes) = (false, false, 0);
         if let Some(until) = &mut self.page.until {
             *until = last_id_at(self.complete_until).min(*until);
         }
-        let mut page = Page::merge([std::mem::take(&mut self.page)]);
+        let mut page = HistoryPage::merge([std::mem::take(&mut self.page)]);
         page.is_known |= self.patterns.iter().any(Pattern::has_wildcards);
 
         // Check for evictions after the scan, so that channels evicted while it ran are included.

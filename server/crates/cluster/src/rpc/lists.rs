@@ -1,29 +1,18 @@
-//! Builds the cluster-wide lists of clients, channels, services and messages.
+//! Builds the cluster-wide lists of clients, channels and services.
 //!
 //! Each server builds its own portion as a [`Listing`], and the server that received the command
 //! combines the portions with [`Merge`].
 
-use super::cache_scan::{CacheScan, PAGE_CHANNELS};
 use hubbub_auth::{AUTHORIZATION_COST, Visibility};
-use hubbub_hub::{
-    Channel, Client, Hub, Record, Since, SubscriberSet, Timestamp, TurnContext, retention,
-};
-use hubbub_services::{
-    GatheredResponses, Lookup, Page, RetentionWindow, Services, database_read_error, message_bytes,
-};
-use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::message::id::MessageId;
+use hubbub_hub::{Client, Hub, SubscriberSet, Timestamp, TurnContext, retention};
+use hubbub_services::Services;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
-use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::{Limits, MAX_LIST_ROWS};
 use hubbub_shared::protocol::reply::{
-    ChannelInfo, ChannelsReply, ClientInfo, ClientsReply, HistoryReply, Reply, ServiceInfo,
-    ServicesReply,
+    ChannelInfo, ChannelsReply, ClientInfo, ClientsReply, Reply, ServiceInfo, ServicesReply,
 };
 use serde::de::DeserializeOwned;
-use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -297,149 +286,7 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
         .len() as u64
 }
 
-/// Returns the latest messages that were published to a channel through this server and are still
-/// cached, or `None` if the channel is not in memory.
-///
-/// The second value is the database query for the messages that are not cached, or `None` if there
-/// is no database.
-pub fn history(
-    hub: &Hub,
-    name: &str,
-    limit: usize,
-    since: Since,
-    turn: &mut TurnContext,
-) -> (Option<HistoryReply>, Option<Lookup>) {
-    let history = &hub.channels.history;
-    let query = |is_durable: bool, in_memory, evicted_hlc| {
-        let window = (!is_durable).then_some(RetentionWindow {
-            limits: history.limits,
-            in_memory,
-            evicted_hlc,
-        });
-        history.is_persistent().then(|| Lookup::Last {
-            channel: name.to_owned(),
-            since,
-            limit,
-            window,
-        })
-    };
-    let Some(channel) = hub.channels.find(name) else {
-        return (
-            None,
-            query(hub.channels.retention(name).is_some(), Vec::new(), 0),
-        );
-    };
-
-    let cached = channel.read_history(since, limit, history);
-    let (messages, _) = to_messages(hub, &channel, cached.iter(), usize::MAX, turn);
-    let size = |(_, record): (u64, Record<'_>)| (history.id(record.hlc), record.content_len());
-    let db_query = query(
-        channel.is_durable(),
-        cached.iter().map(size).collect(),
-        cached.evicted_hlc.unwrap_or(0),
-    );
-    (
-        Some(HistoryReply {
-            messages,
-            ..HistoryReply::default()
-        }),
-        db_query,
-    )
-}
-
-/// Converts up to `limit` unexpired records to messages. Also returns the hybrid logical clock
-/// (HLC) timestamp of the last expired record that was skipped.
-pub(super) fn to_messages<'a>(
-    hub: &Hub,
-    channel: &Channel,
-    records: impl Iterator<Item = (u64, Record<'a>)>,
-    limit: usize,
-    turn: &mut TurnContext,
-) -> (Vec<Message>, Option<u64>) {
-    let mut records = records.peekable();
-    if records.peek().is_none() {
-        return (Vec::new(), None);
-    }
-    let expired_before = hub.expired_before(&channel.name, turn.now);
-    let mut expired = None;
-    let mut bytes = 0;
-    let message = |(seq, record): (u64, Record<'_>)| {
-        if record.at_ms < expired_before {
-            expired = Some(record.hlc);
-            return None;
-        }
-        bytes += record.item.payload.len() + record.item.headers.map_or(0, str::len);
-        Message::from_ref(&MessageRef {
-            channel: &channel.name,
-            from: record.from,
-            seq,
-            id: Some(hub.channels.history.id(record.hlc)),
-            origin: &hub.origin,
-            at: Timestamp::from_unix_ms(record.at_ms).as_str(),
-            payload: record.item.payload,
-            via: None,
-            headers: record.item.headers,
-            reply: record.item.reply.as_deref(),
-        })
-    };
-    let messages: Vec<_> = records.filter_map(message).take(limit).collect();
-    turn.consume_budget(ENTRY_COST * messages.len() + bytes);
-    (messages, expired)
-}
-
-/// Lists the cached messages that this server accepted after `hlc`, a hybrid logical clock
-/// timestamp, on all channels that match `patterns`.
-pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
-    let mut scan = None;
-    Box::new(move |hub, _, turn| {
-        scan.get_or_insert_with(|| CacheScan::new(patterns.clone(), hlc, PAGE_CHANNELS, hub, turn))
-            .next_page(hlc, hub, turn)
-            .map(Some)
-    })
-}
-
-/// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` if and only
-/// if its timestamp is greater than the result.
-pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
-    // IDs with equal timestamps are ordered by server number.
-    id.hlc
-        .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
-}
-
-/// Merges the local page with the pages from peers and the database. The returned flag is `true` if
-/// any of those pages could not be read.
-pub fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool) {
-    let mut has_failed = false;
-    let mut pages = vec![local];
-    for response in responses.responses {
-        match response {
-            Ok(response) => match serde_json::from_str(&response) {
-                Ok(page) => pages.push(page),
-                Err(error) => {
-                    // Silently skipping the page would advance the cursor past its messages.
-                    log::warn!("cannot decode a page of messages: {error}");
-                    has_failed = true;
-                }
-            },
-            // A peer that responds with another error is reported as missing.
-            Err(error) => has_failed |= error.code == Code::Storage,
-        }
-    }
-    (Page::merge(pages), has_failed)
-}
-
-/// Like [`merge_pages`], but fails if a page could not be read.
-pub fn try_merge_pages(
-    local: Page,
-    responses: GatheredResponses<'_>,
-) -> Result<Page, ProtocolError> {
-    match merge_pages(local, responses) {
-        (_, true) => Err(database_read_error()),
-        (page, false) => Ok(page),
-    }
-}
-
-/// Decodes a list from a peer or the database and merges it into `list`.
+/// Decodes a list from a peer and merges it into `list`.
 pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<()> {
     match (list, serde_json::from_str::<Option<L>>(other)?) {
         (_, None) => {}
@@ -544,11 +391,6 @@ pub trait Merge: DeserializeOwned + Send + 'static {
     fn merge(&mut self, other: Self);
     /// Removes the rows that the caller may not see.
     fn retain(&mut self, visibility: &Visibility);
-    /// Returns the lowest byte limit that may be passed to `finish`, so that the most important row
-    /// is sent however large it is.
-    fn min_bytes(&self) -> usize {
-        0
-    }
     /// Sorts and truncates the rows, and records the servers that did not respond.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>);
     /// Converts the list to a reply.
@@ -622,45 +464,6 @@ impl Merge for ChannelsReply {
 
     fn reply(self) -> Reply {
         Reply::Channels(self)
-    }
-}
-
-/// Orders messages by ID, or by time if they have none.
-fn chronological(a: &Message, b: &Message) -> Ordering {
-    (a.id, &a.at, &a.origin, a.seq).cmp(&(b.id, &b.at, &b.origin, b.seq))
-}
-
-impl Merge for HistoryReply {
-    fn merge(&mut self, other: Self) {
-        self.truncated |= other.truncated;
-        self.messages.extend(other.messages);
-    }
-
-    /// Does nothing, because read permission covers all messages of a channel.
-    fn retain(&mut self, _: &Visibility) {}
-
-    /// Returns the size of the newest message.
-    fn min_bytes(&self) -> usize {
-        self.messages
-            .iter()
-            .max_by(|a, b| chronological(a, b))
-            .map_or(0, message_bytes)
-    }
-
-    fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
-        self.messages.sort_by(|a, b| chronological(b, a));
-        // A message can be both in the cache and in the database.
-        self.messages
-            .dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
-        let expected = self.messages.len().min(limit);
-        truncate_rows(&mut self.messages, limit, max_bytes, message_bytes);
-        self.truncated |= self.messages.len() < expected;
-        self.messages.reverse();
-        self.missing = missing;
-    }
-
-    fn reply(self) -> Reply {
-        Reply::History(self)
     }
 }
 

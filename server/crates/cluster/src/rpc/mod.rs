@@ -5,18 +5,21 @@
 //! [`PEER_QUERY_SERVICE`](hubbub_services::PEER_QUERY_SERVICE), and the response is JSON as well.
 
 pub mod cache_scan;
+pub mod history;
 pub mod lists;
 pub(crate) mod procedure;
 pub(crate) mod responses;
 
 pub use procedure::Rpc;
 
+use self::cache_scan::{CacheScan, PAGE_CHANNELS};
 use self::lists::Listing;
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_hub::dedup::PublishReceipt;
 use hubbub_hub::groups::GroupDefinition;
 use hubbub_hub::{Client, CloseReason, Hub, Principal, Since, Timestamp, TurnContext};
-use hubbub_services::{DATABASE_TIMEOUT, Services};
+use hubbub_persistence::READ_TIMEOUT;
+use hubbub_services::Services;
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
 use hubbub_shared::message::id::MessageId;
@@ -51,8 +54,7 @@ pub enum PeerRequest {
     Who { channel: String },
     /// Looks up a client by name.
     Whois { name: String },
-    /// Returns the latest messages that the server accepted on a channel. The response is null if
-    /// the channel does not exist there.
+    /// Returns a [`history::HistoryPage`] of the latest messages that the server accepted on a channel.
     History {
         channel: String,
         /// The maximum number of messages.
@@ -60,7 +62,7 @@ pub enum PeerRequest {
         /// Only messages after this point are returned.
         since: Since,
     },
-    /// Returns a [`Page`](hubbub_services::Page) of the messages that the server accepted after
+    /// Returns a [`history::HistoryPage`] of the messages that the server accepted after
     /// `id`, on all channels that match `patterns`.
     After {
         patterns: Vec<String>,
@@ -190,9 +192,9 @@ impl PeerRequest {
     /// Wraps the request in the caller's ACL filter, so that the peer filters the list before
     /// truncating it.
     pub fn filtered(self, visibility: &Visibility) -> PeerRequest {
-        match (&self, visibility.viewer()) {
-            (PeerRequest::History { .. }, _) | (_, None) => self,
-            (_, Some(viewer)) => PeerRequest::Filtered(viewer, Box::new(self)),
+        match visibility.viewer() {
+            None => self,
+            Some(viewer) => PeerRequest::Filtered(viewer, Box::new(self)),
         }
     }
 
@@ -212,7 +214,7 @@ impl PeerRequest {
     /// Returns the maximum number of rows in the response.
     pub fn limit(&self) -> usize {
         match self {
-            PeerRequest::Clients { limit, .. } | PeerRequest::History { limit, .. } => *limit,
+            PeerRequest::Clients { limit, .. } => *limit,
             _ => MAX_LIST_ROWS,
         }
     }
@@ -220,7 +222,7 @@ impl PeerRequest {
     /// Returns the channel name if this request is about a single channel.
     pub fn channel(&self) -> Option<&str> {
         match self {
-            PeerRequest::Who { channel } | PeerRequest::History { channel, .. } => Some(channel),
+            PeerRequest::Who { channel } => Some(channel),
             _ => None,
         }
     }
@@ -232,7 +234,7 @@ impl PeerRequest {
             // because a late response only causes a notice to the subscriber that messages may be
             // missing.
             PeerRequest::Sync => peer_timeout / 4,
-            PeerRequest::After { .. } => peer_timeout.max(DATABASE_TIMEOUT),
+            PeerRequest::After { .. } => peer_timeout.max(READ_TIMEOUT),
             _ => peer_timeout,
         }
     }
@@ -277,20 +279,20 @@ pub(crate) fn dispatch(
             since,
         } => Box::new(move |hub, _, turn| {
             // The requester reads the database itself.
-            Some(to_json(
-                &lists::history(hub, &channel, limit, since, turn).0,
-            ))
+            let (page, _) = history::latest_cached(hub, &channel, limit, since, turn);
+            Some(to_json(&page))
         }),
         PeerRequest::After { patterns, id } => {
             let patterns: Vec<_> = patterns
                 .iter()
                 .map(|text| Pattern::parse(text))
                 .collect::<Result<_, _>>()?;
-            let mut list = None;
-            Box::new(move |hub, services, turn| {
-                let hlc = lists::resume_hlc(id, hub);
-                let list = list.get_or_insert_with(|| lists::messages_after(patterns.clone(), hlc));
-                Some(to_json(&list(hub, services, turn)?.unwrap_or_default()))
+            let mut scan = None;
+            Box::new(move |hub, _, turn| {
+                let hlc = history::resume_hlc(id, hub);
+                let start = || CacheScan::new(patterns.clone(), hlc, PAGE_CHANNELS, hub, turn);
+                let scan = scan.get_or_insert_with(start);
+                Some(to_json(&scan.next_page(hlc, hub, turn)?))
             })
         }
         PeerRequest::Services => from_listing(lists::services(visibility)),

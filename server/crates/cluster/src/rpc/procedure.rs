@@ -84,7 +84,7 @@ impl Rpc {
             };
             let mut turn = TurnContext::new(Now::read());
             let services = &self.cluster.peers.services;
-            services.scatter_gather(&self.writer.hub, request, &mut turn);
+            services.scatter_gather(request, &mut turn);
             let _ = self.writer.submit(turn);
         }
         async { response.await.ok()??.ok()?.parse().ok() }

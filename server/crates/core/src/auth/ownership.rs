@@ -6,16 +6,17 @@
 use crate::context::{Caller, Outcome, RequestContext, Result, Server, scatter_gather_then};
 use crate::paging::heartbeats::check_reuse;
 use hubbub_auth::{AccessControl, digest};
-use hubbub_cluster::rpc::{PeerRequest, lists};
+use hubbub_cluster::rpc::PeerRequest;
+use hubbub_cluster::rpc::history::{HistoryPage, latest_cached};
 use hubbub_hub::groups::GroupKey;
 use hubbub_hub::{Client, Login, Principal, Since, Subscription, TurnContext};
+use hubbub_persistence::READ_TIMEOUT;
 use hubbub_persistence::acl::channel_owner;
-use hubbub_services::{DATABASE_TIMEOUT, GatheredResponses};
+use hubbub_services::GatheredResponses;
 use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
-use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::channels::{Metadata, StoredChannel};
 use hubbub_store::repository::{monitors, silences};
 use hubbub_store::{Error, Sql};
@@ -129,7 +130,7 @@ pub(crate) fn check_unused_then(
             &channel,
             &ctx.server.access,
         )?;
-        let (local, _) = lists::history(&ctx.server.hub, &channel, limit, since, ctx.turn);
+        let (local, _) = latest_cached(&ctx.server.hub, &channel, limit, since, ctx.turn);
         finish(ctx, is_unused_elsewhere && has_no_messages(local))
     };
     if !all_reachable || targets.servers.is_empty() {
@@ -144,11 +145,11 @@ pub(crate) fn check_unused_then(
                 .iter()
                 .all(|response| response.as_deref().is_ok_and(is_empty))
     };
-    scatter_gather_then(ctx, &request, targets, DATABASE_TIMEOUT, all_empty, finish)
+    scatter_gather_then(ctx, &request, targets, READ_TIMEOUT, all_empty, finish)
 }
 
-fn has_no_messages(history: Option<HistoryReply>) -> bool {
-    history.is_none_or(|history| history.messages.is_empty() && !history.truncated)
+fn has_no_messages(page: HistoryPage) -> bool {
+    page.messages.is_empty()
 }
 
 /// Returns the error for an attempt to create `what`, which exists and belongs to `owner`.

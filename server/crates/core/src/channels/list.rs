@@ -4,13 +4,13 @@
 use crate::context::{
     Call, Outcome, RequestContext, Result, merge_lists, run_incrementally, spawn_then,
 };
+use crate::history::reader::DATABASE_SOURCE;
 use futures::future::try_join;
 use hubbub_auth::Visibility;
 use hubbub_cluster::rpc::{PeerRequest, lists};
 use hubbub_hub::{Retention, Timestamp, retention};
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
-use hubbub_services::DATABASE_SOURCE;
 use hubbub_shared::clock;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;

@@ -1,4 +1,4 @@
-//! The `subscribe`, `unsubscribe`, `who` and `history` commands.
+//! The `subscribe`, `unsubscribe` and `who` commands.
 
 pub(crate) mod list;
 pub(crate) mod metadata;
@@ -13,10 +13,10 @@ use super::groups::{self, parse_consumer_config};
 use super::replay::{ReplayMode, ReplayStart, replay};
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::lists::{self, ENTRY_COST};
-use hubbub_hub::{Client, ConsumerConfig, Since, Subscription, TurnContext, is_server_local};
+use hubbub_hub::{Client, ConsumerConfig, Since, Subscription, TurnContext};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::names::{ClientName, Pattern, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -380,7 +380,6 @@ pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
         },
         |visibility| lists::who(channel, visibility),
         true,
-        None,
     )
 }
 
@@ -407,48 +406,4 @@ pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
         "{name} {expected}, not {}",
         quote(&text)
     )))
-}
-
-pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
-    let limit = call
-        .command
-        .number("limit")?
-        .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let since = parse_since(call.command, "since", call.turn.now.unix_ms)?;
-    let name = call.command.required("channel")?;
-    if is_inbox(&name) {
-        return Err(ProtocolError::new(
-            Code::NotAllowed,
-            "inboxes have no history",
-        ));
-    }
-    let channel = validate_channel_name(&name)?.to_owned();
-    if call.command.has("before") {
-        return super::conversations::scrollback::page_before(call, channel, limit);
-    }
-    // With `after`, the client is paging through the history for an export.
-    if call.command.value("after").is_some() {
-        return transfer::history_page(call, channel, limit);
-    }
-
-    let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
-    let include_peers = peers_may_have_history(call.server, &channel);
-    let request = PeerRequest::History {
-        channel,
-        limit,
-        since,
-    };
-    gather_list(
-        call,
-        request,
-        |_| Box::new(move |_, _, _| Some(local.take())),
-        include_peers,
-        lookup,
-    )
-}
-
-/// Returns `true` if another server may hold messages of `channel` that are not in the database.
-fn peers_may_have_history(server: &Server, channel: &str) -> bool {
-    // Events about a server are published and stored on that server only.
-    !is_server_local(channel) && !server.channel_sync.is_fully_stored(channel)
 }

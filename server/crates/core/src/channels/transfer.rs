@@ -1,25 +1,16 @@
-//! Export and import of channel history.
-//!
-//! `hubbub history --export` pages through a channel with `history CHANNEL after=…`, and
-//! `hubbub import` stores the exported messages with `import`.
+//! The `import` command, which stores the messages that `hubbub history --export` has written.
 
 use super::metadata::ChannelUpdate;
-use super::{parse_since, peers_may_have_history};
-use crate::context::{
-    Call, Outcome, RequestContext, Result, no_such_channel, run_incrementally, scatter_gather,
-    spawn_then,
-};
+use crate::context::{Call, Outcome, RequestContext, Result, spawn_then};
 use futures::future::try_join_all;
-use hubbub_cluster::rpc::{PeerRequest, lists};
-use hubbub_hub::{Since, Timestamp, check_size};
-use hubbub_services::{GatherTargets, Lookup, Page};
+use hubbub_hub::check_size;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{Pattern, quote, validate_channel_name, validate_sender};
+use hubbub_shared::names::{quote, validate_channel_name, validate_sender};
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::Message;
-use hubbub_shared::protocol::reply::{HistoryReply, ImportReply, Reply};
+use hubbub_shared::protocol::reply::{ImportReply, Reply};
 use std::collections::BTreeSet;
 
 /// Maximum length in bytes of a message's `origin`, which names the server that assigned its
@@ -28,89 +19,6 @@ const MAX_ORIGIN_BYTES: usize = 64;
 /// The highest sequence number to import. Later messages continue from it, and must stay within
 /// the integers that JavaScript and the database can represent.
 const MAX_SEQ: u64 = 1 << 52;
-
-/// Replies with up to `limit` of a channel's messages, starting after a given id or time. The
-/// messages are gathered from all servers. If more exist, the reply includes the id from which to
-/// continue.
-pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
-    let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
-    // The time within a message id can be ahead of the wall clock, so also filter by the message's
-    // timestamp.
-    let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since {
-        at_ms
-    } else {
-        0
-    });
-    let after = match since {
-        Since::AfterId(id) => id,
-        Since::Time(at_ms) => MessageId::last_before(at_ms),
-        Since::Start | Since::AfterSeq(0) => MessageId::default(),
-        Since::AfterSeq(_) => {
-            let message =
-                "after must be a message id, a time or an age, because seq differs between servers";
-            return Err(ProtocolError::bad_argument(message));
-        }
-    };
-
-    let patterns = vec![Pattern::parse(&channel)?];
-    let include_peers = peers_may_have_history(call.server, &channel);
-    let mut local = None;
-    run_incrementally(call, move |ctx| {
-        let server = ctx.server;
-        let client = ctx.caller.client.clone();
-        let hlc = lists::resume_hlc(after, &server.hub);
-        let local = local.get_or_insert_with(|| lists::messages_after(patterns.clone(), hlc));
-        let local = local(&server.hub, &server.services, ctx.turn)?.unwrap_or_default();
-
-        let lookup = Lookup::After {
-            patterns: patterns.clone(),
-            hlc,
-            position: after.hlc,
-            include_evicted: false,
-        };
-        let targets = if include_peers {
-            server.cluster.all_targets()
-        } else {
-            GatherTargets::default()
-        };
-        let targets = GatherTargets {
-            lookup: Some(lookup),
-            ..targets
-        };
-        let request = PeerRequest::After {
-            patterns: vec![channel.clone()],
-            id: after,
-        };
-        let channel = channel.clone();
-        Some(scatter_gather(ctx, &request, targets, move |gathered| {
-            let missing = gathered.missing.clone();
-            let mut page = lists::try_merge_pages(local, gathered)?;
-            if page.messages.is_empty()
-                && missing.is_empty()
-                && !page.is_known
-                && page.until.is_none()
-            {
-                return Err(no_such_channel(&channel));
-            }
-            // The database may return the message with id `after` itself, if a peer stored it.
-            page.messages
-                .retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
-            page.truncate(
-                limit,
-                client.map_or(usize::MAX, |client| client.outbox.reply_capacity()),
-            );
-            let Page {
-                messages, until, ..
-            } = page;
-            Ok(Reply::History(HistoryReply {
-                messages,
-                until,
-                missing,
-                ..HistoryReply::default()
-            }))
-        }))
-    })
-}
 
 pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
     let Call {

@@ -160,7 +160,7 @@ fn is_offline(server: &Server, direct: &Direct) -> bool {
         Err(error) => error.code == Code::NoSuchClient,
         // Some connections, such as HTTP streams and scripts, do not receive direct messages.
         Ok(Connections { local, remote, .. }) => {
-            remote.is_empty() && !local.iter().any(|client| client.accepts_direct())
+            remote.servers.is_empty() && !local.iter().any(|client| client.accepts_direct())
         }
     };
     server.access.is_account(direct.account())
@@ -269,7 +269,7 @@ fn send_to_connections(
     let collect = move |mut gathered: GatheredResponses<'_>| {
         delivered_reply(local, &mut gathered, &client, stored)
     };
-    if remote.is_empty() {
+    if remote.servers.is_empty() {
         let no_responses = GatheredResponses {
             hub,
             responses: Vec::new(),

@@ -380,7 +380,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     };
     let closed_locally = kick.close(&local, &server.hub, call.turn);
     // A peer closes the connections even if its response is lost.
-    if closed_locally > 0 || !remote.is_empty() {
+    if closed_locally > 0 || !remote.servers.is_empty() {
         call.caller.actor().log(&format!("client/{name}"), "kicked");
     }
 
@@ -435,7 +435,6 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
         request,
         |visibility| lists::clients(state, matching, limit, visibility),
         scope != Some("server"),
-        None,
     )
 }
 

@@ -23,14 +23,15 @@ use hubbub_engine::{AclSync, Engine, Inboxes};
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
 use hubbub_hub::{
-    Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext, random_name,
+    Client, CloseReason, CommitReceipt, Hub, Login, Now, PendingCommand, Principal, TurnContext,
+    random_name,
 };
 use hubbub_paging::delivery::Routes;
 use hubbub_persistence::Store;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_services::{
-    GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, Lookup, ReplyTo, Services,
+    GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, ReplyTo, Services,
 };
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
@@ -47,6 +48,7 @@ use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
 use read_queue::{ReadQueue, Ticket};
 use std::future::Future;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -92,6 +94,8 @@ pub struct Server {
     /// The resources that each tenant holds.
     pub quotas: Arc<Quotas>,
     read_queue: Arc<ReadQueue>,
+    /// Whether the last read of stored history has failed. Consecutive failures are logged once.
+    pub(super) is_history_failing: Arc<AtomicBool>,
     /// Limits the number of tokens that each account creates per day.
     pub(super) token_quota: WindowQuota,
     /// Limits the changes that each account makes to its profile and to private channels per day.
@@ -177,6 +181,7 @@ impl Server {
             channel_sync,
             quotas,
             read_queue: ReadQueue::new(hub.limits.max_memory).into(),
+            is_history_failing: Arc::default(),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
             invitation_defaults: InvitationDefaults::default(),
@@ -582,6 +587,35 @@ pub fn spawn_then<T: Send + 'static>(
     Ok(suspend_for(task, Box::new(finish)))
 }
 
+/// The reply to a command that has returned [`Outcome::Deferred`]. Until it is sent or dropped, the
+/// command counts as pending, and a bulk read keeps its place.
+pub(super) struct DeferredReply {
+    pending: PendingCommand,
+    id: Option<String>,
+    _read_ticket: Option<Arc<Ticket>>,
+}
+
+impl DeferredReply {
+    /// Fails with `not-allowed` if the caller has no connection.
+    pub(super) fn new(ctx: &RequestContext<'_>) -> Result<DeferredReply> {
+        Ok(DeferredReply {
+            pending: PendingCommand::new(ctx.caller.client()?),
+            id: ctx.id.map(str::to_owned),
+            _read_ticket: ctx.caller.read_ticket.clone(),
+        })
+    }
+
+    pub(super) fn send(self, result: Result<Reply>, hub: &Hub, turn: &mut TurnContext) {
+        let client = self.pending.client();
+        let id = self.id.as_deref();
+        match result {
+            Ok(reply) => hub.send(client, &Outgoing::Ok(id, &reply), 0, turn),
+            Err(error) => hub.send_error(client, id, &error, turn),
+        };
+        hub.counters.deferred_replies.add(1);
+    }
+}
+
 /// Completes a suspended command with the output of its background work.
 type Finish<T> = Box<dyn FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync>;
 
@@ -613,11 +647,19 @@ pub(super) fn scatter_gather(
     targets: GatherTargets,
     finish: impl FnOnce(GatheredResponses<'_>) -> Result<Reply> + Send + 'static,
 ) -> Result<Outcome> {
-    let lookup = targets
-        .lookup
-        .filter(|_| ctx.server.services.archive.get().is_some());
-    let targets = GatherTargets { lookup, ..targets };
-    if targets.is_empty() {
+    ask_peers(ctx, request, targets, |responses| {
+        finish(responses).map(Some)
+    })
+}
+
+/// Like [`scatter_gather`], but no reply is sent if `finish` returns `None`.
+pub(super) fn ask_peers(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>> + Send + 'static,
+) -> Result<Outcome> {
+    if targets.servers.is_empty() {
         let RequestContext { server, turn, .. } = ctx;
         let responses = GatheredResponses {
             hub: &server.hub,
@@ -625,12 +667,12 @@ pub(super) fn scatter_gather(
             missing: targets.missing,
             turn,
         };
-        return finish(responses).map(Outcome::Reply);
+        return Ok(finish(responses)?.map_or(Outcome::Deferred, Outcome::Reply));
     }
 
     let timeout = request.timeout(ctx.server.cluster.peer_timeout);
     send_peer_request(ctx, request, targets, timeout, |responses| {
-        finish(responses).map(GatherOutcome::Reply)
+        Ok(finish(responses)?.map_or(GatherOutcome::Deferred, GatherOutcome::Reply))
     })?;
     Ok(Outcome::Deferred)
 }
@@ -671,28 +713,20 @@ fn send_peer_request(
         turn,
     } = ctx;
     let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
-    // A bulk read keeps its place until the deferred reply is built.
-    let read_ticket = caller.read_ticket.clone();
-    let finish = Box::new(move |responses: GatheredResponses<'_>| {
-        let _read_ticket = read_ticket;
-        finish(responses)
-    });
     server.services.scatter_gather(
-        &server.hub,
         GatherRequest {
             query: &request.to_json(),
             targets,
             timeout,
             reply_to,
-            on_complete: finish,
+            on_complete: Box::new(finish),
         },
         turn,
     );
     Ok(())
 }
 
-/// Replies with a list that is merged from up to three sources: this server, all peers if
-/// `include_peers` is set, and the database if `lookup` is given.
+/// Replies with the list of this server, merged with those of all peers if `include_peers` is set.
 ///
 /// Fails with `no-such-channel` if the list is for a channel that exists on no server.
 pub(super) fn gather_list<L: Merge + Default>(
@@ -700,7 +734,6 @@ pub(super) fn gather_list<L: Merge + Default>(
     request: PeerRequest,
     local: impl FnOnce(Visibility) -> Listing<L>,
     include_peers: bool,
-    mut lookup: Option<Lookup>,
 ) -> Result<Outcome> {
     let mut local = local(Visibility::new(
         &call.server.access,
@@ -712,10 +745,6 @@ pub(super) fn gather_list<L: Merge + Default>(
             ctx.server.cluster.all_targets()
         } else {
             GatherTargets::default()
-        };
-        let targets = GatherTargets {
-            lookup: lookup.take(),
-            ..targets
         };
         Some(merge_lists(ctx, request.clone(), list, targets, |_| {}))
     })
@@ -737,16 +766,6 @@ pub(super) fn merge_lists<L: Merge + Default>(
     let request = request.filtered(&visibility);
 
     scatter_gather(ctx, &request, targets, move |mut gathered| {
-        let mut errors = gathered
-            .responses
-            .iter()
-            .filter_map(|response| response.as_ref().err());
-        // Fail if the database could not be read. A list from memory alone may be incomplete,
-        // because the database also holds messages from peers and from before the last restart.
-        if let Some(error) = errors.find(|error| error.code == Code::Storage) {
-            return Err(error.clone());
-        }
-
         for response in gathered.responses.iter().flatten() {
             if let Err(error) = lists::merge(&mut list, response) {
                 log::warn!("cannot decode a partial list: {error}");
@@ -764,12 +783,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
             (list, _) => {
                 let mut list = list.unwrap_or_default();
                 adjust(&mut list);
-                let max_bytes = client.map_or(usize::MAX, |client| {
-                    client
-                        .outbox
-                        .reply_capacity()
-                        .max(list.min_bytes().min(client.outbox.max_reply_size()))
-                });
+                let max_bytes = client.map_or(usize::MAX, |client| client.outbox.reply_capacity());
                 list.finish(limit, max_bytes, gathered.missing);
                 Ok(list.reply())
             }

@@ -4,7 +4,6 @@ pub(super) mod amend;
 mod copies;
 pub(super) mod derived;
 pub(super) mod list;
-pub(super) mod scrollback;
 
 use super::context::{Call, Outcome, Result, reply_done, spawn_then};
 use hubbub_auth::account_key;

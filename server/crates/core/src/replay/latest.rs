@@ -2,7 +2,7 @@
 
 use super::{ReplayMode, ReplayStart, deliver, replay};
 use crate::context::{Outcome, RequestContext, Result, spawn_then};
-use hubbub_cluster::rpc::lists;
+use hubbub_cluster::rpc::history::latest_cached;
 use hubbub_hub::{Since, Subscription};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::protocol::event::Message;
@@ -36,12 +36,12 @@ pub fn replay_latest(
     let max_bytes = server.hub.limits.max_queue / 2;
     let mut bytes = 0;
     let in_memory = |name: &String| {
-        let history = (bytes < max_bytes)
-            .then(|| lists::history(&server.hub, name, 1, Since::Start, ctx.turn).0)??;
-        history
-            .messages
-            .into_iter()
-            .next_back()
+        if bytes >= max_bytes {
+            return None;
+        }
+        let (mut page, _) = latest_cached(&server.hub, name, 1, Since::Start, ctx.turn);
+        page.messages
+            .pop()
             .inspect(|message| bytes += message.data.get().len())
     };
     let mut latest: Vec<Option<Message>> = names.iter().map(in_memory).collect();

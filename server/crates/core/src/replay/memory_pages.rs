@@ -4,9 +4,9 @@
 //! so it is reused for as many pages as possible.
 
 use hubbub_cluster::rpc::cache_scan::{CacheScan, PAGE_MESSAGES};
+use hubbub_cluster::rpc::history::HistoryPage;
 use hubbub_hub::quota::memory;
 use hubbub_hub::{Hub, TurnContext};
-use hubbub_services::Page;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 
@@ -20,7 +20,7 @@ pub(crate) struct MemoryPages {
     /// Whether the scan has yielded in the middle of a page.
     is_scanning: bool,
     /// The last page of the scan.
-    collected: Page,
+    collected: HistoryPage,
     /// `collected` contains every message up to this time, which is a value of the hybrid logical
     /// clock (HLC) in message ids.
     scanned_until: u64,
@@ -40,7 +40,7 @@ impl MemoryPages {
         hlc: u64,
         hub: &Hub,
         turn: &mut TurnContext,
-    ) -> Option<Page> {
+    ) -> Option<HistoryPage> {
         let is_advancing = self.last_page_start < hlc;
         let is_reused = !self.is_scanning && is_advancing && hlc < self.scanned_until;
         if !is_reused {
@@ -73,17 +73,17 @@ impl MemoryPages {
         } else {
             self.collected.until
         };
-        let mut page = Page {
+        let mut page = HistoryPage {
             messages: messages.iter().take(PAGE_MESSAGES + 1).cloned().collect(),
-            ..Page::default()
+            ..HistoryPage::default()
         };
         page.truncate(PAGE_MESSAGES, usize::MAX);
-        Some(Page::merge([
+        Some(HistoryPage::merge([
             page,
-            Page {
+            HistoryPage {
                 until,
                 evicted: std::mem::take(&mut self.collected.evicted),
-                ..Page::default()
+                ..HistoryPage::default()
             },
         ]))
     }

@@ -20,18 +20,13 @@ pub(crate) mod memory_pages;
 use self::memory_pages::MemoryPages;
 use super::Server;
 use super::channels::subscribe_reply;
-use super::context::{Caller, Outcome, RequestContext, Result, run_incrementally};
-use hubbub_cluster::rpc::{PeerRequest, lists};
+use super::context::{Outcome, RequestContext, Result, run_incrementally};
+use super::history::reader::{self, DATABASE_SOURCE, MergedPage};
+use hubbub_cluster::rpc::history::{HistoryPage, message_bytes, resume_hlc};
+use hubbub_engine::history::ForwardRead;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{
-    Client, Handler, HandlerAction, Hub, Subscription, Timestamp, TurnContext, is_server_local,
-};
-use hubbub_runtime::rt;
-use hubbub_services::{
-    DATABASE_SOURCE, DATABASE_TIMEOUT, GatherOutcome, GatherRequest, GatherTargets,
-    GatheredResponses, Lookup, Page, ReplyTo, database_read_error, message_bytes,
-};
-use hubbub_shared::clock;
+use hubbub_hub::{Client, Handler, HandlerAction, Hub, Subscription, Timestamp, TurnContext};
+use hubbub_persistence::read_error;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
@@ -39,7 +34,6 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
-use hubbub_store::repository::history;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,9 +43,6 @@ use std::sync::Arc;
 const MAX_SKEW_MS: i64 = 5_000;
 /// Number of attempts to read a page before the database is considered unavailable.
 const MAX_ATTEMPTS: usize = 4;
-
-/// A page, and the names of the servers that did not respond.
-type PageResponse = (Page, Vec<String>);
 
 /// Where a replay starts.
 #[derive(Debug, Clone, Copy)]
@@ -155,8 +146,10 @@ struct Replay {
     rewind_limit: MessageId,
     /// The source of this server's in-memory messages.
     memory_pages: MemoryPages,
-    response: Arc<Mutex<Option<PageResponse>>>,
+    response: Arc<Mutex<Option<MergedPage>>>,
     is_request_pending: bool,
+    /// The rest of a page that did not fit into the client's outbox.
+    unsent: Option<HistoryPage>,
     attempts: usize,
     buffer: Option<Arc<ReplayBuffer>>,
     /// The names of the servers, and possibly the database, that did not respond.
@@ -224,6 +217,7 @@ impl Replay {
             memory_pages: MemoryPages::default(),
             response: Arc::default(),
             is_request_pending: false,
+            unsent: None,
             attempts: 0,
             buffer: None,
             missing: BTreeSet::new(),
@@ -259,9 +253,9 @@ impl Replay {
         let hub = &ctx.server.hub;
         loop {
             let response = self.response.lock().take();
-            if let Some((mut page, missing)) = response {
+            if let Some(merged) = response {
                 self.is_request_pending = false;
-                if missing.iter().any(|name| name == DATABASE_SOURCE) {
+                if merged.has_failed {
                     self.attempts += 1;
                     if self.attempts < MAX_ATTEMPTS {
                         continue;
@@ -270,10 +264,15 @@ impl Replay {
                     // This server cannot catch up without the database, so stop waiting for it to
                     // do so.
                     self.database_position = None;
+                    self.missing.insert(DATABASE_SOURCE.to_owned());
                 }
 
                 self.attempts = 0;
-                self.missing.extend(missing);
+                self.missing.extend(merged.missing);
+                self.unsent = Some(merged.page);
+            }
+
+            if let Some(mut page) = self.unsent.take() {
                 self.database_position = self.database_position.or(page.head);
                 page.evicted
                     .retain(|(channel, _)| !is_hidden(channel, &self.subscriptions, hub));
@@ -287,7 +286,7 @@ impl Replay {
                     page.messages.drain(..count);
                     page.truncate(usize::MAX, memory::fair_share() / 2);
                     page.messages.shrink_to_fit();
-                    *self.response.lock() = Some((page, Vec::new()));
+                    self.unsent = Some(page);
                     return Ok(None);
                 }
                 if !self.database_skipped {
@@ -329,7 +328,11 @@ impl Replay {
             if self.is_request_pending || ctx.turn.should_yield() || client.outbox.is_backlogged() {
                 return Ok(None);
             }
-            self.request_page(client, ctx.server, ctx.turn);
+            self.request_page(RequestContext {
+                id: None,
+                turn: ctx.turn,
+                ..*ctx
+            })?;
         }
     }
 
@@ -355,7 +358,7 @@ impl Replay {
                 ..
             })
         ) {
-            return Err(database_read_error());
+            return Err(read_error());
         }
         self.database_skipped = true;
         Ok(())
@@ -378,7 +381,7 @@ impl Replay {
     /// consumed.
     fn send_page(
         &mut self,
-        page: &Page,
+        page: &HistoryPage,
         client: &Arc<Client>,
         hub: &Hub,
         turn: &mut TurnContext,
@@ -396,69 +399,33 @@ impl Replay {
 
     /// Collects the local messages for the next page, and then requests the rest from the database
     /// and the peers. Returns early if the turn has to yield.
-    fn request_page(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
-        let hub = &server.hub;
+    fn request_page(&mut self, ctx: RequestContext<'_>) -> Result<()> {
+        let hub = &ctx.server.hub;
         let patterns: Vec<Pattern> = self
             .subscriptions
             .iter()
             .map(|subscription| subscription.pattern.clone())
             .collect();
-        let hlc = lists::resume_hlc(self.page_start, hub);
-        let Some(local) = self.memory_pages.page_after(&patterns, hlc, hub, turn) else {
-            return;
+        let hlc = resume_hlc(self.page_start, hub);
+        let Some(cached) = self.memory_pages.page_after(&patterns, hlc, hub, ctx.turn) else {
+            return Ok(());
         };
-        self.is_request_pending = true;
         self.live_position = hub.channels.tail.lock().position();
 
-        let is_fully_stored = |pattern: &Pattern| {
-            !pattern.has_wildcards() && server.channel_sync.is_fully_stored(pattern.as_str())
-        };
-        let peers = if patterns.iter().all(is_fully_stored) {
-            GatherTargets::default()
-        } else {
-            server.cluster.all_targets()
-        };
-        let reads_database = server.services.archive.get().is_some() && !self.database_skipped;
-        let lookup = reads_database.then(|| Lookup::After {
+        let stored = (!self.database_skipped).then(|| ForwardRead {
             patterns: patterns.clone(),
             hlc,
             position: self.sent_position,
-            include_evicted: self.gap_cursor.is_some(),
+            finds_gaps: self.gap_cursor.is_some(),
         });
-        let targets = GatherTargets { lookup, ..peers };
-        if targets.is_empty() {
-            *self.response.lock() = Some((Page::merge([local]), targets.missing));
-            return;
-        }
-
-        // Omit server-local channels from the request. Every server publishes its own events on
-        // them.
-        let shared = patterns
-            .iter()
-            .filter(|pattern| !is_server_local(pattern.as_str()));
-        let request = PeerRequest::After {
-            patterns: shared.map(Pattern::to_string).collect(),
-            id: self.page_start,
-        };
-        let json = serde_json::to_string(&request).unwrap_or_default();
+        self.is_request_pending = true;
         let response = self.response.clone();
-        let finish = move |gathered: GatheredResponses<'_>| {
-            let mut missing = gathered.missing.clone();
-            let (page, has_failed) = lists::merge_pages(local, gathered);
-            missing.extend(has_failed.then(|| DATABASE_SOURCE.to_owned()));
-            *response.lock() = Some((page, missing));
-            Ok(GatherOutcome::Deferred)
+        let finish = move |merged, _: &Client| {
+            *response.lock() = Some(merged);
+            Ok(None)
         };
-        let timeout = request.timeout(server.cluster.peer_timeout);
-        let reply_to = ReplyTo::Client(client.clone(), None);
-        let scatter = GatherRequest {
-            query: &json,
-            targets,
-            timeout,
-            reply_to,
-            on_complete: Box::new(finish),
-        };
-        server.services.scatter_gather(hub, scatter, turn);
+        reader::read_after(ctx, &patterns, self.page_start, cached, stored, finish)?;
+        Ok(())
     }
 
     /// Subscribes the client with a buffer for live messages. Also rewinds the next page, so that
@@ -590,23 +557,6 @@ impl Replay {
     }
 }
 
-/// Checks that the database, if there is one, can be read. Fails with `storage` if the read fails
-/// or times out.
-///
-/// A replay may continue without the database and report the gap in a notice. Some protocols cannot
-/// report an error once they have sent a message, so they call this before the replay.
-pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
-    let Ok(engine) = server.engine() else {
-        return Ok(());
-    };
-    let read = engine.store.query(server.tenant_of(caller).id, |sql| {
-        history::last_position(sql).map(drop)
-    });
-    rt::timeout_at(clock::now() + DATABASE_TIMEOUT, read)
-        .await
-        .unwrap_or_else(|| Err(database_read_error()))
-}
-
 /// Buffers the live messages of a subscription until the replayed ones have been sent.
 struct ReplayBuffer {
     max_bytes: usize,
@@ -671,7 +621,7 @@ impl Handler for ReplayBuffer {
 /// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if the
 /// notice was sent.
 fn report_evicted(
-    page: &Page,
+    page: &HistoryPage,
     cursor: Cursor,
     client: &Arc<Client>,
     hub: &Hub,

@@ -4,8 +4,9 @@
 //! Each page is committed with a compare-and-swap on the backfill's cursor. Any server can
 //! therefore resume the copy, and no page is enqueued twice.
 
-use super::group_job::{Failure, GroupJob};
-use crate::{Engine, HistoryEntry, Seek};
+use super::group_job::{Envelope, Failure, GroupJob};
+use crate::Engine;
+use crate::history::ForwardRead;
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_hub::PrivateChannels;
 use hubbub_hub::groups::ConsumerGroup;
@@ -14,10 +15,9 @@ use hubbub_shared::message::amendment::SOURCE_ID;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
+use hubbub_store::repository::history;
+use hubbub_store::{HlcRange, Record};
 use std::sync::Arc;
-
-/// Maximum number of messages copied in one transaction, which then takes a few milliseconds.
-const PAGE_SIZE: usize = 1_000;
 
 impl Engine {
     /// Copies the next page of a backfill.
@@ -34,24 +34,19 @@ impl Engine {
             ..
         } = backfill;
         let pattern = Pattern::parse(&backfill.pattern)?;
-        let (entries, next) = self
-            .read(pattern.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant)
+        let read = ForwardRead::new(pattern.clone(), after);
+        let page = self
+            .store
+            .query(tenant, move |sql| read.records(sql))
             .await?;
-        let next = match next {
-            Some(Seek::After(cursor)) if cursor.id.hlc < until => Some(cursor.id.hlc),
-            _ => None,
-        };
+        let next = page.resume_after().filter(|hlc| *hlc < until);
 
         let mut jobs = Vec::new();
         let now_ms = clock::unix_ms();
-        for HistoryEntry {
-            channel,
-            envelope,
-            message,
-        } in entries
-        {
-            if envelope.id.hlc <= until && private.matches(&pattern, &channel) {
-                let mut job = GroupJob::encode(&channel, &envelope, message.item());
+        for (channel, record) in page.iter() {
+            let envelope = Envelope::new(&record, self.store.server);
+            if envelope.id.hlc <= until && private.matches(&pattern, channel) {
+                let mut job = GroupJob::encode(channel, &envelope, record.item());
                 // Backdate the job so that history is delivered before messages published after the
                 // group was created.
                 job.due_ms = Some(envelope.at_ms.min(now_ms));
@@ -83,8 +78,12 @@ impl Engine {
         let channel = Pattern::parse(&format!("$dead.{}", group.key.1))?;
         // Find the newest dead letter first, and stop there. Otherwise jobs that fail again would
         // be retried in an endless loop.
-        let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
-        let until = newest.first().map_or(0, |letter| letter.envelope.id.hlc);
+        let name = channel.to_string();
+        let newest = self.store.query(tenant, move |sql| {
+            history::newest(sql, &name, HlcRange::ALL, 1, 0)
+        });
+        let newest = newest.await?;
+        let until = newest.iter().next().map_or(0, |(_, letter)| letter.hlc);
         let mut retried = 0;
 
         while let Some(after) = self
@@ -92,16 +91,21 @@ impl Engine {
             .query(tenant, move |sql| groups::retried_hlc(sql, id))
             .await?
         {
-            let (mut letters, _) = self
-                .read(channel.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant)
+            let read = ForwardRead::new(channel.clone(), after);
+            let page = self
+                .store
+                .query(tenant, move |sql| read.records(sql))
                 .await?;
-            letters.retain(|letter| letter.envelope.id.hlc <= until);
-            let Some(last) = letters.last().map(|letter| letter.envelope.id.hlc) else {
+            let mut letters: Vec<_> = page.iter().map(|(_, letter)| letter).collect();
+            letters.retain(|letter| letter.hlc <= until);
+            let Some(last) = letters.last().map(|letter| letter.hlc) else {
                 break;
             };
             let jobs: Vec<_> = letters
-                .into_iter()
-                .filter_map(|letter| dead_letter_to_job(letter, &group.key.0, private))
+                .iter()
+                .filter_map(|letter| {
+                    dead_letter_to_job(letter, self.store.server, &group.key.0, private)
+                })
                 .collect();
 
             let write = self.store.transact(move |sql| {
@@ -120,14 +124,13 @@ impl Engine {
 /// Converts a dead letter back to a job. Returns `None` if its original channel does not match
 /// `pattern`, which is possible because groups with the same name share a dead-letter channel.
 fn dead_letter_to_job(
-    HistoryEntry {
-        mut envelope,
-        mut message,
-        ..
-    }: HistoryEntry,
+    letter: &Record<'_>,
+    server: u16,
     pattern: &Pattern,
     private: &PrivateChannels,
 ) -> Option<GroupJob> {
+    let mut envelope = Envelope::new(letter, server);
+    let mut message = letter.item().to_message();
     let (channel, headers) = Failure::remove_headers(&message.headers)
         .filter(|(channel, _)| private.matches(pattern, channel))?;
     // With the id of its message, the job can be edited and deleted like a new one.

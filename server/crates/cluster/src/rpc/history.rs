@@ -1,0 +1,221 @@
+//! Pages of history, and reads of the messages in this server's cache.
+
+use super::lists::ENTRY_COST;
+use hubbub_hub::{Channel, HistoryLimits, Hub, Record, Since, Timestamp, TurnContext};
+use hubbub_shared::encoding::MessageRef;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::event::Message;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A page of messages, ordered by ID.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct HistoryPage {
+    pub messages: Vec<Message>,
+    /// The last ID covered by this page, or `None` if no messages follow.
+    pub until: Option<MessageId>,
+    /// Whether at least one of the requested channels exists on some server, even if it has no
+    /// messages.
+    pub is_known: bool,
+    /// Whether a read of the latest messages has left out older ones that were requested.
+    pub truncated: bool,
+    /// The position of the newest durable message, or `None` if the database was not read.
+    pub head: Option<u64>,
+    /// The channels that have a gap, because retention removed messages that come after the start
+    /// of the page. Each is paired with the ID of its last removed message.
+    pub evicted: Vec<(String, MessageId)>,
+}
+
+impl HistoryPage {
+    /// Truncates the page to the given limits, retaining at least one message, and updates `until`.
+    ///
+    /// Messages whose IDs have the same HLC timestamp stay on one page, because the next page
+    /// starts after that timestamp.
+    pub fn truncate(&mut self, limit: usize, max_bytes: usize) {
+        let mut bytes = 0;
+        let fits = self.messages.iter().take(limit).take_while(|message| {
+            bytes += message_bytes(message);
+            bytes <= max_bytes
+        });
+        let mut count = fits.count().max(1);
+        let hlc = |index: usize| self.messages.get(index)?.id.map(|id| id.hlc);
+        while hlc(count).is_some() && hlc(count) == hlc(count - 1) {
+            count += 1;
+        }
+        if count < self.messages.len() {
+            self.messages.truncate(count);
+            self.until = self.messages.last().and_then(|last| last.id);
+        }
+    }
+
+    /// Merges pages from several sources, limited to the range that all of them cover.
+    pub fn merge(pages: impl IntoIterator<Item = HistoryPage>) -> HistoryPage {
+        let mut merged = HistoryPage::default();
+        for page in pages {
+            merged.is_known |= page.is_known;
+            merged.truncated |= page.truncated;
+            merged.head = merged.head.max(page.head);
+            merged.until = [merged.until, page.until].into_iter().flatten().min();
+            merged.messages.extend(page.messages);
+            merged.evicted.extend(page.evicted);
+        }
+        merged
+            .messages
+            .retain(|message| merged.until.is_none_or(|until| message.id <= Some(until)));
+        merged.messages.sort_by_key(|message| message.id);
+        merged.messages.dedup_by_key(|message| message.id);
+        merged
+    }
+}
+
+/// Returns the approximate size of a message in a reply, in bytes.
+pub fn message_bytes(message: &Message) -> usize {
+    250 + message.channel.len() + message.data.get().len() + message.headers.byte_len()
+}
+
+/// The retention limits of a non-durable channel, which apply to its messages in memory and in the
+/// database combined.
+///
+/// Old messages are deleted from the database lazily. A read uses this window to skip those that
+/// are already outside the limits.
+#[derive(Debug, Clone)]
+pub struct RetentionWindow {
+    /// The maximum number of messages, and their maximum total size.
+    pub limits: HistoryLimits,
+    /// The IDs and sizes in bytes of the messages in memory.
+    in_memory: Vec<(MessageId, usize)>,
+    /// The HLC timestamp of the newest message that this server evicted from memory, or 0 if there
+    /// is none. Messages up to that timestamp may never have been written to the database.
+    pub evicted_hlc: u64,
+}
+
+impl RetentionWindow {
+    /// Returns the IDs of the newest messages that fit the limits, given the IDs and sizes of the
+    /// stored messages.
+    ///
+    /// A message that exceeds the size limit on its own is skipped without evicting others.
+    pub fn retained(
+        &self,
+        stored: impl Iterator<Item = (MessageId, usize)>,
+    ) -> BTreeSet<MessageId> {
+        let sizes: BTreeMap<MessageId, usize> =
+            stored.chain(self.in_memory.iter().copied()).collect();
+        let mut total = 0;
+        sizes
+            .into_iter()
+            .rev()
+            .filter(|(_, bytes)| *bytes <= self.limits.bytes)
+            .take(self.limits.messages)
+            .take_while(|(_, bytes)| {
+                total += bytes;
+                total <= self.limits.bytes
+            })
+            .map(|(id, _)| id)
+            .collect()
+    }
+}
+
+/// Returns the latest messages that were published to a channel through this server and are still
+/// cached. Unless the channel is durable, also returns the window for its stored messages.
+pub fn latest_cached(
+    hub: &Hub,
+    name: &str,
+    limit: usize,
+    since: Since,
+    turn: &mut TurnContext,
+) -> (HistoryPage, Option<RetentionWindow>) {
+    let history = &hub.channels.history;
+    let mut page = HistoryPage::default();
+    let mut window = RetentionWindow {
+        limits: history.limits,
+        in_memory: Vec::new(),
+        evicted_hlc: 0,
+    };
+    let Some(channel) = hub.channels.find(name) else {
+        let is_durable = hub.channels.retention(name).is_some();
+        return (page, (!is_durable).then_some(window));
+    };
+
+    let cached = channel.read_history(since, limit, history);
+    page.is_known = true;
+    page.messages = to_messages(hub, &channel, cached.iter(), usize::MAX, turn).0;
+    let size = |(_, record): (u64, Record<'_>)| (history.id(record.hlc), record.content_len());
+    window.in_memory = cached.iter().map(size).collect();
+    window.evicted_hlc = cached.evicted_hlc.unwrap_or(0);
+    (page, (!channel.is_durable()).then_some(window))
+}
+
+/// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` if and only
+/// if its timestamp is greater than the result.
+pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
+    // IDs with equal timestamps are ordered by server number.
+    id.hlc
+        .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
+}
+
+/// Converts up to `limit` unexpired records to messages. Also returns the hybrid logical clock
+/// (HLC) timestamp of the last expired record that was skipped.
+pub(super) fn to_messages<'a>(
+    hub: &Hub,
+    channel: &Channel,
+    records: impl Iterator<Item = (u64, Record<'a>)>,
+    limit: usize,
+    turn: &mut TurnContext,
+) -> (Vec<Message>, Option<u64>) {
+    let mut records = records.peekable();
+    if records.peek().is_none() {
+        return (Vec::new(), None);
+    }
+    let expired_before = hub.expired_before(&channel.name, turn.now);
+    let mut expired = None;
+    let mut bytes = 0;
+    let message = |(seq, record): (u64, Record<'_>)| {
+        if record.at_ms < expired_before {
+            expired = Some(record.hlc);
+            return None;
+        }
+        bytes += record.item.payload.len() + record.item.headers.map_or(0, str::len);
+        Message::from_ref(&MessageRef {
+            channel: &channel.name,
+            from: record.from,
+            seq,
+            id: Some(hub.channels.history.id(record.hlc)),
+            origin: &hub.origin,
+            at: Timestamp::from_unix_ms(record.at_ms).as_str(),
+            payload: record.item.payload,
+            via: None,
+            headers: record.item.headers,
+            reply: record.item.reply.as_deref(),
+        })
+    };
+    let messages: Vec<_> = records.filter_map(message).take(limit).collect();
+    turn.consume_budget(ENTRY_COST * messages.len() + bytes);
+    (messages, expired)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn truncation_keeps_equal_clock_values_together() {
+        let message = |(hlc, server)| {
+            let json = r#"{"channel":"a","from":"ann","seq":1,"origin":"o","at":"now","data":1}"#;
+            Message {
+                id: Some(MessageId { hlc, server }),
+                ..serde_json::from_str(json).expect("a message")
+            }
+        };
+        let messages = [(1, 1), (2, 1), (2, 2), (3, 1)].map(message).into();
+        let mut page = HistoryPage {
+            messages,
+            ..HistoryPage::default()
+        };
+
+        page.truncate(2, usize::MAX);
+        assert_eq!(
+            (page.messages.len(), page.until),
+            (3, Some(MessageId { hlc: 2, server: 2 }))
+        );
+    }
+}
