@@ -5,14 +5,15 @@ pub(crate) mod dead_letters;
 pub(crate) mod tasks;
 
 use self::create::{JoinFn, PendingJoin};
-use super::context::{Call, Outcome, Result, reply_done, scatter_gather, spawn_then};
+use super::context::{
+    Call, DeferredReply, Outcome, Result, reply_done, scatter_gather, spawn_then,
+};
 use hubbub_auth::Visibility;
 use hubbub_cluster::peers::hints::Hint;
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
-use hubbub_hub::{ConsumerConfig, PendingCommand, Principal, is_server_local};
+use hubbub_hub::{ConsumerConfig, Principal, is_server_local};
 use hubbub_shared::duration;
-use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
@@ -131,41 +132,28 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
 ///
 /// JSON clients may pipeline these commands, so that they share a commit.
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
-    let client = call.caller.client()?;
     let delivery = call.command.required("delivery")?;
+    let ctx = call.into_context();
+    let client = ctx.caller.client()?;
     let on_commit: OnCommit = {
-        let (hub, client, pending) = (
-            call.server.hub.clone(),
-            client.clone(),
-            PendingCommand::new(client),
-        );
-        let id = call.command.id.map(str::to_owned);
+        let hub = ctx.server.hub.clone();
+        let reply = DeferredReply::new(&ctx)?;
         let delivery = delivery.to_string();
-        let reply = Reply::Done(Done::new(format!("{action} {delivery}")));
+        let done = Reply::Done(Done::new(format!("{action} {delivery}")));
         Box::new(move |result, turn| {
-            match result {
-                Ok(true) => hub.send(&client, &Outgoing::Ok(id.as_deref(), &reply), 0, turn),
-                Ok(false) => {
-                    hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn)
-                }
+            let result = match result {
+                Ok(true) => Ok(done),
+                Ok(false) => Err(unknown_delivery(&delivery)),
                 Err(_) => {
                     let message = "the database has not stored this acknowledgment yet; the \
                                    server will retry, but the message may be redelivered";
-                    hub.send_error(
-                        &client,
-                        id.as_deref(),
-                        &ProtocolError::new(Code::Storage, message),
-                        turn,
-                    )
+                    Err(ProtocolError::new(Code::Storage, message))
                 }
             };
-            // During a graceful shutdown, the server watches this counter to detect that a reply
-            // has been sent.
-            hub.counters.deferred_replies.add(1);
-            drop(pending);
+            reply.send(result, &hub, turn);
         })
     };
-    call.server
+    ctx.server
         .hub
         .groups
         .deliveries
