@@ -1,9 +1,7 @@
 //! Routes service requests to providers and sends replies to callers.
 
 use super::fair_queue::Flow;
-use super::pending::{
-    GatherOutcome, GatheredResponses, Pending, PendingKind, PendingReplies, ReplyTo, Request,
-};
+use super::pending::{GatheredResponses, Pending, PendingKind, PendingReplies, ReplyTo, Request};
 use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
@@ -308,7 +306,7 @@ pub(super) fn reply(
                 })
             });
             match (&reply_to, outcome) {
-                (ReplyTo::Client(client, command_id), Ok(GatherOutcome::Reply(reply))) => {
+                (ReplyTo::Client(client, command_id), Ok(Some(reply))) => {
                     hub.send(
                         client,
                         &Outgoing::Ok(command_id.as_deref(), &reply),

@@ -11,7 +11,7 @@ pub mod pool;
 mod remote;
 mod service;
 
-pub use pending::{GatherOutcome, GatheredResponses, ReplyTo};
+pub use pending::{GatheredResponses, ReplyTo};
 pub use remote::{
     GatherRequest, GatherTargets, Offer, PEER_QUERY_SERVICE, RemoteRequest, RemoteServer,
 };

@@ -96,17 +96,9 @@ pub(super) struct ScatterGather {
     pub _pending_command: Option<PendingCommand>,
 }
 
-/// Processes the responses to a scatter-gather query.
+/// Processes the responses to a scatter-gather query. Returns the reply to send, if any.
 pub(super) type GatherCallback =
-    Box<dyn FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome, ProtocolError> + Send>;
-
-/// The result of a [`GatherCallback`].
-pub enum GatherOutcome {
-    /// The reply to send to the client.
-    Reply(Reply),
-    /// No reply is sent yet, because the command continues.
-    Deferred,
-}
+    Box<dyn FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>, ProtocolError> + Send>;
 
 /// The input to a [`GatherCallback`].
 pub struct GatheredResponses<'a> {

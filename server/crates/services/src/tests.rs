@@ -180,7 +180,7 @@ fn peer_that_responds_with_an_error_is_missing() {
             responses: Vec::new(),
             on_complete: Box::new(move |gathered| {
                 sender.send(gathered.missing).expect("the test is waiting");
-                Ok(GatherOutcome::Deferred)
+                Ok(None)
             }),
             _pending_command: None,
         }),

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
-use hubbub_services::{GatherOutcome, GatherRequest, GatherTargets, ReplyTo};
+use hubbub_services::{GatherRequest, GatherTargets, ReplyTo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl Rpc {
                 reply_to: ReplyTo::Nobody,
                 on_complete: Box::new(|mut gathered| {
                     let _ = sender.send(gathered.responses.pop());
-                    Ok(GatherOutcome::Deferred)
+                    Ok(None)
                 }),
             };
             let mut turn = TurnContext::new(Now::read());

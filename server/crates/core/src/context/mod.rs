@@ -30,9 +30,7 @@ use hubbub_paging::delivery::Routes;
 use hubbub_persistence::Store;
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_services::pool::{Priority, WorkerPool};
-use hubbub_services::{
-    GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, ReplyTo, Services,
-};
+use hubbub_services::{GatherRequest, GatherTargets, GatheredResponses, ReplyTo, Services};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
@@ -671,9 +669,7 @@ pub(super) fn ask_peers(
     }
 
     let timeout = request.timeout(ctx.server.cluster.peer_timeout);
-    send_peer_request(ctx, request, targets, timeout, |responses| {
-        Ok(finish(responses)?.map_or(GatherOutcome::Deferred, GatherOutcome::Reply))
-    })?;
+    send_peer_request(ctx, request, targets, timeout, finish)?;
     Ok(Outcome::Deferred)
 }
 
@@ -694,7 +690,7 @@ pub(super) fn scatter_gather_then<T: Send + 'static>(
     send_peer_request(ctx, request, targets, timeout, move |responses| {
         let value = collect(responses);
         *slot.lock() = Some(value);
-        Ok(GatherOutcome::Deferred)
+        Ok(None)
     })?;
     Ok(suspend_until(move || output.lock().take(), finish))
 }
@@ -704,7 +700,7 @@ fn send_peer_request(
     request: &PeerRequest,
     targets: GatherTargets,
     timeout: Duration,
-    finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Option<Reply>> + Send + 'static,
 ) -> Result<()> {
     let RequestContext {
         server,
