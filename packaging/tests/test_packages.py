@@ -67,7 +67,7 @@ class PackageTests(Features):
         self.start(store=DATABASE_URL)
         self.add_admin()
         self.check_features()
-        self.assertEqual(self.request("GET", "/v1/health").json()["store"]["promise"], "one-machine")
+        self.assertEqual(self.request("GET", "/v1/health").json()["store"]["durability"], "one-machine")
         self.stop()
 
 

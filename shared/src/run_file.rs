@@ -34,9 +34,7 @@ pub struct ReadyInfo {
     pub client_addr: SocketAddr,
     /// The TCP and UDP address that peers connect to.
     pub peer_addr: Option<SocketAddr>,
-    /// The addresses of the legacy listeners, by protocol name. Serialized as `doors` for
-    /// compatibility.
-    #[serde(rename = "doors")]
+    /// The addresses of the legacy listeners, by protocol name.
     pub legacy: BTreeMap<String, SocketAddr>,
     /// The addresses of single-protocol listeners, by protocol name. If a protocol has several,
     /// only the first is listed.
@@ -153,7 +151,7 @@ mod tests {
             json,
             "{\"id\":\"0192\",\"cluster\":\"hubbub\",\"pid\":7,\"name\":\"alpha\",\
              \"origin\":\"alpha-3f2a9c\",\"client_addr\":\"127.0.0.1:7411\",\
-             \"peer_addr\":\"127.0.0.1:7412\",\"doors\":{},\"data_dir\":\"/d\",\
+             \"peer_addr\":\"127.0.0.1:7412\",\"legacy\":{},\"data_dir\":\"/d\",\
              \"pid_file\":\"/d/hubbubd.pid\"}\n"
         );
         assert_eq!(RunFile::parse("0192", json.as_bytes()), Ok(example()));

@@ -227,10 +227,10 @@ def accounts():
     restricted = command("token", action="create", of="ann", expires="1d", can="read=ops")
     call("account_token", ann, json={"label": "phone"})
     command("password", ann, password="battery-staple")
-    command("ban", whom="192.0.2.1", reason="spam", **{"for": "1h"})
+    command("ban", target="192.0.2.1", reason="spam", **{"for": "1h"})
     assert all(query("access").values())
     assert query("access", who="ann", right="read", subject="ops")["allowed"]
-    command("unban", whom="192.0.2.1")
+    command("unban", target="192.0.2.1")
     command("token", action="delete", of=restricted["id"])
 
 

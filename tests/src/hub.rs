@@ -314,8 +314,7 @@ impl Hub {
 
     /// Returns the address of a legacy protocol's listener.
     pub fn legacy_addr(&self, protocol: &str) -> SocketAddr {
-        // `doors` is the ready file's key for the legacy protocols' listeners.
-        let addr = self.ready["doors"][protocol]
+        let addr = self.ready["legacy"][protocol]
             .as_str()
             .and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("ready file has no listener for {protocol}: {}", self.ready))

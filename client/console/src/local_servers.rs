@@ -213,10 +213,9 @@ mod tests {
     fn register(dir: &Path, id: &str, pid: u32, data_dir: &str) -> File {
         let pid_file = dir.join(format!("{id}.pid"));
         fs::write(&pid_file, format!("{pid}\n")).unwrap();
-        // `doors` holds the addresses of the legacy listeners.
         let content = serde_json::json!({
             "id": id, "cluster": "hubbub", "pid": pid, "name": "alpha", "origin": "alpha-1",
-            "client_addr": "127.0.0.1:7411", "peer_addr": null, "doors": {},
+            "client_addr": "127.0.0.1:7411", "peer_addr": null, "legacy": {},
             "data_dir": data_dir, "pid_file": pid_file,
         })
         .to_string();
@@ -286,7 +285,7 @@ mod tests {
         let run_file_with_pid = |pid: u32| {
             let content = serde_json::json!({
                 "id": "1", "cluster": "hubbub", "pid": pid, "name": "alpha", "origin": "alpha-1",
-                "client_addr": "127.0.0.1:7411", "peer_addr": null, "doors": {},
+                "client_addr": "127.0.0.1:7411", "peer_addr": null, "legacy": {},
                 "data_dir": "/d", "pid_file": pid_file,
             })
             .to_string();

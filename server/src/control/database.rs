@@ -34,11 +34,10 @@ pub fn check_database(
             ..
         } = &report;
         let time = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(ms).to_string());
-        // In the JSON output, `damage` lists corruption and `oddities` lists inconsistencies.
         let report = json!({
             "data_dir": db_dir, "channels": channels, "messages": messages, "bytes": bytes,
             "oldest": time(report.oldest_ms), "newest": time(report.newest_ms),
-            "damage": corruption, "oddities": inconsistencies,
+            "corruption": corruption, "inconsistencies": inconsistencies,
         });
         writeln!(out, "{report}")?;
     } else {

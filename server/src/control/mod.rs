@@ -56,13 +56,13 @@ mod tests {
         write_ready_file(&path, &example()).unwrap();
         let written = fs::read_to_string(&path).unwrap();
         let pid = std::process::id();
-        // `origin` identifies this run of the server, and `doors` lists its legacy listeners.
+        // `origin` identifies this run of the server, and `legacy` lists its legacy listeners.
         assert_eq!(
             written,
             format!(
                 "{{\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-3f2a9c\",\
                  \"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\
-                 \"doors\":{{\"blob\":\"127.0.0.1:9500\"}}}}\n"
+                 \"legacy\":{{\"blob\":\"127.0.0.1:9500\"}}}}\n"
             )
         );
         assert_eq!(

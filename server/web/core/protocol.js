@@ -149,13 +149,13 @@
  * @property {string} id
  * @property {string} account
  * @property {string | null} [label]
- * @property {string[] | null} [can] The scopes. Absent if the token has all account permissions.
+ * @property {string[] | null} [restrictions] The scopes. Absent if the token has all account permissions.
  * @property {string} [by] The account that created the token.
  * @property {string | null} [used_at]
  * @property {string | null} [expires_at]
  */
 /** @typedef {{ who: string, subject: string, access: string, by?: string }} Rule */
-/** @typedef {{ whom: string, reason: string, until?: string | null, by?: string }} Ban */
+/** @typedef {{ target: string, reason: string, until?: string | null, by?: string }} Ban */
 /**
  * @typedef {object} AccessInfo
  * @property {AccountInfo[]} accounts
@@ -163,7 +163,7 @@
  * @property {Rule[]} rules
  * @property {Ban[]} [bans]
  */
-/** @typedef {{ allowed: boolean, why: string }} AccessDecision */
+/** @typedef {{ allowed: boolean, reason: string }} AccessDecision */
 /**
  * @typedef {object} RouteInfo
  * @property {number} id
@@ -342,7 +342,7 @@
  * @property {Command<SubscribeArgs, { id: string, position?: string }>} subscribe
  * @property {Command<TokenArgs & { action: "create" | "delete" }, NewToken>} token
  * @property {Command<{ channel: string }, { topic: string }>} topic
- * @property {Command<{ whom: string }>} unban
+ * @property {Command<{ target: string }>} unban
  * @property {Command<{ channels: string[] }>} unsubscribe
  * @property {Command<{ channel: string }, { clients: ClientInfo[] }>} who
  * @property {Command<{ name: string }, ClientInfo>} whois

@@ -374,8 +374,8 @@ commands! {
     Kick "kick" [] "NAME [REASON…]" "disconnect a client on all servers, or with NAME@SERVER on one"
         [req("name", Word), opt("reason", RestOfLine)] Admin;
     Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
-        [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
-    Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("whom", Word)] Admin;
+        [req("target", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
+    Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("target", Word)] Admin;
     Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
         [opt("match", Word)] AnyPermission;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel"

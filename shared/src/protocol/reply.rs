@@ -303,8 +303,8 @@ pub struct StoreInfo {
     /// The durability guarantee of a commit: `two-machines` (synchronous replication),
     /// `two-machines-soon` (asynchronous replication), `one-machine` (no replication), `no-replica`
     /// (the synchronous replica is missing) or `unavailable`.
-    pub promise: String,
-    /// A human-readable explanation of `promise`.
+    pub durability: String,
+    /// A human-readable explanation of `durability`.
     pub about: String,
 }
 
@@ -691,7 +691,7 @@ pub struct TokenInfo {
     pub label: String,
     /// The rules that restrict the token to a subset of its account's permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub can: Option<Vec<Rule>>,
+    pub restrictions: Option<Vec<Rule>>,
     /// When the token expires (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
@@ -723,7 +723,7 @@ pub struct RuleInfo {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BanInfo {
     /// The banned account or IP address.
-    pub whom: String,
+    pub target: String,
     /// When the ban expires (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
@@ -756,7 +756,7 @@ pub struct DecisionReply {
     /// Whether access is granted.
     pub allowed: bool,
     /// A human-readable explanation, which names the deciding rule.
-    pub why: String,
+    pub reason: String,
 }
 
 /// The reply to `token create`.

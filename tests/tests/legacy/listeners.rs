@@ -7,10 +7,9 @@ use std::net::TcpListener;
 
 #[test]
 fn legacy_listeners_are_off_by_default() {
-    // The server's readiness report lists the legacy listeners under the key `doors`.
-    assert_eq!(Hub::start().ready()["doors"], serde_json::json!({}));
+    assert_eq!(Hub::start().ready()["legacy"], serde_json::json!({}));
     let hub = crate::with_legacy("blob");
-    let addr = hub.ready()["doors"]["blob"].as_str().unwrap().to_owned();
+    let addr = hub.ready()["legacy"]["blob"].as_str().unwrap().to_owned();
     assert_eq!(addr, hub.legacy_addr("blob").to_string());
     hub.wait_for_log(&addr);
 }

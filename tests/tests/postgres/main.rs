@@ -68,12 +68,12 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     accepted.expect("the database did not recover")
 }
 
-/// Waits until the health endpoint reports the given durability `level` in its `promise` field, and
+/// Waits until the health endpoint reports the given durability `level`, and
 /// returns the response.
 fn wait_for_durability(hub: &Hub, level: &str) -> Value {
     let health = || hub.http("GET /v1/health", &[], "").ok();
     wait::until(level, || {
-        Some(health()).filter(|health| health["store"]["promise"] == level)
+        Some(health()).filter(|health| health["store"]["durability"] == level)
     })
 }
 

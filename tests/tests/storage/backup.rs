@@ -75,7 +75,7 @@ fn check_reports_contents_and_detects_corruption() {
     let report = hubbubd(dir.path(), &[&check[..], &["--json".as_ref()]].concat()).json();
     // The count includes the hub's system events.
     assert!(report[0]["messages"].as_u64() >= Some(50), "{report:?}");
-    assert_eq!(report[0]["damage"], serde_json::json!([]));
+    assert_eq!(report[0]["corruption"], serde_json::json!([]));
 
     let path = dir.path().join("hubbub.db");
     let mut bytes = fs::read(&path).unwrap();

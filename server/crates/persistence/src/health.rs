@@ -57,8 +57,7 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
     };
     Some(StoreInfo {
         writable,
-        // `promise` is the protocol's name for the durability code.
-        promise: code.to_owned(),
+        durability: code.to_owned(),
         about: format!("{subject} {description}"),
     })
 }

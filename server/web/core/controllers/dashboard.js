@@ -131,7 +131,7 @@ export class DashboardController {
 
   /** @param {string} nameOrAddress */
   async unban(nameOrAddress) {
-    await this.#execute("unban", { whom: nameOrAddress });
+    await this.#execute("unban", { target: nameOrAddress });
   }
 
   /** @param {AccountArgs} account */
@@ -201,8 +201,8 @@ export class DashboardController {
    * @param {Required<AccessArgs>} args
    */
   async checkAccess(args) {
-    const { allowed = false, why = "" } = await this.#connection.request("access", args);
-    return { isAllowed: allowed, reason: why };
+    const { allowed = false, reason = "" } = await this.#connection.request("access", args);
+    return { isAllowed: allowed, reason };
   }
 
   /**

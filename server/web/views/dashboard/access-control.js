@@ -141,7 +141,7 @@ export function tokensSection({ state, actions: { dashboard } }) {
     });
 
   /** @param {DeepReadonly<TokenInfo>} token */
-  const row = ({ id, label, can, account, by, used_at, expires_at }) => {
+  const row = ({ id, label, restrictions, account, by, used_at, expires_at }) => {
     const revoke = {
       label: "Revoke",
       confirmation: `Revoke ${label || id}?`,
@@ -151,7 +151,7 @@ export function tokensSection({ state, actions: { dashboard } }) {
       key: id,
       cells: [
         label || id,
-        can?.join(", ") ?? "all account permissions",
+        restrictions?.join(", ") ?? "all account permissions",
         account,
         by ?? "",
         formatAge(used_at),
@@ -285,10 +285,10 @@ export function bansSection({ state, actions: { dashboard } }) {
     ],
     emptyText: () => null,
     rows: ({ access }) =>
-      (access?.bans ?? []).map(({ whom, reason, by, until }) => ({
-        key: whom,
-        cells: [whom, reason, by ?? "", formatExpiry(until)],
-        actions: state.isAdmin ? [{ label: "Unban", run: () => dashboard.unban(whom) }] : [],
+      (access?.bans ?? []).map(({ target, reason, by, until }) => ({
+        key: target,
+        cells: [target, reason, by ?? "", formatExpiry(until)],
+        actions: state.isAdmin ? [{ label: "Unban", run: () => dashboard.unban(target) }] : [],
       })),
   });
 }

@@ -708,7 +708,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             } else {
                 "not allowed"
             },
-            decision.why
+            decision.reason
         ),
         Reply::Token(token) => {
             let expiry = token.expires_at.as_ref().map(|at| format!(" until {at}"));
@@ -807,7 +807,7 @@ impl RowWriter<'_> {
         }
         for token in &list.tokens {
             let restrictions = token
-                .can
+                .restrictions
                 .iter()
                 .flatten()
                 .map(|rule| format!(" can={rule}"))
@@ -829,7 +829,7 @@ impl RowWriter<'_> {
         }
         for ban in &list.bans {
             let fields = field("until", &ban.until) + &field("by", &ban.by);
-            self.row(&format!("ban {}{fields} {}", ban.whom, ban.reason));
+            self.row(&format!("ban {}{fields} {}", ban.target, ban.reason));
         }
     }
 

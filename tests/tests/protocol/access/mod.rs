@@ -290,7 +290,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
     let listing = admin.call("access root");
     let row = &listing.json()["tokens"][0];
     assert_eq!(
-        (&row["can"], &row["label"]),
+        (&row["restrictions"], &row["label"]),
         (&json!(["write=builds.>"]), &json!("of the build server"))
     );
     assert!(

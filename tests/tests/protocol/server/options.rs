@@ -231,10 +231,10 @@ fn ready_file_contains_pid_name_and_addresses() {
     assert_eq!(ready["pid"], hub.process().0);
     assert_eq!(ready["name"], "alpha");
     assert_eq!(ready["client_addr"], hub.addr().to_string());
-    // `origin` identifies the server process, and `doors` lists its additional listeners.
+    // `origin` identifies the server process, and `legacy` lists its additional listeners.
     assert!(ready["origin"].as_str().unwrap().starts_with("alpha-"));
     assert!(
-        ready["doors"].is_object() && ready.get("peer_addr").is_some(),
+        ready["legacy"].is_object() && ready.get("peer_addr").is_some(),
         "{ready}"
     );
 }

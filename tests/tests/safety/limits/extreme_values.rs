@@ -43,7 +43,7 @@ fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
         ("channels", _) => "ops",
         ("group", _) if needs_group => "workers",
         ("ack", _) if needs_group => "true",
-        ("who" | "whom" | "of" | "to", _) => "ann",
+        ("who" | "target" | "of" | "to", _) => "ann",
         ("access" | "right", _) => "read",
         ("at", _) => "1h",
         ("service", _) => "fibonacci",

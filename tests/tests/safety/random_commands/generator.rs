@@ -115,10 +115,11 @@ impl Generator {
             }
             "after" | "repeat" if op == Op::Route => DURATIONS,
             "channel" | "channels" | "match" | "source" | "subject" | "reply" => CHANNELS,
-            "name" | "to" | "of" | "who" | "whom" | "from" | "account" | "members" => PEOPLE,
+            "name" | "to" | "of" | "who" | "from" | "account" | "members" => PEOPLE,
             "at" | "for" | "every" | "grace" | "expires" | "until" | "wait" => DURATIONS,
             "keep" => "2d forever 1s 30d/1GiB 1000y/15EiB",
             "target" if self.rng.u8(..4) == 0 => DEVICE,
+            "target" if self.rng.u8(..3) == 0 => PEOPLE,
             "target" => "person:eve person:rita person:ann mailto:eve@example.invalid",
             "hours" => "8-22 0-24 23:59-0",
             "tz" => "UTC europe/berlin",

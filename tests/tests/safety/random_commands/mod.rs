@@ -177,7 +177,12 @@ fn admin_data(ann: &mut Client) -> Vec<Value> {
 /// Returns the lists that a server answers from its caches.
 fn cached_state(hub: &Hub) -> Vec<Value> {
     let operator = &mut hub.operator();
-    let mut state = rows(operator, "access", "tokens", "id account can expires_at");
+    let mut state = rows(
+        operator,
+        "access",
+        "tokens",
+        "id account restrictions expires_at",
+    );
     state.extend(rows(operator, "routes", "routes", "id source target"));
     state.extend(rows(operator, "silences", "silences", "channel until"));
     state

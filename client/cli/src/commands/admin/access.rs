@@ -45,8 +45,8 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
         let mut out = Output::lock();
         match (globals.json, decision.allowed) {
             (true, _) => out.json(&reply)?,
-            (false, true) => out.text(&format!("yes: {}\n", escape_text(&decision.why)))?,
-            (false, false) => out.text(&format!("no: {}\n", escape_text(&decision.why)))?,
+            (false, true) => out.text(&format!("yes: {}\n", escape_text(&decision.reason)))?,
+            (false, false) => out.text(&format!("no: {}\n", escape_text(&decision.reason)))?,
         }
         out.flush()?;
         return if decision.allowed {
@@ -124,7 +124,7 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
             .as_deref()
             .map_or_else(|| "permanent".to_owned(), format_timestamp);
         bans.add_row([
-            ban.whom.clone(),
+            ban.target.clone(),
             until,
             ban.by.clone().unwrap_or_default(),
             ban.reason.clone(),
@@ -155,9 +155,8 @@ fn token_table(list: &[TokenInfo]) -> Table {
         ("EXPIRES", Align::Left),
     ]);
     for token in list {
-        // `can` lists the permissions to which the token is restricted.
         let scope: Vec<String> = token
-            .can
+            .restrictions
             .iter()
             .flatten()
             .map(ToString::to_string)
@@ -254,13 +253,14 @@ mod tests {
                 {"name": "deploy", "role": "user", "password": false},
             ],
             "tokens": [
-                {"id": "3f9c", "account": "deploy", "label": "ci", "can": ["write=builds.>"]},
+                {"id": "3f9c", "account": "deploy", "label": "ci",
+                 "restrictions": ["write=builds.>"]},
             ],
             "rules": [
                 {"who": "deploy", "access": "write", "subject": "builds.>"},
                 {"who": "everyone", "access": "read", "subject": "status"},
             ],
-            "bans": [{"whom": "10.0.0.7", "reason": "too loud", "by": "Ann"}],
+            "bans": [{"target": "10.0.0.7", "reason": "too loud", "by": "Ann"}],
         });
         let list: AccessReply = serde_json::from_value(list).expect("a reply");
         assert_eq!(

@@ -507,7 +507,7 @@ pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure>
     );
     let message = format!("banned {} {end}", args.target);
     let params = command_params([
-        ("whom", Some(args.target)),
+        ("target", Some(args.target)),
         ("for", args.until),
         ("reason", join_words(&args.reason)),
     ]);
@@ -531,7 +531,7 @@ pub(crate) async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Fail
     globals
         .run_admin_command(
             "unban",
-            command_params([("whom", Some(args.target))]),
+            command_params([("target", Some(args.target))]),
             &message,
         )
         .await

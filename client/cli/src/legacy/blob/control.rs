@@ -258,10 +258,9 @@ mod tests {
 
     fn server(dir: &std::path::Path, name: &str, cluster: &str) -> RunningServer {
         let id = Uuid::now_v7().to_string();
-        // `doors` holds the addresses of the legacy listeners.
         let content = json!({
             "id": id, "cluster": cluster, "pid": 7, "name": name, "origin": "blob-1",
-            "client_addr": "127.0.0.1:1", "peer_addr": null, "doors": { "blob": "127.0.0.1:9500" },
+            "client_addr": "127.0.0.1:1", "peer_addr": null, "legacy": { "blob": "127.0.0.1:9500" },
             "data_dir": "/d", "pid_file": "/d/hubbubd.pid",
         });
         let run_file = RunFile::parse(&id, content.to_string().as_bytes()).unwrap();

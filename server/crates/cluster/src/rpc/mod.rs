@@ -80,12 +80,10 @@ pub enum PeerRequest {
     /// messages published through that server now reach the groups.
     AddGroups(Vec<GroupDefinition>),
     /// Looks up idempotency keys in the server's deduplication cache. The response is a list of
-    /// [`RemoteReceipt`]s. On the wire, this request is named `Once` and its key prefix is `stem`.
-    #[serde(rename = "Once")]
+    /// [`RemoteReceipt`]s.
     Receipts {
         channel: String,
         /// The common prefix of the keys.
-        #[serde(rename = "stem")]
         prefix: String,
         /// The numeric suffix of the first key.
         number: u64,
@@ -129,8 +127,7 @@ pub struct ForwardedDirect {
     /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     pub payload: PayloadBuf<'static>,
-    /// The sender's key for deduplicating retries, named `once` on the wire.
-    #[serde(rename = "once")]
+    /// The sender's key for deduplicating retries.
     pub idempotency_key: Option<String>,
     /// Where the message is stored, if it is between two accounts.
     pub stored: Option<StoredDirect>,

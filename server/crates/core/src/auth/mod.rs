@@ -658,7 +658,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     );
     Ok(Outcome::Reply(Reply::Decision(DecisionReply {
         allowed,
-        why: reason,
+        reason,
     })))
 }
 
@@ -723,7 +723,7 @@ fn build_list(
             id: id.to_owned(),
             account: token.account.clone(),
             label: token.label.clone(),
-            can: token.restrictions.clone(),
+            restrictions: token.restrictions.clone(),
             expires_at: token.expires_ms.map(format_time),
             used_at: last_used.get(id).copied().map(format_time),
             by: authors
@@ -737,7 +737,7 @@ fn build_list(
             continue;
         }
         reply.bans.push(BanInfo {
-            whom: target.to_owned(),
+            target: target.to_owned(),
             by: author(format!("ban/{target}")),
             until: until_ms.map(format_time),
             reason: reason.clone(),
@@ -760,8 +760,7 @@ fn build_list(
 
 /// Parses the target of a ban, which is an IP address or an account name.
 fn parse_ban_target(command: &Command<'_>) -> Result<String> {
-    // `whom` is the protocol's name for the target.
-    let target = command.required("whom")?;
+    let target = command.required("target")?;
     match target.parse::<IpAddr>() {
         Ok(addr) => Ok(addr.to_canonical().to_string()),
         Err(_) => validate_client_name(&target)
