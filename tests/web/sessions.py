@@ -172,7 +172,7 @@ def queue_is_sent_only_by_its_author(_, page):
 
 def every_end_of_a_login_clears_all_tabs(page, _):
     def revoke(_):
-        command("token", action="delete", of=second.evaluate("JSON.parse(localStorage.hubbub).token"))
+        command("token", action="delete", of=second.evaluate("JSON.parse(localStorage.hubbub).session.token"))
 
     def revoke_while_offline(tab):
         second.evaluate("goOffline()")
@@ -195,7 +195,7 @@ def every_end_of_a_login_clears_all_tabs(page, _):
         first.goto(f"{HUB}/ops")
         first.locator("#stay-logged-in").set_checked(shares_token)
         log_in(first, "battery-stäple")
-        first.wait_for_function("() => JSON.parse(localStorage.hubbub).author")
+        first.wait_for_function("() => JSON.parse(localStorage.hubbub).session.author")
         second.goto(f"{HUB}/ops")
         if not shares_token:
             log_in(second, "battery-stäple")

@@ -1,4 +1,4 @@
-// Tests that the format in local storage stays backward compatible.
+// Tests the format in local storage.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -17,15 +17,15 @@ const DIRECT_MESSAGE = {
   data: "hi",
 };
 const STORED = {
-  name: "ann",
-  token: "tk_1",
-  account: "ann",
-  stay: true,
-  theme: "dark",
-  notify: true,
-  people: false,
-  current: "ops",
-  talks: [
+  preferences: {
+    theme: "dark",
+    notify: true,
+    showMembers: false,
+    stayLoggedIn: true,
+    lastAccount: "ann",
+  },
+  session: { name: "ann", token: "tk_1", currentKey: "ops" },
+  conversations: [
     { key: "ops", read: "Ve5p00000001", muted: true, draft: "later", items: [] },
     { key: "@bob", read: "", draft: "", isUnopened: true, items: [DIRECT_MESSAGE] },
   ],

@@ -92,8 +92,6 @@ fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
     let path = dir.join("history");
     let mut lines = read_lines(&path);
     let count = lines.len();
-    // Earlier versions also saved messages.
-    lines.retain(|line| is_saved(line));
     lines.drain(..lines.len().saturating_sub(MAX_LINES));
     if lines.len() < count {
         replace(&path, (lines.join("\n") + "\n").as_bytes())?;
@@ -162,11 +160,9 @@ mod tests {
     }
 
     #[test]
-    fn oldest_lines_and_saved_messages_are_dropped() {
+    fn oldest_lines_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let text: String = (0..MAX_LINES + 5)
-            .map(|n| format!("/go {n}\nhi\n"))
-            .collect();
+        let text: String = (0..MAX_LINES + 5).map(|n| format!("/go {n}\n")).collect();
         std::fs::write(dir.path().join("history"), text).unwrap();
         let (_, lines) = open_in(dir.path()).unwrap();
         assert_eq!((lines.len(), lines[0].as_str()), (MAX_LINES, "/go 5"));

@@ -1,5 +1,4 @@
-// Reads and writes browser storage. Browsers retain this data across upgrades of the hub, so the
-// format must stay backward compatible.
+// Reads and writes browser storage.
 
 /** @import { UnsentMessage } from "./connection.js" */
 /** @import { SavedConversation } from "./saved-conversations.js" */
@@ -30,23 +29,6 @@
  * @property {UnsentMessage[]} unsent
  */
 /**
- * The JSON form of a {@link Snapshot} in local storage. `loadSnapshot` maps the keys.
- * @typedef {object} StoredSnapshot
- * @property {string} [theme]
- * @property {boolean} [notify]
- * @property {boolean} [people]
- * @property {boolean} [stay]
- * @property {string} [account]
- * @property {string} [name]
- * @property {string} [token]
- * @property {number} [expires]
- * @property {string} [current]
- * @property {string} [owner]
- * @property {string} [author]
- * @property {SavedConversation[]} [talks]
- * @property {UnsentMessage[]} [unsent]
- */
-/**
  * This browser's registration for push notifications. It is stored apart from the snapshot, which
  * every tab overwrites with its own.
  * @typedef {{ account: string, routeId: number, endpoint: string }} SavedDevice
@@ -59,48 +41,26 @@ const TAB_TOKEN_KEY = "token";
 
 /** @returns {Snapshot} */
 export function loadSnapshot() {
-  /** @type {StoredSnapshot} */
+  /** @type {Partial<Snapshot>} */
   const stored = JSON.parse(localStorage.getItem(SNAPSHOT_KEY) ?? "{}");
   return {
     preferences: {
-      theme: stored.theme ?? "",
-      notify: stored.notify ?? false,
-      showMembers: stored.people ?? true,
-      stayLoggedIn: stored.stay ?? false,
-      lastAccount: stored.account ?? "",
+      theme: "",
+      notify: false,
+      showMembers: true,
+      stayLoggedIn: false,
+      lastAccount: "",
+      ...stored.preferences,
     },
-    session: {
-      name: stored.name,
-      token: stored.token,
-      expiresAt: stored.expires,
-      currentKey: stored.current,
-      owner: stored.owner,
-      author: stored.author,
-    },
-    conversations: stored.talks ?? [],
+    session: stored.session ?? {},
+    conversations: stored.conversations ?? [],
     unsent: stored.unsent ?? [],
   };
 }
 
 /** @param {Snapshot} snapshot */
-export function saveSnapshot({ preferences, session, conversations, unsent }) {
-  /** @type {StoredSnapshot} */
-  const stored = {
-    theme: preferences.theme,
-    notify: preferences.notify,
-    people: preferences.showMembers,
-    stay: preferences.stayLoggedIn,
-    account: preferences.lastAccount,
-    name: session.name,
-    token: session.token,
-    expires: session.expiresAt,
-    current: session.currentKey,
-    owner: session.owner,
-    author: session.author,
-    talks: conversations,
-    unsent,
-  };
-  localStorage.setItem(SNAPSHOT_KEY, JSON.stringify(stored));
+export function saveSnapshot(snapshot) {
+  localStorage.setItem(SNAPSHOT_KEY, JSON.stringify(snapshot));
 }
 
 /** Returns the token of a login that lasts only as long as this tab. */
