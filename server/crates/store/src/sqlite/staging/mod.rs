@@ -284,7 +284,7 @@ impl SqliteTransaction<'_> {
         }
 
         // Insert in sorted order, so that the rows of each channel end up on the same pages.
-        let columns = "channel, place, server, seq, origin, at_ms, sender, headers,
+        let columns = "channel, hlc, server, seq, origin, at_ms, sender, headers,
                 reply, is_json, payload, payload_bytes";
         let insert = format!(
             "INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY \
