@@ -10,6 +10,7 @@ use std::str::FromStr;
 /// Parsing also accepts the upper-case, colon-separated digits printed by
 /// `openssl x509 -fingerprint -sha256`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(into = "String", try_from = "String")]
 pub struct Fingerprint([u8; 32]);
 

@@ -2,7 +2,7 @@
 
 use crate::parser::HubCommand;
 use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
-use hubbub_client::reply::{Done, HelpReply, HistoryReply, PublishedReply, Reply, SearchReply};
+use hubbub_client::reply::{Done, HelpReply, HistoryReply, Reply, SearchReply};
 use hubbub_console::ansi::{plain_text, strip_colors};
 use hubbub_console::render::channel_label;
 use hubbub_console::{link, qr};
@@ -16,23 +16,28 @@ pub(crate) fn push_reply(
     raw: &RawValue,
     out: &mut Vec<u8>,
 ) -> Result<(), serde_json::Error> {
-    if command.op == Op::Publish {
-        let published: PublishedReply = serde_json::from_str(raw.get())?;
-        text::push_published(
-            command.text("channel").trim_start_matches('#'),
-            published.subscribers,
-            out,
-        );
-    } else {
-        let mut reply = parse_reply(command, raw)?;
-        make_readable(&mut reply);
-        if let Reply::Invite(invite) = &reply
-            && let Some(warning) = invite.url.as_deref().and_then(link::loopback_warning)
-        {
-            out.extend_from_slice(format!("  warning: {warning}\n").as_bytes());
+    let mut reply = Reply::parse(command.op.spec().replies, raw.get(), |key| {
+        command.text(key)
+    })?;
+    match &mut reply {
+        Reply::Published(published) => {
+            let channel = command.text("channel").trim_start_matches('#');
+            text::push_published(channel, published.subscribers, out);
+            return Ok(());
         }
-        text::push_ok(&reply, out);
+        Reply::Invite(invite) => {
+            if let Some(warning) = invite.url.as_deref().and_then(link::loopback_warning) {
+                out.extend_from_slice(format!("  warning: {warning}\n").as_bytes());
+            }
+        }
+        Reply::Text(welcome) if command.op == Op::Welcome && welcome.text.is_empty() => {
+            welcome.text = "no welcome message is set".into();
+        }
+        Reply::Help(help) => *help = without_json_only(help.clone()),
+        Reply::Done(done) => done.summary = confirmation(command),
+        other => make_readable(other),
     }
+    text::push_ok(&reply, out);
     Ok(())
 }
 
@@ -78,153 +83,32 @@ fn make_readable(reply: &mut Reply) {
     }
 }
 
-fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json::Error> {
-    let raw = raw.get();
-    let done = |summary: String| {
-        let warning = serde_json::from_str(raw)
-            .ok()
-            .and_then(|done: Done| done.warning);
-        Ok(Reply::Done(Done { summary, warning }))
-    };
-    Ok(match command.op {
-        Op::Help => Reply::Help(without_json_only(serde_json::from_str(raw)?)),
-        Op::Name => Reply::Name(serde_json::from_str(raw)?),
-        Op::Whoami | Op::Whois => Reply::Whoami(serde_json::from_str(raw)?),
-        Op::Ip => Reply::Ip(serde_json::from_str(raw)?),
-        Op::Connected => Reply::Connected(serde_json::from_str(raw)?),
-        Op::Clients | Op::Who => Reply::Clients(serde_json::from_str(raw)?),
-        Op::Servers => Reply::Servers(serde_json::from_str(raw)?),
-        Op::Channels => Reply::Channels(serde_json::from_str(raw)?),
-        Op::History => Reply::History(serde_json::from_str(raw)?),
-        Op::Search => Reply::Search(serde_json::from_str(raw)?),
-        Op::Edit => return done("edited the message".into()),
-        Op::Redact => return done("deleted the message".into()),
-        Op::Conversation if command.text("action").eq_ignore_ascii_case("remove") => {
-            return done(format!(
-                "removed {}",
-                channel_label(command.text("channel"))
-            ));
-        }
-        Op::Conversation | Op::Conversations => Reply::Conversations(serde_json::from_str(raw)?),
-        Op::MarkRead => {
-            return done(format!(
-                "marked {} as read",
-                channel_label(command.text("channel"))
-            ));
-        }
-        Op::People | Op::Profile => Reply::People(serde_json::from_str(raw)?),
-        Op::Private | Op::Members => Reply::Members(serde_json::from_str(raw)?),
-        Op::Invite if command.text("action").eq_ignore_ascii_case("delete") => {
-            return done(format!("deleted invitation {}", command.text("label")));
-        }
-        Op::Invite => Reply::Invite(serde_json::from_str(raw)?),
-        Op::Invites => Reply::Invites(serde_json::from_str(raw)?),
-        Op::Qr => Reply::Qr(serde_json::from_str(raw)?),
-        Op::Signup => {
-            return done(match command.text("name") {
-                "" => "the invitation is valid".into(),
-                name => format!("created the account {name}; log in with /login {name}"),
-            });
-        }
-        Op::Allow | Op::Deny => return done(format!("{}: done", command.name)),
-        Op::Import => Reply::Import(serde_json::from_str(raw)?),
-        Op::Schedule => Reply::Schedule(serde_json::from_str(raw)?),
-        Op::Schedules => Reply::Schedules(serde_json::from_str(raw)?),
-        Op::Services => Reply::Services(serde_json::from_str(raw)?),
-        Op::Groups => Reply::Groups(serde_json::from_str(raw)?),
-        Op::Reverse | Op::Welcome => {
-            match serde_json::from_str::<hubbub_client::reply::TextReply>(raw)? {
-                reply if command.op == Op::Welcome && reply.text.is_empty() => {
-                    return done("no welcome message is set".into());
-                }
-                reply => Reply::Text(reply),
-            }
-        }
-        Op::Group if raw.contains("\"retried\"") => Reply::Retry(serde_json::from_str(raw)?),
-        Op::Token if raw.contains("\"token\"") => Reply::Token(serde_json::from_str(raw)?),
-        Op::Access if raw.contains("\"allowed\"") => Reply::Decision(serde_json::from_str(raw)?),
-        Op::Access => Reply::Access(serde_json::from_str(raw)?),
-        Op::Retained => Reply::Retained(serde_json::from_str(raw)?),
-        Op::Unretain => {
-            return done(format!(
-                "deleted the retained message of {}",
-                command.text("channel")
-            ));
-        }
-        Op::Route => match command.text("action").to_ascii_lowercase().as_str() {
-            "add" => Reply::Route(serde_json::from_str(raw)?),
-            "test" => Reply::RouteTest(serde_json::from_str(raw)?),
-            "retry" => return done("retrying the route".into()),
-            _ => return done("deleted the route".into()),
+/// Describes the effect of a command whose reply is empty.
+fn confirmation(command: &HubCommand) -> String {
+    let arg = |key| command.text(key);
+    let channel = arg("channel");
+    match command.op {
+        Op::Edit => "edited the message".into(),
+        Op::Redact => "deleted the message".into(),
+        Op::Conversation => format!("removed {}", channel_label(channel)),
+        Op::MarkRead => format!("marked {} as read", channel_label(channel)),
+        Op::Invite => format!("deleted invitation {}", arg("label")),
+        Op::Signup => match arg("name") {
+            "" => "the invitation is valid".into(),
+            name => format!("created the account {name}; log in with /login {name}"),
         },
-        Op::Routes => Reply::Routes(serde_json::from_str(raw)?),
-        Op::PushKey => Reply::PushKey(serde_json::from_str(raw)?),
-        Op::Alert => Reply::Alert(serde_json::from_str(raw)?),
-        Op::Alerts => Reply::Alerts(serde_json::from_str(raw)?),
-        Op::Silence if !raw.contains("\"silences\"") => {
-            return done(format!("ended the silence of {}", command.text("channel")));
-        }
-        Op::Silence | Op::Silences => Reply::Silences(serde_json::from_str(raw)?),
-        Op::Heartbeat if !raw.contains("\"heartbeat\"") => {
-            return done(format!(
-                "deleted the monitor of {}",
-                command.text("channel")
-            ));
-        }
-        Op::Heartbeat => Reply::Heartbeat(serde_json::from_str(raw)?),
-        Op::Heartbeats => Reply::Heartbeats(serde_json::from_str(raw)?),
-        Op::Sessions => Reply::Sessions(serde_json::from_str(raw)?),
-        Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
-        Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
-        Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
-        // The JSON form of the next four replies omits the channel, recipient or service, so copy
-        // that name from the command.
-        Op::Topic => {
-            let mut reply: hubbub_client::reply::TopicReply = serde_json::from_str(raw)?;
-            reply.channel = command.text("channel").to_owned();
-            Reply::Topic(reply)
-        }
-        Op::Msg => {
-            let mut reply: hubbub_client::reply::MsgReply = serde_json::from_str(raw)?;
-            reply.to = command.text("to").to_owned();
-            Reply::Msg(reply)
-        }
-        Op::Request => {
-            let mut reply: hubbub_client::reply::RequestReply = serde_json::from_str(raw)?;
-            reply.service = command.text("service").to_owned();
-            Reply::Request(reply)
-        }
-        Op::Create => Reply::Create(hubbub_client::reply::CreateReply {
-            channel: command.text("channel").to_owned(),
-            ..serde_json::from_str(raw)?
-        }),
-        Op::Delete => return done(format!("deleted {}", command.text("channel"))),
-        Op::Cancel => {
-            return done(format!(
-                "canceled {}{}",
-                command.text("schedule_id"),
-                command.text("key")
-            ));
-        }
-        Op::Group | Op::Account | Op::Password | Op::Token | Op::Kick | Op::Ban | Op::Unban => {
-            return done(format!("{}: done", command.name));
-        }
-        Op::Drain | Op::Shutdown => return done("draining".into()),
-        // These commands either have an empty reply or never reach this function.
-        Op::Hello
-        | Op::Login
-        | Op::Publish
-        | Op::Subscribe
-        | Op::Unsubscribe
-        | Op::Serve
-        | Op::Unserve
-        | Op::Respond
-        | Op::Ack
-        | Op::Nack
-        | Op::Working
-        | Op::Quiet
-        | Op::Close => return done(String::new()),
-    })
+        Op::Unretain => format!("deleted the retained message of {channel}"),
+        Op::Route if arg("action").eq_ignore_ascii_case("retry") => "retrying the route".into(),
+        Op::Route => "deleted the route".into(),
+        Op::Silence => format!("ended the silence of {channel}"),
+        Op::Heartbeat => format!("deleted the monitor of {channel}"),
+        Op::Discard => format!("discarded session {}", arg("session_id")),
+        Op::Delete => format!("deleted {channel}"),
+        Op::Cancel => format!("canceled {}{}", arg("schedule_id"), arg("key")),
+        Op::Drain | Op::Shutdown => "draining".into(),
+        Op::Login | Op::Respond | Op::Ack | Op::Nack | Op::Working | Op::Quiet => String::new(),
+        _ => format!("{}: done", command.name),
+    }
 }
 
 /// Removes the commands that exist only in the JSON protocol from a command list, because users

@@ -7,6 +7,7 @@ use crate::encoding::json;
 use crate::names::{closest_match, quote};
 use crate::protocol::access::SubjectKind;
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::reply::ReplyKind;
 use std::borrow::Cow;
 
 /// The syntax of a command argument.
@@ -67,6 +68,17 @@ pub enum Encodings {
     JsonOnly,
 }
 
+/// The state that a command affects, which determines how it can be sent over HTTP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Semantics {
+    /// The command can be used without side effects, so it may be sent as a `GET` request.
+    ReadOnly,
+    /// The command changes the hub's state.
+    Mutating,
+    /// The command depends on the state of its connection, so it is unavailable over plain HTTP.
+    ConnectionScoped,
+}
+
 /// The definition of a command in [`COMMANDS`].
 #[derive(Debug)]
 pub struct CommandSpec {
@@ -90,6 +102,10 @@ pub struct CommandSpec {
     pub required_access: RequiredAccess,
     /// The encodings that support the command.
     pub encodings: Encodings,
+    /// The replies that the command can have. `Done` comes last, because any object parses as it.
+    pub replies: &'static [ReplyKind],
+    /// The state that the command affects.
+    pub semantics: Semantics,
 }
 
 /// The maximum number of arguments of a command.
@@ -135,7 +151,8 @@ const fn has_flags(args: &[Arg]) -> bool {
 
 macro_rules! commands {
     ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
-        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $($encodings:ident)?;)*) => {
+        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $($encodings:ident)?
+       -> $($reply:ident)|+ $(, $semantics:ident)?;)*) => {
         /// Identifies a command in [`COMMANDS`].
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[allow(missing_docs)] // documented by the table
@@ -153,16 +170,21 @@ macro_rules! commands {
             about: $about,
             required_access: RequiredAccess::$required_access $((SubjectKind::$kind))?,
             encodings: commands!(@encodings $($encodings)?),
+            replies: &[$(ReplyKind::$reply),+],
+            semantics: commands!(@semantics $($semantics)?),
         }),*];
     };
     (@encodings) => { Encodings::All };
     (@encodings $encodings:ident) => { Encodings::$encodings };
+    (@semantics) => { Semantics::Mutating };
+    (@semantics $semantics:ident) => { Semantics::$semantics };
 }
 
 use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
 // Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], required access,
-// and optionally the only encoding that supports the command.
+// and optionally the only encoding that supports the command. After the arrow come the variants of
+// `Reply`, and the semantics unless they are `Mutating`.
 //
 // Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
 // retention period, `wait` is an ack timeout, `right` is a permission, and `can` is a list of ACL
@@ -171,35 +193,42 @@ commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "publish a message to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
-         opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel);
-    Help "help" [] "[VERB]" "list all commands, or describe one" [opt("verb", RestOfLine)] Public;
+         opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel)
+        -> Published;
+    Help "help" [] "[VERB]" "list all commands, or describe one" [opt("verb", RestOfLine)] Public
+        -> Help, ReadOnly;
     Hello "hello" [] "" "set connection options and get the server's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
          opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),
          opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
-         opt("ordered", JsonOnly)] Public JsonOnly;
+         opt("ordered", JsonOnly)] Public JsonOnly -> Hello, ConnectionScoped;
     Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
-        [opt("name", Word)] Public;
-    Whoami "whoami" [] "" "show the details of your connection" [] Public;
-    Ip "ip" [] "" "show your IP address" [] Public;
-    Connected "connected" [] "" "show your connection's start time and duration" [] Public;
-    Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)] Read(Person);
+        [opt("name", Word)] Public -> Name, ConnectionScoped;
+    Whoami "whoami" [] "" "show the details of your connection" [] Public
+        -> Whoami, ConnectionScoped;
+    Ip "ip" [] "" "show your IP address" [] Public -> Ip, ReadOnly;
+    Connected "connected" [] "" "show your connection's start time and duration" [] Public
+        -> Connected, ConnectionScoped;
+    Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)] Read(Person)
+        -> Whoami, ReadOnly;
     Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"
         "list connected or disconnected clients; * in PATTERN matches any characters"
         [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
-         opt("scope", Flag)] AnyPermission;
-    Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission;
+         opt("scope", Flag)] AnyPermission -> Clients, ReadOnly;
+    Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission
+        -> Servers, ReadOnly;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
-        [opt("match", Word)] AnyPermission;
+        [opt("match", Word)] AnyPermission -> Channels, ReadOnly;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
         "create a permanent channel; keep=30d makes it durable: each message is stored before it \
          is acknowledged, and retained for 30 days"
-        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel);
+        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel)
+        -> Create;
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
-        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel);
+        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel) -> Topic, ReadOnly;
     Delete "delete" ["deletechannel"] "CHANNEL"
         "delete a channel that you created, including its topic and history"
-        [req("channel", Word)] Write(Channel);
+        [req("channel", Word)] Write(Channel) -> Done;
     Subscribe "subscribe" ["join", "sub"]
         "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
         "subscribe to channels; * matches one token and > all remaining tokens; group= delivers \
@@ -208,74 +237,74 @@ commands! {
          such as 10m"
         [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
          opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)]
-        Read(Channel);
+        Read(Channel) -> Subscribed, ConnectionScoped;
     Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "unsubscribe from channels"
-        [opt("channels", Words), opt("channel", JsonOnly)] Public;
+        [opt("channels", Words), opt("channel", JsonOnly)] Public -> Subscribed, ConnectionScoped;
     Ack "ack" [] "DELIVERY" "acknowledge a job from a group with ack=on"
-        [req("delivery", Word)] Public;
+        [req("delivery", Word)] Public -> Done, ConnectionScoped;
     Nack "nack" [] "DELIVERY [DELAY]"
         "reject a job so that it is redelivered, optionally after DELAY"
-        [req("delivery", Word), opt("delay", Word)] Public;
+        [req("delivery", Word), opt("delay", Word)] Public -> Done, ConnectionScoped;
     Working "working" [] "DELIVERY" "extend the ack timeout of a job"
-        [req("delivery", Word)] Public;
+        [req("delivery", Word)] Public -> Done, ConnectionScoped;
     Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs"
-        [] AnyPermission;
+        [] AnyPermission -> Groups, ReadOnly;
     Group "group" [] "delete|retry GROUP CHANNEL"
         "delete a group with ack=on and its jobs, or requeue its dead letters"
         [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)]
-        Read(Channel);
+        Read(Channel) -> Retry | Done;
     Who "who" ["names"] "CHANNEL" "list a channel's subscribers"
-        [req("channel", Word)] Read(Channel);
+        [req("channel", Word)] Read(Channel) -> Clients, ReadOnly;
     Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
         [req("to", Word), req("data", Data), opt("headers", JsonOnly), opt("once", JsonOnly),
-         opt("repeat", JsonOnly)] Write(Person);
+         opt("repeat", JsonOnly)] Write(Person) -> Msg;
     History "history" [] "CHANNEL [N]"
         "show a channel's latest messages; after=WHEN shows the first messages after a message \
          id, a time or an age, and before=WHEN the last ones before it"
         [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag),
-         opt("before", Flag)] Read(Channel);
+         opt("before", Flag)] Read(Channel) -> History, ReadOnly;
     Search "search" [] "[channel=PATTERN] [from=NAME] [since=WHEN] [before=WHEN] WORDS…"
         "find the messages that contain all WORDS, newest first, in the channels that you may read"
         [opt("channel", Flag), opt("from", Flag), opt("since", Flag), opt("before", Flag),
-         opt("limit", Flag), req("text", RestOfLine)] AnyPermission;
+         opt("limit", Flag), req("text", RestOfLine)] AnyPermission -> Search, ReadOnly;
     Edit "edit" [] "CHANNEL MESSAGE_ID TEXT…" "replace the text of a message that you sent"
-        [req("channel", Word), req("message_id", Word), req("data", Data)] AnyPermission;
+        [req("channel", Word), req("message_id", Word), req("data", Data)] AnyPermission -> Done;
     Redact "redact" [] "CHANNEL MESSAGE_ID"
         "delete a message that you sent, and its attachment; admins can delete any message"
-        [req("channel", Word), req("message_id", Word)] AnyPermission;
+        [req("channel", Word), req("message_id", Word)] AnyPermission -> Done;
     Conversations "conversations" ["unread"] "[CHANNEL]"
         "list your account's conversations with their unread counts"
-        [opt("channel", Word), opt("markers", JsonOnly)] AnyPermission;
+        [opt("channel", Word), opt("markers", JsonOnly)] AnyPermission -> Conversations, ReadOnly;
     Conversation "conversation" [] "add|remove CHANNEL [notify=all|mentions|muted]"
         "add a channel or pattern to your account's conversations, set its notification level, or \
          remove it"
         [req("action", Choice(&["add", "remove"])), req("channel", Word), opt("notify", Flag),
-         opt("read", JsonOnly)] AnyPermission;
+         opt("read", JsonOnly)] AnyPermission -> Conversations | Done;
     MarkRead "read" [] "CHANNEL [MESSAGE_ID]"
         "mark a conversation as read on all your devices, up to a message or entirely"
-        [req("channel", Word), opt("message_id", Word)] Read(Channel);
+        [req("channel", Word), opt("message_id", Word)] Read(Channel) -> Done;
     People "people" ["list people"] "[NAME]" "list the accounts, and whether they are online"
-        [opt("name", Word)] AnyPermission;
+        [opt("name", Word)] AnyPermission -> People, ReadOnly;
     Profile "profile" [] "[account=NAME] [DISPLAY_NAME…]"
         "show or set your display name; admins can set that of another account"
-        [opt("account", Flag), opt("display_name", RestOfLine)] AnyPermission;
+        [opt("account", Flag), opt("display_name", RestOfLine)] AnyPermission -> People;
     Private "private" [] "create|add|remove|off CHANNEL [NAME…]"
         "create a channel that only its members can read, add or remove members, or make it public"
         [req("action", Choice(&["create", "add", "remove", "off"])), req("channel", Word),
-         opt("members", Words)] AnyPermission;
+         opt("members", Words)] AnyPermission -> Members;
     Members "members" [] "CHANNEL"
         "list the members of a private channel, or the accounts that follow a public one"
-        [req("channel", Word)] Read(Channel);
+        [req("channel", Word)] Read(Channel) -> Members, ReadOnly;
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
         "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such \
          as 20m"
         [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data),
-         opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel);
+         opt("headers", JsonOnly), opt("reply", JsonOnly)] Write(Channel) -> Schedule;
     Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages"
-        [opt("match", Word)] AnyPermission;
+        [opt("match", Word)] AnyPermission -> Schedules, ReadOnly;
     Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]"
         "cancel a scheduled message by its id, or by its channel and your key"
-        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission -> Done;
     Route "route" [] "add|delete|test|retry SOURCE|ID [TARGET] [OPTION=VALUE…]"
         "send the messages of a channel, a pattern or person:NAME to a target such as a webhook \
          URL, mailto:ADDRESS or person:NAME; the options are priority=, hours=8-22, tz=, and for \
@@ -284,113 +313,131 @@ commands! {
         [req("action", Choice(&["add", "delete", "test", "retry"])), opt("source", Word),
          opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
          opt("after", Flag), opt("repeat", Flag), opt("until", Flag), opt("route_id", JsonOnly)]
-        AnyPermission;
+        AnyPermission -> Route | RouteTest | Done;
     Routes "routes" ["list routes"] "[PATTERN]"
         "list routes with their backlog, last success and last error"
-        [opt("match", Word)] AnyPermission;
+        [opt("match", Word)] AnyPermission -> Routes, ReadOnly;
     PushKey "pushkey" [] "" "show the public key with which browsers subscribe to Web Push"
-        [] AnyPermission;
+        [] AnyPermission -> PushKey, ReadOnly;
     Alert "alert" [] "open|ack|resolve CHANNEL [key=KEY] [for=TIME] [TEXT…|KEY]"
         "open an alert with TEXT, or acknowledge or resolve the alert with KEY; for= ends an \
          acknowledgment after that time; open also takes title= and priority="
         [req("action", Choice(&["open", "ack", "resolve"])), req("channel", Word),
          opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag),
          opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
-        AnyPermission;
+        AnyPermission -> Alert;
     Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|resolved|all]"
         "list unresolved alerts; with a channel and KEY, or alert_id=, show one alert and its \
          deliveries"
         [opt("match", Word), opt("key", Word), opt("state", Flag), opt("alert_id", Flag)]
-        AnyPermission;
+        AnyPermission -> Alerts, ReadOnly;
     Silence "silence" [] "CHANNEL TIME|off [REASON…]"
         "stop the routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected"
-        [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Write(Channel);
-    Silences "silences" ["list silences"] "" "list the silences in effect" [] AnyPermission;
+        [req("channel", Word), req("for", Word), opt("reason", RestOfLine)] Write(Channel)
+        -> Silences | Done;
+    Silences "silences" ["list silences"] "" "list the silences in effect" [] AnyPermission
+        -> Silences, ReadOnly;
     Heartbeat "heartbeat" [] "add|delete CHANNEL [every=TIME|cron=EXPR] [grace=TIME]"
         "open an alert whenever a channel receives no message in time; put a cron expression in \
          double quotes; add also takes tz= and priority="
         [req("action", Choice(&["add", "delete"])), req("channel", Word), opt("every", Flag),
          opt("cron", Flag), opt("tz", Flag), opt("grace", Flag), opt("priority", Flag)]
-        Write(Channel);
+        Write(Channel) -> Heartbeat | Done;
     Heartbeats "heartbeats" ["list heartbeats"] "[PATTERN]" "list heartbeat monitors"
-        [opt("match", Word)] AnyPermission;
+        [opt("match", Word)] AnyPermission -> Heartbeats, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly),
-         opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service);
+         opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Service) -> Request;
     Serve "serve" [] "SERVICE [ABOUT…]"
         "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
-        [req("service", Word), opt("about", RestOfLine)] Read(Service);
-    Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public;
+        [req("service", Word), opt("about", RestOfLine)] Read(Service) -> Done, ConnectionScoped;
+    Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public
+        -> Done, ConnectionScoped;
     Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
-        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public;
-    Services "services" ["list services"] "" "list available services" [] AnyPermission;
-    Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission;
+        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public
+        -> Done, ConnectionScoped;
+    Services "services" ["list services"] "" "list available services" [] AnyPermission
+        -> Services, ReadOnly;
+    Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission
+        -> Text, ReadOnly;
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
         "show or set your welcome text, which appears in whois and when a client first messages \
          you; scope=server selects the greeting that all servers send on connect"
-        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission;
+        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission -> Text, ReadOnly;
     Quiet "quiet" [] "on|off" "suppress (on) or restore (off) the ok replies to publishes"
-        [req("state", Choice(&["on", "off"]))] Public TextOnly;
-    Ping "ping" [] "" "check that the server responds" [] Public;
-    Stats "stats" [] "" "show this server's statistics" [] AnyPermission;
-    Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public;
+        [req("state", Choice(&["on", "off"]))] Public TextOnly -> Done;
+    Ping "ping" [] "" "check that the server responds" [] Public -> Pong, ReadOnly;
+    Stats "stats" [] "" "show this server's statistics" [] AnyPermission -> Stats, ReadOnly;
+    Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public
+        -> Done, ConnectionScoped;
     Login "login" ["operator", "auth"] "NAME PASSWORD"
         "log in with a name and password, or with a token alone; the token in operator.token in \
          the data directory grants admin access"
-        [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public;
+        [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public
+        -> Done, ConnectionScoped;
     Access "access" [] "[WHO [read|write SUBJECT]]"
         "list accounts, tokens and rules; with WHO, show that account's permissions; with \
          SUBJECT, explain the access decision"
-        [opt("who", Word), opt("right", Word), opt("subject", Word)] Public;
+        [opt("who", Word), opt("right", Word), opt("subject", Word)] Public
+        -> Access | Decision, ReadOnly;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]"
         "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag),
-         opt("can", Flag), opt("password", RestOfLine)] Admin;
+         opt("can", Flag), opt("password", RestOfLine)] Admin -> Done;
     Invite "invite" [] "create|delete [expires=TIME] [channels=A,B] [LABEL…|ID]"
         "create a single-use invitation to sign up for an account, or delete one by its id"
         [req("action", Choice(&["create", "delete"])), opt("expires", Flag), opt("channels", Flag),
-         opt("label", RestOfLine)] Admin;
-    Invites "invites" ["list invites"] "" "list the unused invitations" [] Admin;
+         opt("label", RestOfLine)] Admin -> Invite | Done;
+    Invites "invites" ["list invites"] "" "list the unused invitations" [] Admin
+        -> Invites, ReadOnly;
     Signup "signup" [] "TOKEN [NAME PASSWORD]"
         "create an account with the token of an invitation; with the token alone, check it"
         [req("token", Word), opt("name", Word), opt("password", RestOfLine),
-         opt("display_name", JsonOnly)] Public;
+         opt("display_name", JsonOnly)] Public -> Done;
     Qr "qr" [] "TEXT…" "encode a short text, such as an invitation link, as a QR code"
-        [req("text", RestOfLine)] Admin;
-    Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
+        [req("text", RestOfLine)] Admin -> Qr;
+    Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public
+        -> Done;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
         "create or delete an access token; can=write=builds.> restricts the token to that \
          permission"
         [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag),
-         opt("can", Flag), opt("label", RestOfLine)] Public;
+         opt("can", Flag), opt("label", RestOfLine)] Public -> Token | Done;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
         "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; \
          default removes the rule"
-        [req("who", Word), req("subject", Word), req("access", Word)] Admin;
+        [req("who", Word), req("subject", Word), req("access", Word)] Admin -> Done;
     Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none"
-        [req("who", Word), req("subject", Word)] Admin;
+        [req("who", Word), req("subject", Word)] Admin -> Done;
     Kick "kick" [] "NAME [REASON…]" "disconnect a client on all servers, or with NAME@SERVER on one"
-        [req("name", Word), opt("reason", RestOfLine)] Admin;
+        [req("name", Word), opt("reason", RestOfLine)] Admin -> Done;
     Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
-        [req("target", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
-    Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("target", Word)] Admin;
+        [req("target", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin -> Done;
+    Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("target", Word)] Admin -> Done;
     Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages"
-        [opt("match", Word)] AnyPermission;
+        [opt("match", Word)] AnyPermission -> Retained, ReadOnly;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel"
-        [req("channel", Word)] Admin;
+        [req("channel", Word)] Admin -> Done;
     Sessions "sessions" ["list sessions"] "[NAME]"
         "list persistent MQTT sessions, optionally by client id or name"
-        [opt("name", Word)] Admin;
+        [opt("name", Word)] Admin -> Sessions, ReadOnly;
     Discard "discard" [] "SESSION_ID" "delete a persistent MQTT session and its queued messages"
-        [req("session_id", Word)] Admin;
+        [req("session_id", Word)] Admin -> Done;
     Import "import" [] "" "import messages in the format returned by history"
-        [req("messages", JsonOnly)] Admin JsonOnly;
+        [req("messages", JsonOnly)] Admin JsonOnly -> Import;
     Drain "drain" [] "[DEADLINE_MS]" "disconnect all clients gracefully, then stop the server"
-        [opt("deadline_ms", Word)] Admin;
+        [opt("deadline_ms", Word)] Admin -> Done;
     Shutdown "shutdown" [] "[DEADLINE_MS]" "same as drain"
-        [opt("deadline_ms", Word)] Admin;
+        [opt("deadline_ms", Word)] Admin -> Done;
+}
+
+impl Op {
+    /// Returns the command's definition.
+    pub fn spec(self) -> &'static CommandSpec {
+        &COMMANDS[self as usize]
+    }
 }
 
 impl CommandSpec {

@@ -274,6 +274,7 @@ pub const MAX_LINK_QUEUE_BYTES: usize = 64 << 20;
 
 /// The limits that an operator can configure. Clients receive them in the reply to `hello`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Limits {
     /// Maximum length of a text line in bytes, excluding its terminator. A longer line closes the

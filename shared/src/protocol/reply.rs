@@ -18,11 +18,38 @@ use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleRep
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// The result of a successful command.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-#[allow(missing_docs)] // each variant is documented by the type that it wraps
-pub enum Reply {
+macro_rules! replies {
+    ($($kind:ident($type:ty),)*) => {
+        /// The result of a successful command.
+        #[derive(Debug, Serialize)]
+        #[serde(untagged)]
+        #[allow(missing_docs)] // each variant is documented by the type that it wraps
+        pub enum Reply { $($kind($type)),* }
+
+        /// Identifies a variant of [`Reply`].
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[allow(missing_docs)]
+        pub enum ReplyKind { $($kind),* }
+
+        impl ReplyKind {
+            fn parse(self, json: &str) -> serde_json::Result<Reply> {
+                match self {
+                    $(ReplyKind::$kind => serde_json::from_str(json).map(Reply::$kind)),*
+                }
+            }
+
+            /// Registers the reply's JSON Schema with `generator`, and returns a reference to it.
+            #[cfg(feature = "schema")]
+            pub fn schema(self, generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                match self {
+                    $(ReplyKind::$kind => generator.subschema_for::<$type>()),*
+                }
+            }
+        }
+    };
+}
+
+replies! {
     Help(HelpReply),
     Hello(Box<HelloReply>),
     Name(NameReply),
@@ -70,6 +97,35 @@ pub enum Reply {
     Pong(PongReply),
     Stats(Box<StatsReply>),
     Done(Done),
+}
+
+impl Reply {
+    /// Parses an `ok` object as the first of `kinds` that fits.
+    ///
+    /// The text form of some replies repeats a name from the command, which the JSON form omits.
+    /// `argument` returns the command's argument with a given key.
+    ///
+    /// # Errors
+    /// Fails if `json` fits none of `kinds`.
+    pub fn parse<'a>(
+        kinds: &[ReplyKind],
+        json: &str,
+        argument: impl Fn(&str) -> &'a str,
+    ) -> serde_json::Result<Reply> {
+        let mut parsed = Err(serde::de::Error::custom("no reply is expected"));
+        for kind in kinds {
+            parsed = parsed.or_else(|_| kind.parse(json));
+        }
+
+        match &mut parsed {
+            Ok(Reply::Create(reply)) => reply.channel = argument("channel").to_owned(),
+            Ok(Reply::Topic(reply)) => reply.channel = argument("channel").to_owned(),
+            Ok(Reply::Msg(reply)) => reply.to = argument("to").to_owned(),
+            Ok(Reply::Request(reply)) => reply.service = argument("service").to_owned(),
+            _ => {}
+        }
+        parsed
+    }
 }
 
 /// The reply to `create`.
@@ -136,6 +192,7 @@ pub struct HelpReply {
 
 /// The reply to `hello`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HelloReply {
     /// The UUID of this connection.
     pub client_id: String,
@@ -168,6 +225,7 @@ pub struct HelloReply {
 
 /// The reply to `name`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NameReply {
     /// The caller's current name.
     pub name: String,
@@ -232,6 +290,7 @@ pub struct IpReply {
 
 /// The reply to `connected`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ConnectedReply {
     /// When the connection was opened (RFC 3339).
     pub connected_at: String,
@@ -374,6 +433,7 @@ pub struct TopicReply {
 
 /// The reply to `subscribe` and `unsubscribe`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SubscribedReply {
     /// The normalized channels and patterns from the command.
     pub channels: Vec<String>,

@@ -8,7 +8,7 @@ use hubbub_shared::encoding::{DirectRef, MessageRef, Payload, text};
 use hubbub_shared::protocol::command::{ArgKind, CommandSpec, Value as Arg};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::{self, Incoming};
-use hubbub_shared::protocol::reply::{self, Reply};
+use hubbub_shared::protocol::reply::Reply;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -215,112 +215,30 @@ pub fn to_object(line: &str) -> Value {
 /// Renders an `ok` object as text lines. Summaries that exist only in the text encoding, such as
 /// `created ops`, are omitted.
 fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
-    let op = command["op"]
-        .as_str()
-        .and_then(CommandSpec::find)
-        .map(|spec| spec.name)
-        .unwrap_or_default();
     if command.is_null() {
         return vec!["ok".into()]; // The test wrote the command directly to the socket.
     }
 
-    let argument = |key: &str| command[key].as_str().unwrap_or_default().to_owned();
-    let reply = match op {
-        "publish" => {
-            let mut out = Vec::new();
-            let channel = argument("channel");
-            let receivers = ok["subscribers"]
-                .as_u64()
-                .unwrap_or_else(|| panic!("no subscribers in {ok}"));
-            text::push_published(channel.trim_start_matches('#'), receivers, &mut out);
-            return to_lines(out);
-        }
-        "help" => Reply::Help(deserialize(ok)),
-        "hello" => Reply::Hello(Box::new(deserialize(ok))),
-        "name" => Reply::Name(deserialize(ok)),
-        "whoami" | "whois" => Reply::Whoami(Box::new(deserialize(ok))),
-        "ip" => Reply::Ip(deserialize(ok)),
-        "connected" => Reply::Connected(deserialize(ok)),
-        "clients" | "who" => Reply::Clients(deserialize(ok)),
-        "servers" => Reply::Servers(deserialize(ok)),
-        "channels" => Reply::Channels(deserialize(ok)),
-        "topic" => Reply::Topic(reply::TopicReply {
-            channel: argument("channel").trim_start_matches('#').to_owned(),
-            topic: deserialize(&ok["topic"]),
-            set_by: deserialize(&ok["set_by"]),
-            set_at: deserialize(&ok["set_at"]),
-        }),
-        "subscribe" | "unsubscribe" => Reply::Subscribed(reply::SubscribedReply {
-            position: None,
-            channels: deserialize(&ok["channels"]),
-            id: deserialize(&ok["id"]),
-            summary: if op == "subscribe" {
-                "subscribed to"
-            } else {
-                "unsubscribed from"
-            },
-        }),
-        "msg" => Reply::Msg(reply::MsgReply {
-            delivered_to: deserialize(&ok["delivered_to"]),
-            stored: None,
-            to: argument("to"),
-        }),
-        "history" => Reply::History(deserialize(ok)),
-        "search" => Reply::Search(deserialize(ok)),
-        "conversations" | "conversation" if ok["conversations"].is_array() => {
-            Reply::Conversations(deserialize(ok))
-        }
-        "people" | "profile" => Reply::People(deserialize(ok)),
-        "private" | "members" => Reply::Members(deserialize(ok)),
-        "invite" if ok["token"].is_string() => Reply::Invite(deserialize(ok)),
-        "invites" => Reply::Invites(deserialize(ok)),
-        "create" => Reply::Create(reply::CreateReply {
-            channel: argument("channel"),
-            ..deserialize(ok)
-        }),
-        "qr" => Reply::Qr(deserialize(ok)),
-        "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),
-        "import" => Reply::Import(deserialize(ok)),
-        "schedule" => Reply::Schedule(deserialize(ok)),
-        "schedules" => Reply::Schedules(deserialize(ok)),
-        "route" if ok["route"].is_object() => Reply::Route(deserialize(ok)),
-        "route" if ok["results"].is_array() => Reply::RouteTest(deserialize(ok)),
-        "routes" => Reply::Routes(deserialize(ok)),
-        "pushkey" => Reply::PushKey(deserialize(ok)),
-        "alert" => Reply::Alert(deserialize(ok)),
-        "alerts" => Reply::Alerts(deserialize(ok)),
-        "silence" | "silences" if ok["silences"].is_array() => Reply::Silences(deserialize(ok)),
-        "heartbeat" if ok["heartbeat"].is_object() => Reply::Heartbeat(deserialize(ok)),
-        "heartbeats" => Reply::Heartbeats(deserialize(ok)),
-        "request" => Reply::Request(reply::RequestReply {
-            service: argument("service"),
-            data: deserialize(&ok["data"]),
-        }),
-        "services" => Reply::Services(deserialize(ok)),
-        "groups" => Reply::Groups(deserialize(ok)),
-        "retained" => Reply::Retained(deserialize(ok)),
-        "sessions" => Reply::Sessions(deserialize(ok)),
-        "access" if ok["allowed"].is_boolean() => Reply::Decision(deserialize(ok)),
-        "access" => Reply::Access(Box::new(deserialize(ok))),
-        "token" if ok["token"].is_string() => Reply::Token(deserialize(ok)),
-        "reverse" | "welcome" => Reply::Text(deserialize(ok)),
-        "ping" => Reply::Pong(deserialize(ok)),
-        "stats" => Reply::Stats(Box::new(deserialize(ok))),
-        _ if ok["warning"].is_string() => Reply::Done(deserialize(ok)),
-        _ => {
-            assert_eq!(ok, &json!({}), "unexpected reply shape for {op:?}");
-            Reply::Done(reply::Done::new(String::new()))
-        }
-    };
+    let argument = |key: &str| command[key].as_str().unwrap_or_default();
+    let channel = argument("channel").trim_start_matches('#');
+    let spec = CommandSpec::find(argument("op")).expect("the hub accepted the command");
+    let mut reply = Reply::parse(spec.replies, &ok.to_string(), argument)
+        .unwrap_or_else(|e| panic!("{e} in {ok}"));
 
     let mut out = Vec::new();
+    match &mut reply {
+        Reply::Published(reply) => {
+            text::push_published(channel, reply.subscribers, &mut out);
+            return to_lines(out);
+        }
+        Reply::Topic(reply) => reply.channel = channel.to_owned(),
+        Reply::Subscribed(reply) if spec.name == "subscribe" => reply.summary = "subscribed to",
+        Reply::Subscribed(reply) => reply.summary = "unsubscribed from",
+        Reply::Done(done) => assert_eq!(ok, &json!(done), "unexpected reply to {}", spec.name),
+        _ => {}
+    }
     text::push_ok(&reply, &mut out);
     to_lines(out)
-}
-
-fn deserialize<T: serde::de::DeserializeOwned>(value: &Value) -> T {
-    // Go through a string, because `RawValue` fields cannot be deserialized from a `Value`.
-    serde_json::from_str(&value.to_string()).unwrap_or_else(|e| panic!("{e} in {value}"))
 }
 
 fn render_event(event: &event::Event) -> String {

@@ -6,71 +6,15 @@ use crate::request::Request;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::protocol::command::{
-    ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Value,
+    ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Semantics, Value,
 };
 use std::borrow::Cow;
-
-/// Commands that depend on per-connection state and are therefore unavailable over plain HTTP.
-const CONNECTION_SCOPED_OPS: [Op; 14] = [
-    Op::Hello,
-    Op::Name,
-    Op::Whoami,
-    Op::Connected,
-    Op::Subscribe,
-    Op::Unsubscribe,
-    Op::Ack,
-    Op::Nack,
-    Op::Working,
-    Op::Serve,
-    Op::Unserve,
-    Op::Respond,
-    Op::Login,
-    Op::Close,
-];
-
-/// Commands without side effects, which may be sent as `GET` requests.
-const READ_ONLY_OPS: &[Op] = &[
-    Op::Help,
-    Op::Ip,
-    Op::Whois,
-    Op::Clients,
-    Op::Servers,
-    Op::Channels,
-    Op::Groups,
-    Op::Who,
-    Op::History,
-    Op::Search,
-    Op::Conversations,
-    Op::People,
-    Op::Members,
-    Op::Invites,
-    Op::Schedules,
-    Op::Routes,
-    Op::PushKey,
-    Op::Alerts,
-    Op::Silences,
-    Op::Heartbeats,
-    Op::Services,
-    Op::Reverse,
-    Op::Ping,
-    Op::Stats,
-    Op::Access,
-    Op::Retained,
-    Op::Sessions,
-    Op::Topic,
-    Op::Welcome,
-];
 
 /// Returns the commands that are available under `/v1`.
 pub(crate) fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
     COMMANDS.iter().filter(|spec| {
-        spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op)
+        spec.encodings != Encodings::TextOnly && spec.semantics != Semantics::ConnectionScoped
     })
-}
-
-/// Returns `true` if the command may be sent as a `GET` request.
-pub(crate) fn is_read_only(spec: &CommandSpec) -> bool {
-    READ_ONLY_OPS.contains(&spec.op)
 }
 
 /// Looks up the command served at `/v1/NAME`.
@@ -115,7 +59,7 @@ impl<'a> Arguments<'a> {
         body: &[u8],
     ) -> Result<Arguments<'a>, HttpError> {
         if !matches!(request.method, "GET" | "POST" | "PUT")
-            || request.method == "GET" && !is_read_only(spec)
+            || request.method == "GET" && spec.semantics != Semantics::ReadOnly
         {
             return Err(HttpError::new(
                 40500,

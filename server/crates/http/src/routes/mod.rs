@@ -38,7 +38,7 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
-use hubbub_shared::protocol::command::{COMMANDS, Command, CommandSpec, MAX_ARGS, Value};
+use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Reply, StatsReply};
 use hubbub_shared::{Op, clock};
@@ -348,7 +348,7 @@ impl Session {
             ))),
             ("POST", ["account", "token"]) => {
                 let arguments = account::token_arguments(&self.caller, body)?;
-                self.run_command(command_spec(Op::Token), request, arguments.as_bytes())
+                self.run_command(Op::Token.spec(), request, arguments.as_bytes())
                     .await
             }
             (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
@@ -513,7 +513,7 @@ impl Session {
     /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
         let command = Command {
-            spec: command_spec(Op::Stats),
+            spec: Op::Stats.spec(),
             id: None,
             values: [None; MAX_ARGS],
         };
@@ -798,13 +798,6 @@ fn error_format(endpoint: Endpoint<'_>) -> ErrorFormat {
     }
 }
 
-fn command_spec(op: Op) -> &'static CommandSpec {
-    COMMANDS
-        .iter()
-        .find(|spec| spec.op == op)
-        .expect("every command is in the table")
-}
-
 /// Builds the command `op`, ignoring any `arguments` that this command does not accept.
 ///
 /// `response_fields` comes from [`encode_response_fields`]. If present, it is passed as the
@@ -815,7 +808,7 @@ fn build_command<'a>(
     arguments: &[(&str, Option<Value<'a>>)],
 ) -> Command<'a> {
     let mut command = Command {
-        spec: command_spec(op),
+        spec: op.spec(),
         id: response_fields,
         values: [None; MAX_ARGS],
     };

@@ -4,7 +4,7 @@
 //! types, whose doc comments become the descriptions.
 
 use super::attachments::UploadResponse;
-use super::commands::{is_read_only, supported_commands};
+use super::commands::supported_commands;
 use super::inbound::pagerduty;
 use crate::error::ErrorBody;
 use crate::ntfy::account::{Account, Authorized, Health, Stats, Version};
@@ -13,8 +13,8 @@ use crate::ntfy::stream::{self, STREAM_KINDS};
 use crate::response::JSON;
 use hubbub_runtime::rt;
 use hubbub_shared::Op;
-use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec};
-use hubbub_shared::protocol::{conversation, delivery, people, reply};
+use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec, Semantics};
+use hubbub_shared::protocol::reply;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -120,7 +120,7 @@ impl Builder {
 
     fn add_command(&mut self, spec: &'static CommandSpec) {
         let name = spec.name;
-        let reply = self.reply_schema(spec.op);
+        let reply = self.reply_schema(spec);
         let properties: Map<_, _> = spec
             .args
             .iter()
@@ -141,7 +141,7 @@ impl Builder {
         )["requestBody"] =
             json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
 
-        if is_read_only(spec) {
+        if spec.semantics == Semantics::ReadOnly {
             // `GET /v1/stats` is also an ntfy endpoint, so its response has additional fields.
             let reply = if spec.op == Op::Stats {
                 self.schema::<Stats>()
@@ -166,57 +166,12 @@ impl Builder {
     }
 
     /// Returns the schema of a command's reply.
-    fn reply_schema(&mut self, op: Op) -> Value {
-        match op {
-            Op::Access => self.any_of::<reply::AccessReply, reply::DecisionReply>(),
-            Op::Alert => self.schema::<delivery::AlertReply>(),
-            Op::Alerts => self.schema::<delivery::AlertsReply>(),
-            Op::Channels => self.schema::<reply::ChannelsReply>(),
-            Op::Clients | Op::Who => self.schema::<reply::ClientsReply>(),
-            Op::Conversation => self.any_of::<conversation::ConversationsReply, reply::Done>(),
-            Op::Conversations => self.schema::<conversation::ConversationsReply>(),
-            Op::Search => self.schema::<reply::SearchReply>(),
-            Op::People | Op::Profile => self.schema::<people::PeopleReply>(),
-            Op::Private | Op::Members => self.schema::<people::MembersReply>(),
-            Op::Invite => self.any_of::<people::InviteReply, reply::Done>(),
-            Op::Invites => self.schema::<people::InvitesReply>(),
-            Op::Qr => self.schema::<people::QrReply>(),
-            Op::Create => self.schema::<reply::CreateReply>(),
-            Op::Group => self.any_of::<reply::RetryReply, reply::Done>(),
-            Op::Groups => self.schema::<reply::GroupsReply>(),
-            Op::Heartbeat => self.any_of::<delivery::HeartbeatReply, reply::Done>(),
-            Op::Heartbeats => self.schema::<delivery::HeartbeatsReply>(),
-            Op::Help => self.schema::<reply::HelpReply>(),
-            Op::History => self.schema::<reply::HistoryReply>(),
-            Op::Import => self.schema::<reply::ImportReply>(),
-            Op::Ip => self.schema::<reply::IpReply>(),
-            Op::Msg => self.schema::<reply::MsgReply>(),
-            Op::Ping => self.schema::<reply::PongReply>(),
-            Op::Publish => self.schema::<reply::PublishedReply>(),
-            Op::PushKey => self.schema::<delivery::PushKeyReply>(),
-            Op::Request => self.schema::<reply::RequestReply>(),
-            Op::Retained => self.schema::<reply::RetainedReply>(),
-            Op::Reverse | Op::Welcome => self.schema::<reply::TextReply>(),
-            Op::Route => json!({"anyOf": [
-                self.schema::<delivery::RouteReply>(),
-                self.schema::<delivery::RouteTestReply>(),
-                self.schema::<reply::Done>(),
-            ]}),
-            Op::Routes => self.schema::<delivery::RoutesReply>(),
-            Op::Schedule => self.schema::<reply::ScheduleReply>(),
-            Op::Schedules => self.schema::<reply::SchedulesReply>(),
-            Op::Servers => self.schema::<reply::ServersReply>(),
-            Op::Services => self.schema::<reply::ServicesReply>(),
-            Op::Sessions => self.schema::<reply::SessionsReply>(),
-            Op::Silence => self.any_of::<delivery::SilencesReply, reply::Done>(),
-            Op::Silences => self.schema::<delivery::SilencesReply>(),
-            Op::Stats => self.schema::<reply::StatsReply>(),
-            Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
-            Op::Topic => self.schema::<reply::TopicReply>(),
-            Op::Whois => self.schema::<reply::ClientInfo>(),
-            // If a new command needs an arm here and lacks one, `tests/interop/openapi.py` fails.
-            // That test calls every command and validates each reply against its schema.
-            _ => self.schema::<reply::Done>(),
+    fn reply_schema(&mut self, spec: &CommandSpec) -> Value {
+        let kinds = spec.replies.iter();
+        let schemas: Vec<_> = kinds.map(|kind| kind.schema(&mut self.schemas)).collect();
+        match schemas.as_slice() {
+            [only] => json!(only),
+            several => json!({"anyOf": several}),
         }
     }
 
