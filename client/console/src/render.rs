@@ -9,16 +9,11 @@ use hubbub_client::{Event, Gap, Message};
 use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::alert_label;
-use hubbub_shared::encoding::text::quoted_list;
+use hubbub_shared::encoding::text::{pluralize, quoted_list};
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::direct;
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
 use std::borrow::Cow;
-
-/// Formats a count with a singular or plural noun: `1 message`, `2 messages`.
-pub fn pluralize(n: u64, noun: &str) -> String {
-    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
-}
 
 /// Formats the line that confirms that a message was published.
 pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {

@@ -4,7 +4,7 @@
 use hubbub_client::conversation::{ConversationsReply, NotifyLevel};
 use hubbub_client::people::{PeopleReply, PersonInfo};
 use hubbub_client::{Client, Error, Subscription};
-use hubbub_console::render::pluralize;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::Pattern;
 use serde_json::{Map, Value};
 

@@ -11,7 +11,7 @@ pub(super) fn conversations(list: &ConversationsReply, rows: &mut RowWriter<'_>)
         };
         row += &format!(": {} unread", conversation.unread);
         if conversation.mentions > 0 && conversation.with.is_none() {
-            row += &format!(", {}", pluralize(conversation.mentions as usize, "mention"));
+            row += &format!(", {}", pluralize(conversation.mentions, "mention"));
         }
         if conversation.notify != NotifyLevel::default() {
             row += &format!(", notify={}", conversation.notify.as_str());

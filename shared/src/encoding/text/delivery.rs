@@ -2,14 +2,13 @@
 //!
 //! Each private function writes the rows of one reply and returns the summary for its `ok` line.
 
-use super::rows::{RowWriter, pluralize, quoted, with_omission_notes};
+use super::rows::{RowWriter, field, list_summary, pluralize, quoted, remark};
 use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, DeliveryInfo, HeartbeatInfo, HeartbeatReply,
     HeartbeatsReply, RouteConditions, RouteReply, RouteTestReply, RoutesReply, SilencesReply,
 };
-use std::fmt::Display;
 use std::time::Duration;
 
 /// Formats a route's conditions as the options of `route add`, such as `priority=4 after=15m`.
@@ -60,27 +59,11 @@ pub fn alert_summary(alert: &AlertInfo) -> String {
     }
 }
 
-/// Returns ` NAME=VALUE`, or an empty string if there is no value.
-fn field(name: &str, value: Option<impl Display>) -> String {
-    value.map_or(String::new(), |value| format!(" {name}={value}"))
-}
-
-/// Returns ` — TEXT`, or an empty string if there is no text.
-fn remark(text: &str) -> String {
-    if text.is_empty() {
-        String::new()
-    } else {
-        format!(" — {text}")
-    }
-}
-
 pub(super) fn route(reply: &RouteReply, rows: &mut RowWriter<'_>) -> String {
     if let Some(secret) = &reply.secret {
         rows.row(&format!("secret: {secret} (shown only once)"));
     }
-    if let Some(warning) = &reply.warning {
-        rows.row(&format!("warning: {warning}"));
-    }
+    rows.warning(reply.warning.as_deref());
     let route = &reply.route;
     format!(
         "{} route {} from {} to {}",
@@ -109,7 +92,7 @@ pub(super) fn routes(list: &RoutesReply, rows: &mut RowWriter<'_>) -> String {
             field("success", route.last_success_at.as_ref()),
         ));
     }
-    with_omission_notes(pluralize(list.routes.len(), "route"), list.truncated, &[])
+    list_summary(&list.routes, "route", list.truncated, &[])
 }
 
 pub(super) fn route_test(reply: &RouteTestReply, rows: &mut RowWriter<'_>) -> String {
@@ -181,7 +164,7 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             rows.row(&delivery_row(delivery));
         }
     }
-    with_omission_notes(pluralize(list.alerts.len(), "alert"), list.truncated, &[])
+    list_summary(&list.alerts, "alert", list.truncated, &[])
 }
 
 fn delivery_row(delivery: &DeliveryInfo) -> String {
@@ -199,9 +182,7 @@ fn delivery_row(delivery: &DeliveryInfo) -> String {
 }
 
 pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String {
-    if let Some(warning) = &list.warning {
-        rows.row(&format!("warning: {warning}"));
-    }
+    rows.warning(list.warning.as_deref());
     for silence in &list.silences {
         rows.row(&format!(
             "{} until={} by={}{}",
@@ -211,11 +192,7 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
             remark(&silence.reason)
         ));
     }
-    with_omission_notes(
-        pluralize(list.silences.len(), "silence"),
-        list.truncated,
-        &[],
-    )
+    list_summary(&list.silences, "silence", list.truncated, &[])
 }
 
 pub(super) fn heartbeat(reply: &HeartbeatReply, rows: &mut RowWriter<'_>) -> String {
@@ -234,11 +211,7 @@ pub(super) fn heartbeats(list: &HeartbeatsReply, rows: &mut RowWriter<'_>) -> St
     for heartbeat in &list.heartbeats {
         rows.row(&heartbeat_row(heartbeat));
     }
-    with_omission_notes(
-        pluralize(list.heartbeats.len(), "heartbeat"),
-        list.truncated,
-        &[],
-    )
+    list_summary(&list.heartbeats, "heartbeat", list.truncated, &[])
 }
 
 fn heartbeat_row(heartbeat: &HeartbeatInfo) -> String {

@@ -9,9 +9,9 @@ pub mod delivery;
 mod people;
 mod rows;
 
-pub use self::rows::quoted;
+pub use self::rows::{pluralize, quoted};
 
-use self::rows::{RowWriter, pluralize, with_omission_notes};
+use self::rows::{RowWriter, field, list_summary, remark, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};
 use super::{DirectRef, MessageRef, Payload, json};
 use crate::message::amendment::{DELETED_BY, EDITED};
@@ -22,7 +22,7 @@ use crate::protocol::command::{ArgKind, Command, CommandSpec, Encodings, MAX_ARG
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::event::Message;
 use crate::protocol::reply::{
-    AccessReply, ClientInfo, CommandHelp, GroupInfo, HistoryReply, Reply, SearchReply,
+    AccessReply, ClientInfo, CommandHelp, HistoryReply, Reply, SearchReply,
 };
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -334,15 +334,20 @@ fn push_title_and_attachment_cold(headers: &str, out: &mut Vec<u8>) {
 
 /// Returns the text of a stored message, with a note if it was edited or deleted.
 fn message_text(message: &Message) -> String {
-    let mut line = Vec::new();
-    push_title_and_attachment(message.headers.as_json(), &mut line);
-    push_payload(Payload::Json(message.data.get()), &mut line);
-    let text = String::from_utf8_lossy(&line);
+    let text = content(&message.headers, message.data.get());
     match message.headers.get(DELETED_BY) {
         Some(name) if text.is_empty() => format!("(deleted by {name})"),
         _ if message.headers.get(EDITED).is_some() => format!("{text} (edited)"),
-        _ => text.into_owned(),
+        _ => text,
     }
+}
+
+/// Returns the title, attachment and JSON payload of a message as one escaped line.
+fn content(headers: &Headers<'_>, json: &str) -> String {
+    let mut line = Vec::new();
+    push_title_and_attachment(headers.as_json(), &mut line);
+    push_payload(Payload::Json(json), &mut line);
+    String::from_utf8_lossy(&line).into_owned()
 }
 
 fn message_row(message: &Message) -> String {
@@ -458,10 +463,6 @@ pub fn push_error(error: &ProtocolError, out: &mut Vec<u8>) {
 
 /// Appends a successful reply: any rows, followed by the `ok` line.
 pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
-    if let Reply::Request(response) = reply {
-        return push_response(&response.service, Payload::Json(response.data.get()), out);
-    }
-
     let mut rows = RowWriter { out };
     let summary = match reply {
         Reply::Help(help) => {
@@ -496,11 +497,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             for info in &list.clients {
                 rows.client_row(info);
             }
-            with_omission_notes(
-                pluralize(list.clients.len(), "client"),
-                list.truncated,
-                &list.missing,
-            )
+            list_summary(&list.clients, "client", list.truncated, &list.missing)
         }
         Reply::Servers(list) => {
             for server in &list.servers {
@@ -527,11 +524,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Channels(list) => {
             for channel in &list.channels {
-                let topic = if channel.topic.is_empty() {
-                    String::new()
-                } else {
-                    format!(" — {}", channel.topic)
-                };
+                let topic = remark(&channel.topic);
                 let counts = format!(
                     "subscribers={} messages={}",
                     channel.subscribers, channel.messages
@@ -542,11 +535,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     channel.name, channel.retention
                 ));
             }
-            with_omission_notes(
-                pluralize(list.channels.len(), "channel"),
-                list.truncated,
-                &list.missing,
-            )
+            list_summary(&list.channels, "channel", list.truncated, &list.missing)
         }
         Reply::Topic(topic) if topic.topic.is_empty() => format!("{} has no topic", topic.channel),
         Reply::Topic(topic) => {
@@ -575,10 +564,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Invites(list) => people::invites(list, &mut rows),
         Reply::Qr(code) => people::qr(code, &mut rows),
         Reply::Members(list) => people::members(list, &mut rows),
-        Reply::Retry(retry) => format!(
-            "retried {}",
-            pluralize(retry.retried as usize, "dead letter")
-        ),
+        Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried, "dead letter")),
         Reply::Route(reply) => delivery::route(reply, &mut rows),
         Reply::Routes(list) => delivery::routes(list, &mut rows),
         Reply::RouteTest(reply) => delivery::route_test(reply, &mut rows),
@@ -589,7 +575,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Heartbeat(reply) => delivery::heartbeat(reply, &mut rows),
         Reply::Heartbeats(list) => delivery::heartbeats(list, &mut rows),
         Reply::Import(import) => {
-            format!("imported {}", pluralize(import.added as usize, "message"))
+            format!("imported {}", pluralize(import.added, "message"))
         }
         Reply::Schedule(schedule) => {
             let warning = if schedule.in_memory {
@@ -601,24 +587,14 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Schedules(list) => {
             for schedule in &list.schedules {
-                let mut line = Vec::new();
-                push_title_and_attachment(schedule.headers.as_json(), &mut line);
-                push_payload(Payload::Json(schedule.data.get()), &mut line);
-                let text = String::from_utf8_lossy(&line);
-                let key = schedule
-                    .key
-                    .as_ref()
-                    .map_or(String::new(), |key| format!(" key={key}"));
+                let text = content(&schedule.headers, schedule.data.get());
+                let key = field("key", schedule.key.as_ref());
                 rows.row(&format!(
                     "{} {}{key} [{}] {}: {text}",
                     schedule.id, schedule.at, schedule.channel, schedule.from
                 ));
             }
-            with_omission_notes(
-                pluralize(list.schedules.len(), "schedule"),
-                list.truncated,
-                &list.missing,
-            )
+            list_summary(&list.schedules, "schedule", list.truncated, &list.missing)
         }
         Reply::Retained(list) => {
             for retained in &list.retained {
@@ -630,14 +606,10 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     "{} [{}] {}{expiry}",
                     retained.at,
                     retained.channel,
-                    pluralize(retained.bytes as usize, "byte")
+                    pluralize(retained.bytes, "byte")
                 ));
             }
-            with_omission_notes(
-                pluralize(list.retained.len(), "retained message"),
-                list.truncated,
-                &[],
-            )
+            list_summary(&list.retained, "retained message", list.truncated, &[])
         }
         Reply::Sessions(list) => {
             for session in &list.sessions {
@@ -645,26 +617,20 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     .expires_at
                     .as_ref()
                     .map_or("connected".to_owned(), |at| format!("expires {at}"));
-                let subscriptions = pluralize(session.subscriptions as usize, "subscription");
+                let subscriptions = pluralize(session.subscriptions, "subscription");
                 rows.row(&format!(
                     "{} {} {:?}: {subscriptions}, {} queued, {state}",
                     session.id, session.name, session.client_id, session.queued
                 ));
             }
-            with_omission_notes(
-                pluralize(list.sessions.len(), "session"),
-                list.truncated,
-                &[],
-            )
+            list_summary(&list.sessions, "session", list.truncated, &[])
         }
-        Reply::Request(_) => String::new(), // handled above
+        Reply::Request(reply) => {
+            return push_response(&reply.service, Payload::Json(reply.data.get()), out);
+        }
         Reply::Services(list) => {
             for service in &list.services {
-                let about = if service.about.is_empty() {
-                    String::new()
-                } else {
-                    format!(" — {}", service.about)
-                };
+                let about = remark(&service.about);
                 rows.row(&format!(
                     "{} providers={} requests={} errors={} p50={}us p99={}us{about}",
                     service.name,
@@ -675,27 +641,16 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     service.p99_us
                 ));
             }
-            with_omission_notes(
-                pluralize(list.services.len(), "service"),
-                list.truncated,
-                &list.missing,
-            )
+            list_summary(&list.services, "service", list.truncated, &list.missing)
         }
         Reply::Groups(list) => {
-            for GroupInfo {
-                group,
-                channel,
-                members,
-                waiting,
-                in_flight,
-            } in &list.groups
-            {
+            for group in &list.groups {
                 rows.row(&format!(
-                    "{group} channel={channel} members={members} waiting={waiting} \
-                     in_flight={in_flight}"
+                    "{} channel={} members={} waiting={} in_flight={}",
+                    group.group, group.channel, group.members, group.waiting, group.in_flight
                 ));
             }
-            with_omission_notes(pluralize(list.groups.len(), "group"), false, &list.missing)
+            list_summary(&list.groups, "group", false, &list.missing)
         }
         Reply::Access(list) => {
             rows.access(list);
@@ -751,9 +706,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             }
         }
         Reply::Done(done) => {
-            if let Some(warning) = &done.warning {
-                rows.row(&format!("warning: {warning}"));
-            }
+            rows.warning(done.warning.as_deref());
             done.summary.clone()
         }
     };
@@ -788,12 +741,6 @@ pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
 
 impl RowWriter<'_> {
     fn access(&mut self, list: &AccessReply) {
-        let field = |label, value: &Option<String>| {
-            value
-                .as_ref()
-                .map(|value| format!(" {label}={value}"))
-                .unwrap_or_default()
-        };
         for account in &list.accounts {
             let password = if account.password {
                 ""
@@ -812,23 +759,23 @@ impl RowWriter<'_> {
                 .flatten()
                 .map(|rule| format!(" can={rule}"))
                 .collect::<String>();
-            let fields = field("expires", &token.expires_at)
-                + &field("used", &token.used_at)
-                + &field("by", &token.by);
+            let fields = field("expires", token.expires_at.as_ref())
+                + &field("used", token.used_at.as_ref())
+                + &field("by", token.by.as_ref());
             self.row(&format!(
                 "token {} {}{restrictions}{fields} {}",
                 token.id, token.account, token.label
             ));
         }
         for rule in &list.rules {
-            let by = field("by", &rule.by);
+            let by = field("by", rule.by.as_ref());
             self.row(&format!(
                 "rule {} {} {}{by}",
                 rule.who, rule.subject, rule.access
             ));
         }
         for ban in &list.bans {
-            let fields = field("until", &ban.until) + &field("by", &ban.by);
+            let fields = field("until", ban.until.as_ref()) + &field("by", ban.by.as_ref());
             self.row(&format!("ban {}{fields} {}", ban.target, ban.reason));
         }
     }
@@ -912,9 +859,7 @@ impl RowWriter<'_> {
         if !info.channels.is_empty() {
             let _ = write!(line, " channels={}", info.channels.join(","));
         }
-        if let Some(reason) = &info.reason {
-            let _ = write!(line, " closed={reason}");
-        }
+        line += &field("closed", info.reason.as_ref());
         if let (Some(messages_in), Some(messages_out)) = (info.messages_in, info.messages_out) {
             let _ = write!(line, " in={messages_in} out={messages_out}");
         }

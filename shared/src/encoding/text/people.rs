@@ -1,6 +1,6 @@
 //! The text form of the replies about people, invitations and private channels.
 
-use super::rows::{RowWriter, pluralize, with_omission_notes};
+use super::rows::{RowWriter, list_summary, pluralize};
 use crate::protocol::people::{InviteReply, InvitesReply, MembersReply, PeopleReply, QrReply};
 
 pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
@@ -15,7 +15,7 @@ pub(super) fn people(list: &PeopleReply, rows: &mut RowWriter<'_>) -> String {
         }
         rows.row(&row);
     }
-    with_omission_notes(pluralize(list.people.len(), "account"), list.truncated, &[])
+    list_summary(&list.people, "account", list.truncated, &[])
 }
 
 pub(super) fn invite(reply: &InviteReply, rows: &mut RowWriter<'_>) -> String {

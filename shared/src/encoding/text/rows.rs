@@ -2,6 +2,7 @@
 
 use crate::encoding::escape::push_escaped;
 use std::borrow::Cow;
+use std::fmt::Display;
 
 /// Wraps `name` in double quotes if it contains a space, for use as a command argument.
 #[inline]
@@ -24,10 +25,43 @@ impl RowWriter<'_> {
         push_escaped(text, self.out);
         self.out.push(b'\n');
     }
+
+    pub(super) fn warning(&mut self, warning: Option<&str>) {
+        if let Some(warning) = warning {
+            self.row(&format!("warning: {warning}"));
+        }
+    }
 }
 
-pub(super) fn pluralize(n: usize, noun: &str) -> String {
-    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+/// Formats a count with a singular or plural noun: `1 message`, `2 messages`.
+pub fn pluralize(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
+/// Returns ` NAME=VALUE`, or an empty string if there is no value.
+pub(super) fn field(name: &str, value: Option<impl Display>) -> String {
+    value.map_or(String::new(), |value| format!(" {name}={value}"))
+}
+
+/// Returns ` — TEXT`, or an empty string if there is no text.
+pub(super) fn remark(text: &str) -> String {
+    if text.is_empty() {
+        String::new()
+    } else {
+        format!(" — {text}")
+    }
+}
+
+/// Returns the summary of a list: its length, and why it is incomplete. `missing` names the servers
+/// that did not respond.
+pub(super) fn list_summary<T>(
+    items: &[T],
+    noun: &str,
+    truncated: bool,
+    missing: &[String],
+) -> String {
+    with_omission_notes(pluralize(items.len(), noun), truncated, missing)
 }
 
 pub(super) fn with_omission_notes(

@@ -10,11 +10,11 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_error, print_notice};
 use hubbub_console::prompt;
-use hubbub_console::render::pluralize;
 use hubbub_console::table::{Align, Table};
 use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_conditions;
+use hubbub_shared::encoding::text::pluralize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -241,7 +241,7 @@ async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
         (0, _) => return Ok(()),
         (failed, total) => format!(
             "{failed} of {} did not accept the test",
-            pluralize(total as u64, "target")
+            pluralize(total, "target")
         ),
     };
     Err(Failure::new(Exit::Rejected, message))

@@ -9,9 +9,10 @@ use clap::Args;
 use hubbub_client::{Error, Headers};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::input;
 use hubbub_console::output::{Output, print_notice};
-use hubbub_console::{input, render};
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::pluralize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -89,7 +90,7 @@ pub(crate) async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure>
         let to = escape_text(to);
         let confirmation = match reply.delivered_to.len() as u64 {
             0 => format!("{to} is offline; the message will be delivered later\n"),
-            clients => format!("sent to {to} ({})\n", render::pluralize(clients, "client")),
+            clients => format!("sent to {to} ({})\n", pluralize(clients, "client")),
         };
         out.text(&confirmation)?;
     }

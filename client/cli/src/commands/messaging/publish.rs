@@ -20,6 +20,7 @@ use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::{self, PRIORITIES};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -552,7 +553,7 @@ impl<'a> Publisher<'a> {
                 self.progress.clear();
                 failure.message.push_str(&format!(
                     "; published {} before the error",
-                    render::pluralize(self.sent, "message")
+                    pluralize(self.sent, "message")
                 ));
                 Err(failure)
             }
@@ -572,7 +573,7 @@ impl<'a> Publisher<'a> {
                 ))?,
                 _ => out.text(&format!(
                     "published {} to {}\n",
-                    render::pluralize(self.sent, "message"),
+                    pluralize(self.sent, "message"),
                     escape_text(self.channel)
                 ))?,
             }
@@ -587,7 +588,7 @@ impl<'a> Publisher<'a> {
     fn with_accepted_count(&mut self, mut failure: Failure) -> Failure {
         self.progress.clear();
         if self.sent > 0 {
-            let sent = render::pluralize(self.sent, "message");
+            let sent = pluralize(self.sent, "message");
             let accepted = match failure.exit {
                 Exit::Rejected => match self.confirmed {
                     0 => format!("; any of the {sent} sent so far may be missing"),

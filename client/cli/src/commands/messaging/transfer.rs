@@ -9,9 +9,9 @@ use hubbub_client::{Client, Code, Error};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, push_json};
-use hubbub_console::render;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::id::MessageId;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -222,7 +222,7 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
         };
         out.text(&format!(
             "imported {}{skipped}\n",
-            render::pluralize(added, "message")
+            pluralize(added, "message")
         ))?;
     }
     out.flush()?;

@@ -12,6 +12,7 @@ use hubbub_client::direct::is_direct_channel;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_console::render;
 use hubbub_console::style::Style;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::encoding::{Payload, json as wire};
 use hubbub_shared::message::mentions;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
@@ -170,7 +171,7 @@ impl App {
         }
         // Unless the newest messages are loaded, paging through the history reveals the gap.
         if self.conversations[index].scrollback.newer.is_none() {
-            let text = format!("{} missed", render::pluralize(gap.missed, "message"));
+            let text = format!("{} missed", pluralize(gap.missed, "message"));
             self.conversations[index].push_gap(now, text);
         }
     }

@@ -6,7 +6,7 @@ use crate::full::model::conversation::Conversation;
 use crate::full::model::entry::id_before;
 use crate::full::model::paging::{Page, PageBounds};
 use hubbub_client::{Message, MessageId};
-use hubbub_console::render::pluralize;
+use hubbub_shared::encoding::text::pluralize;
 use std::collections::HashSet;
 
 /// Maximum number of unread messages that are replayed.

@@ -2,7 +2,7 @@
 //! all other channels as a collapsed tree.
 
 use super::picker::{MAX_QUERY_CHARS, rank};
-use hubbub_console::render::pluralize;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::{ChannelName, is_system_channel};
 use std::collections::{BTreeMap, HashSet};
 
@@ -198,7 +198,7 @@ impl Switcher {
                     "  ".repeat(depth),
                     prefix.trim_end_matches('.')
                 ),
-                about: pluralize(names.len() as u64, "channel"),
+                about: pluralize(names.len(), "channel"),
                 choice: Choice::Toggle(prefix.to_owned()),
             });
             if is_expanded {

@@ -9,7 +9,7 @@ use crate::full::text::mention::find_ignore_case;
 use crate::full::text::sanitize::{cells, sanitize, sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
 use chrono::{DateTime, Local, NaiveDateTime};
-use hubbub_console::render::pluralize;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
 use ratatui::style::{Modifier, Style};
 use std::borrow::Cow;

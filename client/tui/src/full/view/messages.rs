@@ -5,7 +5,7 @@ use crate::full::app::{App, Mode};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::text::sanitize::{sanitize_line, width};
 use hubbub_client::conversation::NotifyLevel;
-use hubbub_console::render::pluralize;
+use hubbub_shared::encoding::text::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Modifier;

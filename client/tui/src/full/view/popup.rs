@@ -9,7 +9,7 @@ use crate::full::input::picker::Picker;
 use crate::full::input::switcher::Switcher;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
-use hubbub_console::render::pluralize;
+use hubbub_shared::encoding::text::pluralize;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::{Modifier, Style};
@@ -123,10 +123,7 @@ fn draw_results(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16, results
         (Some(error), _) => error.clone(),
         (None, 0) if results.loading => "searching".to_owned(),
         (None, 0) => "no results".to_owned(),
-        (None, n) => format!(
-            "{}{more}; Enter opens, Esc closes",
-            pluralize(n as u64, "result")
-        ),
+        (None, n) => format!("{}{more}; Enter opens, Esc closes", pluralize(n, "result")),
     };
     let title = sanitize_line(&format!("search: {}  {status}", results.words())).into_owned();
     // The padding makes the list as wide as the screen.
