@@ -262,9 +262,10 @@ impl<'a> BatchPrefixes<'a> {
         // Only the last digit of `seq` is patched, so each multiple of 10 needs a new template.
         let start = out.len();
         let seq = self.first.seq + n as u64;
-        let Some((template, last_digit)) =
-            self.template.as_ref().filter(|_| !seq.is_multiple_of(10))
-        else {
+        if seq.is_multiple_of(10) {
+            self.template = None;
+        }
+        let Some((template, last_digit)) = &self.template else {
             let id = self.first.id.map(|first| first.offset_by(n));
             let last_digit = push_before_payload(
                 &MessageRef {

@@ -157,9 +157,8 @@ fn range_in(raw_command: &[u8], text: &str) -> Range<usize> {
 
 #[inline]
 fn strip_prefix<'a>(raw_command: &'a str, prefix: &[u8]) -> Option<&'a str> {
-    raw_command
-        .get(prefix.len()..)
-        .filter(|_| has_prefix(raw_command, prefix))
+    let rest = raw_command.get(prefix.len()..)?;
+    has_prefix(raw_command, prefix).then_some(rest)
 }
 
 #[inline]

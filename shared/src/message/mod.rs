@@ -84,11 +84,12 @@ impl<'a> Message<'a> {
 
     /// Returns the bytes that were published. The inverse of [`Message::from_bytes`].
     pub fn to_bytes(&self) -> Cow<'_, [u8]> {
-        unpack(
-            self.payload.get(),
-            self.headers.as_json().filter(|_| self.headers.is_base64()),
-            |_, _| {},
-        )
+        let headers = if self.headers.is_base64() {
+            self.headers.as_json()
+        } else {
+            None
+        };
+        unpack(self.payload.get(), headers, |_, _| {})
     }
 
     /// Returns the combined size of the payload, headers and reply channel in bytes.

@@ -87,7 +87,8 @@ impl<'a> Message<'a> {
         }
 
         let type_name = match dialect {
-            Dialect::Plain => members.name.filter(|_| members.class.is_none()),
+            Dialect::Plain if members.class.is_some() => None,
+            Dialect::Plain => members.name,
             Dialect::Pickle => members.class,
         };
         let Some(raw) = type_name else {
@@ -136,8 +137,8 @@ impl<'a> Message<'a> {
             .strip_prefix(':')?
             .trim_ascii_end()
             .strip_suffix('}')?;
-        let type_name = parse_string(type_name).filter(|_| key == dialect.key())?;
-        Some(Message {
+        let type_name = parse_string(type_name)?;
+        (key == dialect.key()).then_some(Message {
             dialect,
             type_name,
             data: data.trim_ascii(),
