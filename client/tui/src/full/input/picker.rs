@@ -1,136 +1,41 @@
 //! A fuzzy-filtered list with a selection, used by the history search. The conversation switcher
 //! shares its ranking.
 
-/// Scoring weights, modeled on fzf's. Only their relative sizes matter.
-mod points {
-    /// Base score of each matched character.
-    pub(super) const MATCH: i32 = 16;
-    /// Bonus for directly following the previous match.
-    pub(super) const CONSECUTIVE: i32 = 12;
-    /// Bonus for a match at a word boundary.
-    pub(super) const BOUNDARY: i32 = 10;
-    /// Bonus for a match at the start of the item.
-    pub(super) const START: i32 = 14;
-    /// Bonus for an uppercase letter after a lowercase one.
-    pub(super) const CAMEL_CASE: i32 = 9;
-    /// Maximum penalty for a gap between matches. Each skipped character costs one point. The cap
-    /// lets a distant match at a word boundary still score well.
-    pub(super) const MAX_GAP_PENALTY: usize = 8;
-    /// Bonus for matching the entire item.
-    pub(super) const EXACT: i32 = 40;
-}
+use nucleo_matcher::chars::to_lower_case;
+use nucleo_matcher::{Config, Matcher, Utf32String};
+use std::cmp::Reverse;
 
 /// Maximum query length in characters. The limit ensures that thousands of items can be ranked
 /// within one frame.
 pub(crate) const MAX_QUERY_CHARS: usize = 64;
+/// Number of characters of an item that are searched. The matcher's 16-bit arithmetic overflows for
+/// a match that starts after about 21,800.
+const MAX_ITEM_CHARS: usize = 20_000;
 
 /// Returns the indices of the matching items, stably sorted from best to worst.
 ///
 /// An item matches if it contains `query` as a case-insensitive subsequence. An empty query matches
 /// every item.
 pub(crate) fn rank(query: &str, items: &[&str]) -> Vec<usize> {
-    let query: Vec<char> = query.chars().map(fold_case).collect();
-    let mut scored: Vec<(i32, usize)> = items
-        .iter()
-        .enumerate()
-        .filter_map(|(index, item)| Some((score(&query, item)?, index)))
-        .collect();
-    scored.sort_by_key(|(score, index)| (std::cmp::Reverse(*score), *index));
-    scored.into_iter().map(|(_, index)| index).collect()
-}
+    let mut config = Config::DEFAULT;
+    config.normalize = false;
+    config.prefer_prefix = true;
+    let mut matcher = Matcher::new(config);
+    let needle = Utf32String::from(query.chars().map(to_lower_case).collect::<String>());
 
-/// Lowercases `c`, unless its lowercase form has several characters.
-fn fold_case(c: char) -> char {
-    let mut lower = c.to_lowercase();
-    lower.next().filter(|_| lower.next().is_none()).unwrap_or(c)
-}
-
-fn is_subsequence(query: &[char], item: &str) -> bool {
-    let mut chars = item.chars().map(fold_case);
-    query.iter().all(|expected| chars.any(|c| c == *expected))
-}
-
-/// Returns the best score over all ways to match the lowercase `query` as a subsequence of `item`,
-/// or `None` if it does not match.
-fn score(query: &[char], item: &str) -> Option<i32> {
-    // Reject non-matching items cheaply before the dynamic programming below.
-    if !is_subsequence(query, item) {
-        return None;
-    }
-    let chars: Vec<char> = item.chars().collect();
-    let bonuses: Vec<i32> = (0..chars.len())
-        .map(|index| position_bonus(&chars, index))
-        .collect();
-    let chars: Vec<char> = chars.into_iter().map(fold_case).collect();
-
-    // `scores[i]` is the best score for the query characters processed so far, given that the last
-    // of them is matched at index `i`.
-    let mut scores: Vec<Option<i32>> = Vec::new();
-    for (query_index, expected) in query.iter().enumerate() {
-        let mut next_scores = vec![None; chars.len()];
-        let mut best_distant = None;
-        for index in 0..chars.len() {
-            // All earlier matches at a distance of `MAX_GAP_PENALTY` or more have the same penalty.
-            // Only the best of them matters, so keep a running maximum instead of rescanning them.
-            if let Some(from) = index
-                .checked_sub(points::MAX_GAP_PENALTY + 1)
-                .filter(|_| query_index > 0)
-            {
-                best_distant = best_distant.max(scores[from]);
-            }
-            if chars[index] == *expected {
-                let before = if query_index == 0 {
-                    Some(0)
-                } else {
-                    best_predecessor(&scores, best_distant, index)
-                };
-                next_scores[index] = before.map(|before| before + points::MATCH + bonuses[index]);
-            }
+    let mut scored = Vec::new();
+    for (index, item) in items.iter().enumerate() {
+        // The matcher folds case too, but misses lowercase variants such as the final sigma.
+        let fold = |c: char| if c.is_ascii() { c } else { to_lower_case(c) };
+        let item: String = item.chars().take(MAX_ITEM_CHARS).map(fold).collect();
+        let item = Utf32String::from(item);
+        if let Some(score) = matcher.fuzzy_match(item.slice(..), needle.slice(..)) {
+            let is_exact = item.len() == needle.len();
+            scored.push((Reverse((is_exact, score)), index));
         }
-        scores = next_scores;
     }
-
-    let best = if query.is_empty() {
-        Some(0)
-    } else {
-        scores.into_iter().flatten().max()
-    };
-    let exact_bonus = if chars == query { points::EXACT } else { 0 };
-    best.map(|best| best + exact_bonus)
-}
-
-/// Returns the best score with which the previous query character can be matched before `index`,
-/// including the gap penalty or the bonus for a consecutive match.
-///
-/// `best_distant` is the best of the `scores` that are far enough back to incur the maximum
-/// penalty.
-fn best_predecessor(
-    scores: &[Option<i32>],
-    best_distant: Option<i32>,
-    index: usize,
-) -> Option<i32> {
-    let near = scores[index.saturating_sub(points::MAX_GAP_PENALTY)..index]
-        .iter()
-        .rev()
-        .zip(0..);
-    let near = near.filter_map(|(score_so_far, gap)| {
-        Some((*score_so_far)? + if gap == 0 { points::CONSECUTIVE } else { -gap })
-    });
-    near.max()
-        .max(best_distant.map(|best_distant| best_distant - points::MAX_GAP_PENALTY as i32))
-}
-
-/// Returns the bonus for a match at `index`.
-fn position_bonus(chars: &[char], index: usize) -> i32 {
-    // The item starts after any leading punctuation, such as `#` or `@`.
-    if chars[..index].iter().all(|c| !c.is_alphanumeric()) {
-        return points::START;
-    }
-    match (chars[index - 1], chars[index]) {
-        (before, _) if !before.is_alphanumeric() => points::BOUNDARY,
-        (before, c) if before.is_lowercase() && c.is_uppercase() => points::CAMEL_CASE,
-        _ => 0,
-    }
+    scored.sort_unstable();
+    scored.into_iter().map(|(_, index)| index).collect()
 }
 
 /// A list with a query and a selected item.
@@ -258,6 +163,11 @@ mod tests {
             .collect()
     }
 
+    fn is_subsequence(query: &[char], item: &str) -> bool {
+        let mut chars = item.chars().map(to_lower_case);
+        query.iter().all(|expected| chars.any(|c| c == *expected))
+    }
+
     #[test]
     fn better_match_ranks_first() {
         for (query, better, worse) in [
@@ -289,6 +199,8 @@ mod tests {
         assert_eq!(ranked("x", &["ops", ""]), [""; 0]);
         assert_eq!(ranked("opss", &["ops"]), [""; 0]);
         assert_eq!(ranked("Ä", &["bär"]), ["bär"]);
+        assert!(rank("ab", &[&("x".repeat(70_000) + "ab")]).is_empty());
+        assert_eq!(ranked("ος", &["νέος κόσμος"]), ["νέος κόσμος"]);
     }
 
     #[test]
@@ -356,7 +268,7 @@ mod tests {
         ) {
             let items: Vec<&str> = items.iter().map(String::as_str).collect();
             let matches = rank(&query, &items);
-            let folded: Vec<char> = query.chars().map(fold_case).collect();
+            let folded: Vec<char> = query.chars().map(to_lower_case).collect();
             for (index, item) in items.iter().enumerate() {
                 prop_assert_eq!(
                     matches.contains(&index),
