@@ -3,7 +3,7 @@
 use crate::ansi::plain_text;
 use crate::output::{OutputFormat, push_json, push_payload};
 use crate::style::Style;
-use crate::table::{Align, Table, format_seconds};
+use crate::table::{Table, format_seconds, or_dash};
 use crate::units;
 use hubbub_client::{Event, Gap, Message};
 use hubbub_shared::encoding::escape::{escape_text, push_escaped};
@@ -14,6 +14,7 @@ use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::names::direct;
 use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
 use std::borrow::Cow;
+use std::net::{Ipv4Addr, SocketAddr};
 
 /// Formats the line that confirms that a message was published.
 pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
@@ -210,108 +211,49 @@ pub fn missing_servers_warning(servers: &[String]) -> Option<String> {
     })
 }
 
-/// Renders a table of servers. The connected server is marked with `*`.
-pub fn servers(servers: &[ServerInfo], style: Style) -> String {
-    let mut table = Table::new(&[
-        ("NAME", Align::Left),
-        ("STATE", Align::Left),
-        ("CLIENTS", Align::Right),
-        ("CHANNELS", Align::Right),
-        ("LOAD", Align::Right),
-        ("UP", Align::Right),
-        ("PID", Align::Right),
-        ("ADDRESS", Align::Left),
-        ("PEER ADDRESS", Align::Left),
-    ]);
-    for server in servers {
-        table.add_row([
-            format!("{}{}", server.name, if server.is_self { "*" } else { "" }),
-            server.state.clone(),
-            server.clients.to_string(),
-            server
-                .channels
-                .map_or("-".to_owned(), |count| count.to_string()),
-            format!("{:.0}%", server.load * 100.0),
-            format_seconds(server.uptime_s),
-            server.pid.to_string(),
-            server.client_addr.clone(),
-            server.peer_addr.clone().unwrap_or_else(|| "-".to_owned()),
-        ]);
-    }
-    table.render(style)
+/// Returns a table of servers. The connected server is marked with `*`.
+pub fn servers(servers: &[ServerInfo]) -> Table<'_, ServerInfo> {
+    Table::new(servers)
+        .left("NAME", |server| {
+            format!("{}{}", server.name, if server.is_self { "*" } else { "" })
+        })
+        .left("STATE", |server| &server.state)
+        .right("CLIENTS", |server| server.clients)
+        .right("CHANNELS", |server| or_dash(server.channels))
+        .right("LOAD", |server| format!("{:.0}%", server.load * 100.0))
+        .right("UP", |server| format_seconds(server.uptime_s))
+        .right("PID", |server| server.pid)
+        .left("ADDRESS", |server| &server.client_addr)
+        .left("PEER ADDRESS", |server| or_dash(server.peer_addr.as_ref()))
 }
 
-/// Renders a table of clients. If any client has disconnected, shows message counts and close
+/// Returns a table of clients. If any client has disconnected, shows message counts and close
 /// reasons instead of channels.
-pub fn clients(clients: &[ClientInfo], style: Style) -> String {
-    let any_closed = clients.iter().any(|client| client.closed_at.is_some());
-    let common_cells = |client: &ClientInfo| {
-        let name = format!("{}@{}", client.name, client.server);
-        let address = std::net::SocketAddr::new(
-            client
-                .ip
-                .parse()
-                .unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()),
-            client.port,
-        );
-        (
-            name,
-            address.to_string(),
-            client.encoding.clone(),
-            format_seconds(client.duration_s),
-        )
-    };
+pub fn clients(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
+    let table = Table::new(clients)
+        .left("NAME", |client| {
+            format!("{}@{}", client.name, client.server)
+        })
+        .left("ADDRESS", |client| {
+            let ip = client.ip.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            SocketAddr::new(ip, client.port)
+        })
+        .left("ENCODING", |client| &client.encoding)
+        .right("DURATION", |client| format_seconds(client.duration_s));
+    if clients.iter().all(|client| client.closed_at.is_none()) {
+        return table.left("CHANNELS", |client| quoted_list(&client.channels));
+    }
 
-    if any_closed {
-        let mut table = Table::new(&[
-            ("NAME", Align::Left),
-            ("ADDRESS", Align::Left),
-            ("ENCODING", Align::Left),
-            ("DURATION", Align::Right),
-            ("IN", Align::Right),
-            ("OUT", Align::Right),
-            ("CLOSED", Align::Left),
-        ]);
-        for client in clients {
-            let (name, address, encoding, duration) = common_cells(client);
-            let format_count = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
-            let closed = match (&client.closed_at, &client.reason) {
+    let count = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
+    table
+        .right("IN", |client| count(client.messages_in))
+        .right("OUT", |client| count(client.messages_out))
+        .left("CLOSED", |client| {
+            match (&client.closed_at, &client.reason) {
                 (Some(at), Some(reason)) => format!("{at} {reason}"),
                 _ => "open".to_owned(),
-            };
-            let messages_in = format_count(client.messages_in);
-            let messages_out = format_count(client.messages_out);
-            table.add_row([
-                name,
-                address,
-                encoding,
-                duration,
-                messages_in,
-                messages_out,
-                closed,
-            ]);
-        }
-        return table.render(style);
-    }
-
-    let mut table = Table::new(&[
-        ("NAME", Align::Left),
-        ("ADDRESS", Align::Left),
-        ("ENCODING", Align::Left),
-        ("DURATION", Align::Right),
-        ("CHANNELS", Align::Left),
-    ]);
-    for client in clients {
-        let (name, address, encoding, duration) = common_cells(client);
-        table.add_row([
-            name,
-            address,
-            encoding,
-            duration,
-            quoted_list(&client.channels),
-        ]);
-    }
-    table.render(style)
+            }
+        })
 }
 
 #[cfg(test)]
@@ -414,7 +356,7 @@ mod tests {
             row("beta", "suspect", None, 0.0),
         ];
         assert_eq!(
-            servers(&rows, Style::PLAIN),
+            servers(&rows).render(Style::PLAIN),
             "NAME    STATE    CLIENTS  CHANNELS  LOAD     UP  PID  ADDRESS     PEER ADDRESS\n\
              alpha*  alive         12         3   50%  5m 2s    7  alpha:7411  alpha:7412\n\
              beta    suspect       12         3    0%  5m 2s    7  beta:7411   -\n"

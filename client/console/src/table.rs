@@ -3,75 +3,73 @@
 
 use crate::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
+use std::fmt::Display;
 use unicode_width::UnicodeWidthStr;
 
-/// The alignment of a column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Align {
+/// A table with one row for each item of a slice.
+pub struct Table<'a, T> {
+    items: &'a [T],
+    /// The header, followed by one line for each item.
+    lines: Vec<String>,
+}
+
+enum Align {
     Left,
     Right,
 }
 
-/// A table with a fixed set of titled columns.
-pub struct Table {
-    columns: &'static [(&'static str, Align)],
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    pub fn new(columns: &'static [(&'static str, Align)]) -> Self {
+impl<'a, T> Table<'a, T> {
+    /// Creates a table without columns.
+    pub fn new(items: &'a [T]) -> Self {
         Table {
-            columns,
-            rows: Vec::new(),
+            items,
+            lines: vec![String::new(); items.len() + 1],
         }
     }
 
-    /// Adds a row, which must have one cell per column.
-    pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
-        debug_assert_eq!(N, self.columns.len());
-        self.rows
-            .push(cells.iter().map(|cell| escape_text(cell)).collect());
+    /// Adds a left-aligned column.
+    pub fn left<C: Display>(self, title: &str, cell: impl Fn(&'a T) -> C) -> Self {
+        let cells = self.items.iter().map(|item| cell(item).to_string());
+        self.column(title, cells.collect(), Align::Left)
+    }
+
+    /// Adds a right-aligned column.
+    pub fn right<C: Display>(self, title: &str, cell: impl Fn(&'a T) -> C) -> Self {
+        let cells = self.items.iter().map(|item| cell(item).to_string());
+        self.column(title, cells.collect(), Align::Right)
     }
 
     /// Renders the table. Without rows, the header is omitted too, so that scripts see no output.
     pub fn render(&self, style: Style) -> String {
-        if self.rows.is_empty() {
+        if self.items.is_empty() {
             return String::new();
         }
-
-        let widths: Vec<usize> = (0..self.columns.len())
-            .map(|column| {
-                let cells = self.rows.iter().map(|row| row[column].width());
-                cells.max().unwrap_or(0).max(self.columns[column].0.len())
-            })
-            .collect();
-
-        let header: Vec<String> = self
-            .columns
-            .iter()
-            .map(|(title, _)| (*title).to_owned())
-            .collect();
-        let mut out = style.dim(&self.format_row(&header, &widths));
-        out.push('\n');
-        for row in &self.rows {
-            out.push_str(&self.format_row(row, &widths));
-            out.push('\n');
+        let mut out = style.dim(self.lines[0].trim_end()) + "\n";
+        for line in &self.lines[1..] {
+            out.extend([line.trim_end(), "\n"]);
         }
         out
     }
 
-    fn format_row(&self, cells: &[String], widths: &[usize]) -> String {
-        let mut line = String::new();
-        for ((cell, width), (_, align)) in cells.iter().zip(widths).zip(self.columns) {
+    fn column(mut self, title: &str, cells: Vec<String>, align: Align) -> Self {
+        let mut column = vec![title.to_owned()];
+        column.extend(cells.iter().map(|cell| escape_text(cell)));
+        let width = column.iter().map(|cell| cell.width()).max().unwrap_or(0);
+
+        for (line, cell) in self.lines.iter_mut().zip(&column) {
             let padding = " ".repeat(width - cell.width());
             match align {
                 Align::Left => line.extend([cell, &padding, "  "]),
                 Align::Right => line.extend([&padding, cell, "  "]),
             }
         }
-        line.truncate(line.trim_end().len());
-        line
+        self
     }
+}
+
+/// Formats an optional value as a cell, with `-` for `None`.
+pub fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Renders `key: value` lines with aligned values.
@@ -106,21 +104,21 @@ mod tests {
 
     #[test]
     fn wide_characters_take_two_columns() {
-        let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right)]);
-        table.add_row(["运维.告警".into(), "1".into()]);
+        let table = Table::new(&["运维.告警"])
+            .left("NAME", |name| name)
+            .right("N", |_| 1);
         assert_eq!(table.render(Style::PLAIN), "NAME       N\n运维.告警  1\n");
     }
 
     #[test]
     fn columns_are_aligned_and_cells_escaped() {
-        let mut table = Table::new(&[
-            ("NAME", Align::Left),
-            ("N", Align::Right),
-            ("TOPIC", Align::Left),
-        ]);
-        assert_eq!(table.render(Style::PLAIN), "");
-        table.add_row(["bob".into(), "7".into(), "a\x1b[2J".into()]);
-        table.add_row(["somebody".into(), "1234".into(), String::new()]);
+        let rows = [("bob", 7, "a\x1b[2J"), ("somebody", 1234, "")];
+        let empty = Table::new(&rows[..0]).left("NAME", |row| row.0);
+        assert_eq!(empty.render(Style::PLAIN), "");
+        let table = Table::new(&rows)
+            .left("NAME", |row| row.0)
+            .right("N", |row| row.1)
+            .left("TOPIC", |row| row.2);
         assert_eq!(
             table.render(Style::PLAIN),
             "NAME         N  TOPIC\nbob          7  a\\x1b[2J\nsomebody  1234\n"

@@ -6,7 +6,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::render;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::Table;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -74,7 +74,7 @@ pub(crate) async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), 
             let truncated = list.truncated && args.limit.is_none();
             print_list(
                 out,
-                &render::clients(&list.clients, out.style),
+                &render::clients(&list.clients),
                 "no clients",
                 truncated,
                 &list.missing,
@@ -115,7 +115,7 @@ pub(crate) async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Fai
         .run_command("servers", (), |list: &ServersReply, out| {
             print_list(
                 out,
-                &render::servers(&list.servers, out.style),
+                &render::servers(&list.servers),
                 "no servers",
                 false,
                 &[],
@@ -143,39 +143,25 @@ pub(crate) struct ChannelsArgs {
 pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
     let params = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
     globals
-        .run_command("channels", params, |list: &ChannelsReply, out| {
-            let mut table = Table::new(&[
-                ("NAME", Align::Left),
-                ("SUBSCRIBERS", Align::Right),
-                ("MESSAGES", Align::Right),
-                ("RETENTION", Align::Left),
-                ("CREATED", Align::Left),
-                ("TOPIC", Align::Left),
-            ]);
-            for channel in &list.channels {
-                let note = if channel.private { " (private)" } else { "" };
-                table.add_row([
-                    format!("{}{note}", render::channel_label(&channel.name)),
-                    channel.subscribers.to_string(),
-                    channel.messages.to_string(),
-                    format!(
-                        "{}{}",
-                        channel.retention,
-                        if channel.durable { ", durable" } else { "" }
-                    ),
-                    channel.created_at.clone(),
-                    channel.topic.clone(),
-                ]);
-            }
-            print_list(
-                out,
-                &table.render(out.style),
-                "no channels",
-                list.truncated,
-                &list.missing,
-            )
-        })
+        .run_command("channels", params, print_channels)
         .await
+}
+
+fn print_channels(list: &ChannelsReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.channels)
+        .left("NAME", |channel| {
+            let note = if channel.private { " (private)" } else { "" };
+            format!("{}{note}", render::channel_label(&channel.name))
+        })
+        .right("SUBSCRIBERS", |channel| channel.subscribers)
+        .right("MESSAGES", |channel| channel.messages)
+        .left("RETENTION", |channel| {
+            let note = if channel.durable { ", durable" } else { "" };
+            format!("{}{note}", channel.retention)
+        })
+        .left("CREATED", |channel| &channel.created_at)
+        .left("TOPIC", |channel| &channel.topic);
+    print_list(out, &table, "no channels", list.truncated, &list.missing)
 }
 
 /// List the subscribers of a channel
@@ -197,7 +183,7 @@ pub(crate) async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure>
             |list: &ClientsReply, out| {
                 print_list(
                     out,
-                    &render::clients(&list.clients, out.style),
+                    &render::clients(&list.clients),
                     "no subscribers",
                     list.truncated,
                     &list.missing,
@@ -216,37 +202,19 @@ pub(crate) struct ServicesArgs {}
 
 /// Runs `hubbub services`.
 pub(crate) async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
-    globals
-        .run_command("services", (), |list: &ServicesReply, out| {
-            let mut table = Table::new(&[
-                ("NAME", Align::Left),
-                ("PROVIDERS", Align::Right),
-                ("REQUESTS", Align::Right),
-                ("ERRORS", Align::Right),
-                ("P50 µs", Align::Right),
-                ("P99 µs", Align::Right),
-                ("ABOUT", Align::Left),
-            ]);
-            for service in &list.services {
-                table.add_row([
-                    service.name.clone(),
-                    service.providers.to_string(),
-                    service.requests.to_string(),
-                    service.errors.to_string(),
-                    service.p50_us.to_string(),
-                    service.p99_us.to_string(),
-                    service.about.clone(),
-                ]);
-            }
-            print_list(
-                out,
-                &table.render(out.style),
-                "no services",
-                false,
-                &list.missing,
-            )
-        })
-        .await
+    globals.run_command("services", (), print_services).await
+}
+
+fn print_services(list: &ServicesReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.services)
+        .left("NAME", |service| &service.name)
+        .right("PROVIDERS", |service| service.providers)
+        .right("REQUESTS", |service| service.requests)
+        .right("ERRORS", |service| service.errors)
+        .right("P50 µs", |service| service.p50_us)
+        .right("P99 µs", |service| service.p99_us)
+        .left("ABOUT", |service| &service.about);
+    print_list(out, &table, "no services", false, &list.missing)
 }
 
 /// List and manage work queues (consumer groups with acknowledgment)
@@ -295,49 +263,32 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
             .await;
     }
 
-    globals
-        .run_command("groups", (), |list: &GroupsReply, out| {
-            let mut table = Table::new(&[
-                ("GROUP", Align::Left),
-                ("CHANNEL", Align::Left),
-                ("MEMBERS", Align::Right),
-                ("WAITING", Align::Right),
-                ("IN FLIGHT", Align::Right),
-            ]);
-            for group in &list.groups {
-                let [members, waiting, in_flight] =
-                    [group.members, group.waiting, group.in_flight].map(|count| count.to_string());
-                table.add_row([
-                    group.group.clone(),
-                    group.channel.clone(),
-                    members,
-                    waiting,
-                    in_flight,
-                ]);
-            }
-            print_list(
-                out,
-                &table.render(out.style),
-                "no groups",
-                false,
-                &list.missing,
-            )
-        })
-        .await
+    globals.run_command("groups", (), print_groups).await
 }
 
-/// Prints a rendered table, with notices on standard error if it is incomplete or empty.
+fn print_groups(list: &GroupsReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.groups)
+        .left("GROUP", |group| &group.group)
+        .left("CHANNEL", |group| &group.channel)
+        .right("MEMBERS", |group| group.members)
+        .right("WAITING", |group| group.waiting)
+        .right("IN FLIGHT", |group| group.in_flight);
+    print_list(out, &table, "no groups", false, &list.missing)
+}
+
+/// Prints a table, with notices on standard error if it is incomplete or empty.
 ///
 /// `truncated` means that the hub omitted rows, and `missing_servers` names the servers that did
 /// not respond.
-pub(crate) fn print_list(
+pub(crate) fn print_list<T>(
     out: &mut Output,
-    table: &str,
+    table: &Table<'_, T>,
     empty_notice: &str,
     truncated: bool,
     missing_servers: &[String],
 ) -> Result<(), Failure> {
-    out.text(table)?;
+    let table = table.render(out.style);
+    out.text(&table)?;
     warn_missing_servers(missing_servers);
     if truncated {
         print_notice("list truncated; use a pattern to narrow it");

@@ -7,7 +7,7 @@ use hubbub_console::connect::{Globals, parse_reply};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::Output;
 use hubbub_console::style::Style;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::Table;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::value::RawValue;
@@ -66,13 +66,7 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
 
 /// Renders the permissions, followed by the tokens and bans, if any.
 fn render_access(reply: &AccessReply, style: Style) -> String {
-    let mut permissions = Table::new(&[
-        ("ACCOUNT", Align::Left),
-        ("ACCESS", Align::Left),
-        ("SUBJECT", Align::Left),
-        ("BY", Align::Left),
-        ("", Align::Left),
-    ]);
+    let mut permissions = Vec::new();
     for account in &reply.accounts {
         let rules: Vec<_> = reply
             .rules
@@ -84,17 +78,17 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
             [&account.name, access, subject, "", note].map(str::to_owned)
         };
         if account.role == "admin" {
-            permissions.add_row(row("all", "", "admin"));
+            permissions.push(row("all", "", "admin"));
             continue;
         }
 
         for rule in &rules {
-            permissions.add_row(rule_row(&account.name, rule, note));
+            permissions.push(rule_row(&account.name, rule, note));
         }
         if account.role == "member" && rules.iter().all(|rule| rule.subject != ">") {
-            permissions.add_row(row("read-write", ">", "member, unless a rule denies it"));
+            permissions.push(row("read-write", ">", "member, unless a rule denies it"));
         } else if rules.is_empty() {
-            permissions.add_row(row("same as everyone", "", note));
+            permissions.push(row("same as everyone", "", note));
         }
     }
 
@@ -104,38 +98,32 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
         .filter(|rule| rule.who == "everyone")
         .collect();
     for rule in &everyone_rules {
-        permissions.add_row(rule_row(&rule.who, rule, ""));
+        permissions.push(rule_row(&rule.who, rule, ""));
     }
     // The list for a member omits the rules for everyone that its role supersedes.
     let is_partial = matches!(&reply.accounts[..], [account] if account.role == "member");
     if everyone_rules.is_empty() && !is_partial {
-        permissions.add_row(["everyone", "none", ">", "", "login required"].map(str::to_owned));
+        permissions.push(["everyone", "none", ">", "", "login required"].map(str::to_owned));
     }
 
-    let mut bans = Table::new(&[
-        ("BANNED", Align::Left),
-        ("UNTIL", Align::Left),
-        ("BY", Align::Left),
-        ("REASON", Align::Left),
-    ]);
-    for ban in &reply.bans {
-        let until = ban
-            .until
-            .as_deref()
-            .map_or_else(|| "permanent".to_owned(), format_timestamp);
-        bans.add_row([
-            ban.target.clone(),
-            until,
-            ban.by.clone().unwrap_or_default(),
-            ban.reason.clone(),
-        ]);
-    }
+    let permissions = Table::new(&permissions)
+        .left("ACCOUNT", |row| &row[0])
+        .left("ACCESS", |row| &row[1])
+        .left("SUBJECT", |row| &row[2])
+        .left("BY", |row| &row[3])
+        .left("", |row| &row[4]);
+    let bans = Table::new(&reply.bans)
+        .left("BANNED", |ban| &ban.target)
+        .left("UNTIL", |ban| time_or(&ban.until, "permanent"))
+        .left("BY", |ban| ban.by.as_deref().unwrap_or(""))
+        .left("REASON", |ban| &ban.reason);
 
-    let tables = [permissions, token_table(&reply.tokens), bans].map(|table| table.render(style));
-    let tables: Vec<String> = tables
-        .into_iter()
-        .filter(|table| !table.is_empty())
-        .collect();
+    let mut tables = vec![
+        permissions.render(style),
+        token_table(&reply.tokens).render(style),
+        bans.render(style),
+    ];
+    tables.retain(|table| !table.is_empty());
     tables.join("\n")
 }
 
@@ -144,58 +132,32 @@ fn rule_row(grantee: &str, rule: &RuleInfo, note: &str) -> [String; 5] {
     [grantee, &rule.access.to_string(), &rule.subject, by, note].map(str::to_owned)
 }
 
-fn token_table(list: &[TokenInfo]) -> Table {
-    let mut tokens = Table::new(&[
-        ("TOKEN", Align::Left),
-        ("ACCOUNT", Align::Left),
-        ("LABEL", Align::Left),
-        ("SCOPE", Align::Left),
-        ("BY", Align::Left),
-        ("LAST USED", Align::Left),
-        ("EXPIRES", Align::Left),
-    ]);
-    for token in list {
-        let scope: Vec<String> = token
-            .restrictions
-            .iter()
-            .flatten()
-            .map(ToString::to_string)
-            .collect();
-        let time_or_never = |at: &Option<String>| {
-            at.as_deref()
-                .map_or_else(|| "never".to_owned(), format_timestamp)
-        };
-        let last_used = time_or_never(&token.used_at);
-        let expires = time_or_never(&token.expires_at);
-        tokens.add_row([
-            token.id.clone(),
-            token.account.clone(),
-            token.label.clone(),
-            quoted_list(&scope),
-            token.by.clone().unwrap_or_default(),
-            last_used,
-            expires,
-        ]);
-    }
-    tokens
+fn token_table(tokens: &[TokenInfo]) -> Table<'_, TokenInfo> {
+    Table::new(tokens)
+        .left("TOKEN", |token| &token.id)
+        .left("ACCOUNT", |token| &token.account)
+        .left("LABEL", |token| &token.label)
+        .left("SCOPE", |token| {
+            let rules = token.restrictions.iter().flatten().map(ToString::to_string);
+            quoted_list(&rules.collect::<Vec<_>>())
+        })
+        .left("BY", |token| token.by.as_deref().unwrap_or(""))
+        .left("LAST USED", |token| time_or(&token.used_at, "never"))
+        .left("EXPIRES", |token| time_or(&token.expires_at, "never"))
+}
+
+fn time_or(at: &Option<String>, default: &str) -> String {
+    at.as_deref().map_or(default.to_owned(), format_timestamp)
 }
 
 /// Runs `hubbub account list`.
 pub(crate) async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
     let accounts = fetch_access(globals).await?.accounts;
-    let mut table = Table::new(&[
-        ("ACCOUNT", Align::Left),
-        ("ROLE", Align::Left),
-        ("PASSWORD", Align::Left),
-    ]);
-    for account in &accounts {
-        let password = if account.password { "yes" } else { "no" };
-        table.add_row([
-            account.name.clone(),
-            account.role.clone(),
-            password.to_owned(),
-        ]);
-    }
+    let yes_or_no = |value| if value { "yes" } else { "no" };
+    let table = Table::new(&accounts)
+        .left("ACCOUNT", |account| &account.name)
+        .left("ROLE", |account| &account.role)
+        .left("PASSWORD", |account| yes_or_no(account.password));
     print_json_or_table(globals, &json!({ "accounts": accounts }), &table)
 }
 
@@ -229,7 +191,11 @@ async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
     Ok(reply)
 }
 
-fn print_json_or_table(globals: &Globals, json: &Value, table: &Table) -> Result<(), Failure> {
+fn print_json_or_table<T>(
+    globals: &Globals,
+    json: &Value,
+    table: &Table<'_, T>,
+) -> Result<(), Failure> {
     let mut out = Output::lock();
     let text = if globals.json {
         format!("{json}\n")

@@ -7,8 +7,8 @@ use hubbub_client::reply::{RetainedReply, SessionsReply};
 use hubbub_console::ansi::plain_text;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::raw_payload;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::output::{Output, raw_payload};
+use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
 
@@ -87,39 +87,22 @@ async fn list_retained(
     pattern: Option<String>,
 ) -> Result<(), Failure> {
     let params = pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
-    let command =
-        globals.run_command_on(client, "retained", params, |list: &RetainedReply, out| {
-            let mut table = Table::new(&[
-                ("CHANNEL", Align::Left),
-                ("BYTES", Align::Right),
-                ("PUBLISHED", Align::Left),
-                ("EXPIRES", Align::Left),
-                ("VALUE", Align::Left),
-            ]);
-            for message in &list.retained {
-                let expires = message.expires_at.as_deref().unwrap_or("-").to_owned();
-                let value = match &message.data {
-                    None => "(not shown)".to_owned(),
-                    Some(_) if message.headers.is_base64() => "(binary)".to_owned(),
-                    Some(data) => plain_text(&raw_payload(data)).into_owned(),
-                };
-                table.add_row([
-                    message.channel.clone(),
-                    message.bytes.to_string(),
-                    message.at.clone(),
-                    expires,
-                    value,
-                ]);
-            }
-            print_list(
-                out,
-                &table.render(out.style),
-                "no retained messages",
-                list.truncated,
-                &[],
-            )
-        });
+    let command = globals.run_command_on(client, "retained", params, print_retained);
     command.await
+}
+
+fn print_retained(list: &RetainedReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.retained)
+        .left("CHANNEL", |message| &message.channel)
+        .right("BYTES", |message| message.bytes)
+        .left("PUBLISHED", |message| &message.at)
+        .left("EXPIRES", |message| or_dash(message.expires_at.as_ref()))
+        .left("VALUE", |message| match &message.data {
+            None => "(not shown)".to_owned(),
+            Some(_) if message.headers.is_base64() => "(binary)".to_owned(),
+            Some(data) => plain_text(&raw_payload(data)).into_owned(),
+        });
+    print_list(out, &table, "no retained messages", list.truncated, &[])
 }
 
 async fn list_sessions(
@@ -128,36 +111,19 @@ async fn list_sessions(
     name: Option<String>,
 ) -> Result<(), Failure> {
     let params = name.map_or(json!({}), |name| json!({ "name": name }));
-    let command =
-        globals.run_command_on(client, "sessions", params, |list: &SessionsReply, out| {
-            let mut table = Table::new(&[
-                ("ID", Align::Left),
-                ("NAME", Align::Left),
-                ("CLIENT ID", Align::Left),
-                ("SUBSCRIPTIONS", Align::Right),
-                ("QUEUED", Align::Right),
-                ("EXPIRES", Align::Left),
-            ]);
-            for session in &list.sessions {
-                table.add_row([
-                    session.id.clone(),
-                    session.name.clone(),
-                    escape_text(&session.client_id).to_string(),
-                    session.subscriptions.to_string(),
-                    session.queued.to_string(),
-                    session
-                        .expires_at
-                        .clone()
-                        .unwrap_or_else(|| "connected".to_owned()),
-                ]);
-            }
-            print_list(
-                out,
-                &table.render(out.style),
-                "no persistent sessions",
-                list.truncated,
-                &[],
-            )
-        });
+    let command = globals.run_command_on(client, "sessions", params, print_sessions);
     command.await
+}
+
+fn print_sessions(list: &SessionsReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.sessions)
+        .left("ID", |session| &session.id)
+        .left("NAME", |session| &session.name)
+        .left("CLIENT ID", |session| &session.client_id)
+        .right("SUBSCRIPTIONS", |session| session.subscriptions)
+        .right("QUEUED", |session| session.queued)
+        .left("EXPIRES", |session| {
+            session.expires_at.as_deref().unwrap_or("connected")
+        });
+    print_list(out, &table, "no persistent sessions", list.truncated, &[])
 }

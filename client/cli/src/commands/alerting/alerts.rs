@@ -10,7 +10,7 @@ use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::style::Style;
-use hubbub_console::table::{Align, Table, key_values};
+use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::alert_summary;
@@ -110,37 +110,19 @@ async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(
     };
     let list = client.alerts(args.pattern.as_deref(), filter).await?;
 
-    let mut table = Table::new(&[
-        ("CHANNEL", Align::Left),
-        ("KEY", Align::Left),
-        ("STATE", Align::Left),
-        ("BY", Align::Left),
-        ("PRIORITY", Align::Left),
-        ("COUNT", Align::Right),
-        ("OPENED", Align::Left),
-        ("TEXT", Align::Left),
-    ]);
-    for alert in &list.alerts {
-        let by = match alert.state {
-            AlertState::Open => Some(&alert.opened_by),
-            AlertState::Acked => alert.acked_by.as_ref(),
-            AlertState::Resolved => alert.resolved_by.as_ref(),
-        };
-        let is_silenced = alert.silenced_until.is_some() && alert.state != AlertState::Resolved;
-        let suffix = if is_silenced { ",silenced" } else { "" };
-        table.add_row([
-            alert.channel.clone(),
-            alert.key.clone(),
-            format!("{}{suffix}", alert.state),
-            by.map_or("-", String::as_str).to_owned(),
-            priority_name(alert.priority),
-            alert.count.to_string(),
-            format_timestamp(&alert.opened_at),
-            alert_summary(alert),
-        ]);
-    }
+    let table = Table::new(&list.alerts)
+        .left("CHANNEL", |alert| &alert.channel)
+        .left("KEY", |alert| &alert.key)
+        .left("STATE", |alert| match alert.silenced_until {
+            Some(_) if alert.state != AlertState::Resolved => format!("{},silenced", alert.state),
+            _ => alert.state.to_string(),
+        })
+        .left("BY", |alert| or_dash(last_change(alert).1))
+        .left("PRIORITY", |alert| priority_name(alert.priority))
+        .right("COUNT", |alert| alert.count)
+        .left("OPENED", |alert| format_timestamp(&alert.opened_at))
+        .left("TEXT", alert_summary);
     print_reply(globals, &list, |out| {
-        let table = table.render(out.style);
         print_list(out, &table, empty_notice, list.truncated, &[])
     })
 }
@@ -221,41 +203,23 @@ fn timeline(deliveries: &[DeliveryInfo], style: Style) -> String {
         Ok(time) => time.with_timezone(&Local).format("%-d %b %T").to_string(),
         Err(_) => at.to_owned(),
     };
-    let mut table = Table::new(&[
-        ("QUEUED", Align::Left),
-        ("REASON", Align::Left),
-        ("ROUTE", Align::Right),
-        ("TYPE", Align::Left),
-        ("PERSON", Align::Left),
-        ("STATE", Align::Left),
-        ("SINCE", Align::Left),
-        ("ATTEMPTS", Align::Right),
-        ("ERROR", Align::Left),
-    ]);
-    for delivery in deliveries {
-        table.add_row([
-            exact_time(&delivery.queued_at),
-            delivery.reason.to_string(),
-            delivery.route.to_string(),
-            delivery.kind.clone(),
-            delivery.person.as_deref().unwrap_or("-").to_owned(),
-            delivery.state.to_string(),
-            exact_time(&delivery.updated_at),
-            delivery.attempts.to_string(),
-            delivery.error.clone().unwrap_or_default(),
-        ]);
-    }
-    table.render(style)
+    Table::new(deliveries)
+        .left("QUEUED", |delivery| exact_time(&delivery.queued_at))
+        .left("REASON", |delivery| delivery.reason)
+        .right("ROUTE", |delivery| delivery.route)
+        .left("TYPE", |delivery| &delivery.kind)
+        .left("PERSON", |delivery| or_dash(delivery.person.as_ref()))
+        .left("STATE", |delivery| delivery.state)
+        .left("SINCE", |delivery| exact_time(&delivery.updated_at))
+        .right("ATTEMPTS", |delivery| delivery.attempts)
+        .left("ERROR", |delivery| delivery.error.as_deref().unwrap_or(""))
+        .render(style)
 }
 
 /// Prints an alert's state after `ack` or `resolve`. Somebody else may have been first.
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     let alert = &reply.alert;
-    let (state, by) = match alert.state {
-        AlertState::Open => ("opened", Some(&alert.opened_by)),
-        AlertState::Acked => ("acknowledged", alert.acked_by.as_ref()),
-        AlertState::Resolved => ("resolved", alert.resolved_by.as_ref()),
-    };
+    let (state, by) = last_change(alert);
     let mut line = format!("alert {} in {} {state}", alert.key, alert.channel);
     if let Some(by) = by {
         line += &format!(" by {by}");
@@ -264,4 +228,13 @@ fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
         line += &format!("; it reopens {}", format_timestamp(until));
     }
     print_reply(globals, reply, |out| print_line(out, &line))
+}
+
+/// Returns how `alert` entered its current state, and who caused that.
+fn last_change(alert: &AlertInfo) -> (&'static str, Option<&String>) {
+    match alert.state {
+        AlertState::Open => ("opened", Some(&alert.opened_by)),
+        AlertState::Acked => ("acknowledged", alert.acked_by.as_ref()),
+        AlertState::Resolved => ("resolved", alert.resolved_by.as_ref()),
+    }
 }

@@ -9,8 +9,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use hubbub_client::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::print_error;
-use hubbub_console::table::{Align, Table, key_values};
+use hubbub_console::output::{Output, print_error};
+use hubbub_console::table::{Table, key_values};
 use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_seconds;
@@ -90,29 +90,21 @@ pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> R
 pub(crate) async fn heartbeats(globals: &Globals, args: HeartbeatsArgs) -> Result<(), Failure> {
     let params = without_nulls(json!({ "match": args.pattern }));
     globals
-        .run_command("heartbeats", params, |list: &HeartbeatsReply, out| {
-            let mut table = Table::new(&[
-                ("CHANNEL", Align::Left),
-                ("STATE", Align::Left),
-                ("SCHEDULE", Align::Left),
-                ("GRACE", Align::Right),
-                ("LAST SUCCESS", Align::Left),
-                ("DEADLINE", Align::Left),
-            ]);
-            for monitor in &list.heartbeats {
-                table.add_row([
-                    monitor.channel.clone(),
-                    monitor.state.to_string(),
-                    schedule(monitor),
-                    format_seconds(monitor.grace_s),
-                    time_cell(monitor.last_success_at.as_deref()),
-                    time_cell(monitor.deadline.as_deref()),
-                ]);
-            }
-            let table = table.render(out.style);
-            print_list(out, &table, "no heartbeat monitors", list.truncated, &[])
-        })
+        .run_command("heartbeats", params, print_monitors)
         .await
+}
+
+fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.heartbeats)
+        .left("CHANNEL", |monitor| &monitor.channel)
+        .left("STATE", |monitor| monitor.state)
+        .left("SCHEDULE", schedule)
+        .right("GRACE", |monitor| format_seconds(monitor.grace_s))
+        .left("LAST SUCCESS", |monitor| {
+            time_cell(&monitor.last_success_at)
+        })
+        .left("DEADLINE", |monitor| time_cell(&monitor.deadline));
+    print_list(out, &table, "no heartbeat monitors", list.truncated, &[])
 }
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {

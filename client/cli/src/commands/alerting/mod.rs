@@ -11,6 +11,7 @@ use hubbub_client::{Client, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
+use hubbub_console::table::or_dash;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
@@ -69,8 +70,8 @@ fn duration_argument(duration: Duration) -> String {
 }
 
 /// Formats an optional RFC 3339 timestamp as a table cell.
-fn time_cell(at: Option<&str>) -> String {
-    at.map_or_else(|| "-".to_owned(), format_timestamp)
+fn time_cell(at: &Option<String>) -> String {
+    or_dash(at.as_deref().map(format_timestamp))
 }
 
 /// Returns the name of a priority from 1 to 5.

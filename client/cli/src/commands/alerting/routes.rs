@@ -8,9 +8,9 @@ use hubbub_client::Client;
 use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{print_error, print_notice};
+use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::prompt;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::{Table, or_dash};
 use hubbub_console::units::{parse_duration, parse_timeout};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_conditions;
@@ -145,10 +145,7 @@ pub(crate) async fn routes(globals: &Globals, args: RoutesArgs) -> Result<(), Fa
     let params = without_nulls(json!({ "match": args.pattern }));
     let client = connect(globals).await?;
     globals
-        .run_command_on(client, "routes", params, |list: &RoutesReply, out| {
-            let table = routes_table(&list.routes).render(out.style);
-            print_list(out, &table, "no routes", list.truncated, &[])
-        })
+        .run_command_on(client, "routes", params, print_routes)
         .await
 }
 
@@ -214,25 +211,12 @@ async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
     let reply = client.test_route(id).await?;
     let _ = client.close().await;
 
-    let mut table = Table::new(&[
-        ("ROUTE", Align::Right),
-        ("TARGET", Align::Left),
-        ("RESULT", Align::Left),
-        ("RESPONSE", Align::Left),
-    ]);
-    for result in &reply.results {
-        let outcome = if result.accepted {
-            "accepted"
-        } else {
-            "failed"
-        };
-        table.add_row([
-            result.route.to_string(),
-            result.target.clone(),
-            outcome.to_owned(),
-            result.response.clone(),
-        ]);
-    }
+    let outcome = |accepted| if accepted { "accepted" } else { "failed" };
+    let table = Table::new(&reply.results)
+        .right("ROUTE", |result| result.route)
+        .left("TARGET", |result| &result.target)
+        .left("RESULT", |result| outcome(result.accepted))
+        .left("RESPONSE", |result| &result.response);
     print_reply(globals, &reply, |out| out.text(&table.render(out.style)))?;
 
     let failures = reply.results.iter().filter(|result| !result.accepted);
@@ -247,36 +231,21 @@ async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
     Err(Failure::new(Exit::Rejected, message))
 }
 
-fn routes_table(routes: &[RouteInfo]) -> Table {
-    let mut table = Table::new(&[
-        ("ID", Align::Right),
-        ("SOURCE", Align::Left),
-        ("TARGET", Align::Left),
-        ("CONDITIONS", Align::Left),
-        ("OWNER", Align::Left),
-        ("STATE", Align::Left),
-        ("WAITING", Align::Right),
-        ("LAST SUCCESS", Align::Left),
-        ("LAST ERROR", Align::Left),
-    ]);
-    for route in routes {
-        let conditions = Some(format_conditions(&route.conditions)).filter(|text| !text.is_empty());
-        let error_time = time_cell(route.last_error_at.as_deref());
-        let last_error = match &route.last_error {
-            Some(error) => format!("{error_time}: {error}"),
-            None => error_time,
-        };
-        table.add_row([
-            route.id.to_string(),
-            route.source.clone(),
-            route.target.clone(),
-            conditions.unwrap_or_else(|| "-".to_owned()),
-            route.owner.as_deref().unwrap_or("-").to_owned(),
-            route.state.to_string(),
-            route.waiting.to_string(),
-            time_cell(route.last_success_at.as_deref()),
-            last_error,
-        ]);
-    }
-    table
+fn print_routes(list: &RoutesReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.routes)
+        .right("ID", |route| route.id)
+        .left("SOURCE", |route| &route.source)
+        .left("TARGET", |route| &route.target)
+        .left("CONDITIONS", |route| {
+            or_dash(Some(format_conditions(&route.conditions)).filter(|text| !text.is_empty()))
+        })
+        .left("OWNER", |route| or_dash(route.owner.as_ref()))
+        .left("STATE", |route| route.state)
+        .right("WAITING", |route| route.waiting)
+        .left("LAST SUCCESS", |route| time_cell(&route.last_success_at))
+        .left("LAST ERROR", |route| match &route.last_error {
+            Some(error) => format!("{}: {error}", time_cell(&route.last_error_at)),
+            None => time_cell(&route.last_error_at),
+        });
+    print_list(out, &table, "no routes", list.truncated, &[])
 }

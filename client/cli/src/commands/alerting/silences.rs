@@ -9,8 +9,8 @@ use hubbub_client::delivery::SilencesReply;
 use hubbub_client::reply::Done;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::print_warning;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::output::{Output, print_warning};
+use hubbub_console::table::Table;
 use hubbub_console::units::parse_delay;
 use serde_json::json;
 
@@ -69,28 +69,17 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
 
 /// Runs `hubbub silences`.
 pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), Failure> {
-    globals
-        .run_command("silences", (), |list: &SilencesReply, out| {
-            let mut table = Table::new(&[
-                ("CHANNEL", Align::Left),
-                ("BEGAN", Align::Left),
-                ("ENDS", Align::Left),
-                ("BY", Align::Left),
-                ("REASON", Align::Left),
-            ]);
-            for silence in &list.silences {
-                table.add_row([
-                    silence.channel.clone(),
-                    format_timestamp(&silence.since),
-                    format_timestamp(&silence.until),
-                    silence.by.clone(),
-                    silence.reason.clone(),
-                ]);
-            }
-            let table = table.render(out.style);
-            print_list(out, &table, "no silences", list.truncated, &[])
-        })
-        .await
+    globals.run_command("silences", (), print_silences).await
+}
+
+fn print_silences(list: &SilencesReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.silences)
+        .left("CHANNEL", |silence| &silence.channel)
+        .left("BEGAN", |silence| format_timestamp(&silence.since))
+        .left("ENDS", |silence| format_timestamp(&silence.until))
+        .left("BY", |silence| &silence.by)
+        .left("REASON", |silence| &silence.reason);
+    print_list(out, &table, "no silences", list.truncated, &[])
 }
 
 fn parse_time(text: &str) -> Result<String, String> {

@@ -4,7 +4,7 @@ use hdrhistogram::Histogram;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::Output;
 use hubbub_console::style::Style;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::{Table, or_dash};
 use hubbub_console::units::{format_count, format_latency};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -167,48 +167,21 @@ impl Report {
     }
 
     fn text(&self, style: Style) -> String {
-        let mut table = Table::new(&[
-            ("", Align::Left),
-            ("CLIENTS", Align::Right),
-            ("MESSAGES", Align::Right),
-            ("SECONDS", Align::Right),
-            ("MESSAGES/S", Align::Right),
-            ("MIB/S", Align::Right),
-        ]);
-        for role in &self.roles {
-            table.add_row([
-                role.name.to_owned(),
-                format_count(role.clients),
-                format_count(role.messages),
-                format!("{:.3}", role.time.as_secs_f64()),
-                per_second(role.messages, role.time)
-                    .map_or("-".into(), |rate| format_count(rate.round() as u64)),
-                mib_per_second(role.bytes, role.time)
-                    .map_or("-".into(), |rate| format!("{rate:.2}")),
-            ]);
-        }
+        let table = Table::new(&self.roles)
+            .left("", |role| role.name)
+            .right("CLIENTS", |role| format_count(role.clients))
+            .right("MESSAGES", |role| format_count(role.messages))
+            .right("SECONDS", |role| format!("{:.3}", role.time.as_secs_f64()))
+            .right("MESSAGES/S", |role| format_rate(role.messages, role.time))
+            .right("MIB/S", |role| {
+                or_dash(mib_per_second(role.bytes, role.time).map(|rate| format!("{rate:.2}")))
+            });
         let mut text = table.render(style);
 
-        let mut table = Table::new(&[
-            ("LATENCY", Align::Left),
-            (PERCENTILES[0].1, Align::Right),
-            (PERCENTILES[1].1, Align::Right),
-            (PERCENTILES[2].1, Align::Right),
-            (PERCENTILES[3].1, Align::Right),
-            ("MAX", Align::Right),
-        ]);
-        for (label, latencies) in &self.latencies {
-            let [p50, p90, p99, p99_9, max] = latencies.cells();
-            table.add_row([
-                format!("{label}, from {}", self.measured_from),
-                p50,
-                p90,
-                p99,
-                p99_9,
-                max,
-            ]);
-        }
-        let latencies = table.render(style);
+        let table = Table::new(&self.latencies).left("LATENCY", |(label, _)| {
+            format!("{label}, from {}", self.measured_from)
+        });
+        let latencies = latency_columns(table, |(_, latencies)| latencies).render(style);
         if !latencies.is_empty() {
             text.push('\n');
             text.push_str(&latencies);
@@ -248,6 +221,23 @@ impl Report {
 /// Returns the rate per second, or `None` if `time` is zero.
 pub(crate) fn per_second(count: u64, time: Duration) -> Option<f64> {
     (!time.is_zero()).then(|| count as f64 / time.as_secs_f64())
+}
+
+/// Formats the rate per second as a table cell.
+pub(crate) fn format_rate(count: u64, time: Duration) -> String {
+    or_dash(per_second(count, time).map(|rate| format_count(rate.round() as u64)))
+}
+
+/// Adds columns for the percentiles and the maximum of each row's `latencies`.
+pub(crate) fn latency_columns<T>(
+    mut table: Table<'_, T>,
+    latencies: fn(&T) -> &Latencies,
+) -> Table<'_, T> {
+    let titles = PERCENTILES.iter().map(|(_, title, _)| *title);
+    for (index, title) in titles.chain(["MAX"]).enumerate() {
+        table = table.right(title, |row| latencies(row).cells()[index].clone());
+    }
+    table
 }
 
 fn mib_per_second(bytes: u64, time: Duration) -> Option<f64> {

@@ -11,7 +11,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, OutputFormat};
 use hubbub_console::render;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::Table;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
 
@@ -50,24 +50,15 @@ pub(crate) async fn unread(globals: &Globals, args: UnreadArgs) -> Result<(), Fa
         return out.flush();
     }
 
-    let mut table = Table::new(&[
-        ("CONVERSATION", Align::Left),
-        ("UNREAD", Align::Right),
-        ("MENTIONS", Align::Right),
-        ("NOTIFY", Align::Left),
-    ]);
-    for conversation in &list.conversations {
-        table.add_row([
-            match &conversation.with {
-                Some(name) => format!("@{name}"),
-                None => render::channel_label(&conversation.channel).into_owned(),
-            },
-            conversation.unread.to_string(),
-            conversation.mentions.to_string(),
-            conversation.notify.as_str().to_owned(),
-        ]);
-    }
-    let table = table.render(out.style);
+    let table = Table::new(&list.conversations)
+        .left("CONVERSATION", |conversation| match &conversation.with {
+            Some(name) => format!("@{name}"),
+            None => render::channel_label(&conversation.channel).into_owned(),
+        })
+        .right("UNREAD", |conversation| conversation.unread)
+        .right("MENTIONS", |conversation| conversation.mentions)
+        .left("NOTIFY", |conversation| conversation.notify.as_str());
+
     print_list(&mut out, &table, "no unread messages", false, &[])?;
     out.flush()
 }

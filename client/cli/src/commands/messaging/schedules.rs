@@ -7,8 +7,8 @@ use clap::Args;
 use hubbub_client::reply::{ScheduleReply, SchedulesReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{OutputFormat, push_payload};
-use hubbub_console::table::{Align, Table};
+use hubbub_console::output::{Output, OutputFormat, push_payload};
+use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::push_title_and_attachment;
 use hubbub_shared::{clock, datetime};
@@ -168,37 +168,30 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
         .pattern
         .map_or(json!({}), |pattern| json!({ "match": pattern }));
     globals
-        .run_command("schedules", params, |list: &SchedulesReply, out| {
-            let mut table = Table::new(&[
-                ("ID", Align::Left),
-                ("WHEN", Align::Left),
-                ("CHANNEL", Align::Left),
-                ("KEY", Align::Left),
-                ("FROM", Align::Left),
-                ("MESSAGE", Align::Left),
-            ]);
-            for entry in &list.schedules {
-                let mut message = Vec::new();
-                push_title_and_attachment(entry.headers.as_json(), &mut message);
-                push_payload(&entry.data, OutputFormat::Raw, &mut message);
-                table.add_row([
-                    entry.id.to_string(),
-                    format_timestamp(&entry.at),
-                    entry.channel.clone(),
-                    entry.key.clone().unwrap_or_else(|| "-".to_owned()),
-                    entry.from.clone(),
-                    String::from_utf8_lossy(&message).into_owned(),
-                ]);
-            }
-            print_list(
-                out,
-                &table.render(out.style),
-                "no scheduled messages",
-                list.truncated,
-                &list.missing,
-            )
-        })
+        .run_command("schedules", params, print_schedules)
         .await
+}
+
+fn print_schedules(list: &SchedulesReply, out: &mut Output) -> Result<(), Failure> {
+    let table = Table::new(&list.schedules)
+        .left("ID", |entry| entry.id)
+        .left("WHEN", |entry| format_timestamp(&entry.at))
+        .left("CHANNEL", |entry| &entry.channel)
+        .left("KEY", |entry| or_dash(entry.key.as_ref()))
+        .left("FROM", |entry| &entry.from)
+        .left("MESSAGE", |entry| {
+            let mut message = Vec::new();
+            push_title_and_attachment(entry.headers.as_json(), &mut message);
+            push_payload(&entry.data, OutputFormat::Raw, &mut message);
+            String::from_utf8_lossy(&message).into_owned()
+        });
+    print_list(
+        out,
+        &table,
+        "no scheduled messages",
+        list.truncated,
+        &list.missing,
+    )
 }
 
 async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use hubbub_client::people::PeopleReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::Table;
 use serde_json::json;
 
 /// List the accounts, and whether they are online
@@ -60,25 +60,18 @@ pub(crate) async fn profile(globals: &Globals, args: ProfileArgs) -> Result<(), 
 }
 
 fn print_people(list: &PeopleReply, out: &mut Output) -> Result<(), Failure> {
-    let mut table = Table::new(&[
-        ("NAME", Align::Left),
-        ("STATUS", Align::Left),
-        ("KIND", Align::Left),
-        ("DISPLAY NAME", Align::Left),
-    ]);
-    for person in &list.people {
-        let kind = match (person.admin, person.bot) {
+    let status = |online| if online { "online" } else { "offline" };
+    let table = Table::new(&list.people)
+        .left("NAME", |person| format!("@{}", person.name))
+        .left("STATUS", |person| status(person.online))
+        .left("KIND", |person| match (person.admin, person.bot) {
             (true, _) => "admin",
             (false, true) => "bot",
             (false, false) => "person",
-        };
-        table.add_row([
-            format!("@{}", person.name),
-            if person.online { "online" } else { "offline" }.to_owned(),
-            kind.to_owned(),
-            person.display_name.clone().unwrap_or_default(),
-        ]);
-    }
-    let table = table.render(out.style);
+        })
+        .left("DISPLAY NAME", |person| {
+            person.display_name.as_deref().unwrap_or("")
+        });
+
     print_list(out, &table, "no accounts", list.truncated, &[])
 }

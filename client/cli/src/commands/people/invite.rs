@@ -9,7 +9,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::link::{invitation, loopback_warning};
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::qr;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
@@ -120,22 +120,12 @@ async fn create(globals: &Globals, client: Client, args: &InviteArgs) -> Result<
 }
 
 fn print_invitations(list: &InvitesReply, out: &mut Output) -> Result<(), Failure> {
-    let mut table = Table::new(&[
-        ("ID", Align::Left),
-        ("EXPIRES", Align::Left),
-        ("CREATED BY", Align::Left),
-        ("CHANNELS", Align::Left),
-        ("LABEL", Align::Left),
-    ]);
-    for invite in &list.invites {
-        table.add_row([
-            invite.id.clone(),
-            invite.expires_at.clone(),
-            invite.created_by.as_deref().unwrap_or("-").to_owned(),
-            invite.channels.join(","),
-            invite.label.clone(),
-        ]);
-    }
-    let table = table.render(out.style);
+    let table = Table::new(&list.invites)
+        .left("ID", |invite| &invite.id)
+        .left("EXPIRES", |invite| &invite.expires_at)
+        .left("CREATED BY", |invite| or_dash(invite.created_by.as_ref()))
+        .left("CHANNELS", |invite| invite.channels.join(","))
+        .left("LABEL", |invite| &invite.label);
+
     print_list(out, &table, "no unused invitations", false, &[])
 }

@@ -6,7 +6,7 @@
 
 use super::wire::{Endpoint, Framing};
 use crate::commands::bench::common::with_progress;
-use crate::commands::bench::report::{Latencies, per_second, round};
+use crate::commands::bench::report::{Latencies, format_rate, per_second, round};
 use crate::legacy::connection::raise_fd_limit;
 use async_process::{Command, Stdio};
 use clap::Args;
@@ -15,7 +15,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::Output;
 use hubbub_console::style::Style;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::Table;
 use hubbub_console::units::format_count;
 use hubbub_shared::clock;
 use serde::{Deserialize, Serialize};
@@ -263,66 +263,51 @@ impl Report {
     }
 
     fn text(&self, style: Style) -> String {
-        let mut table = Table::new(&[
-            ("", Align::Left),
-            ("CLIENTS", Align::Right),
-            ("REQUESTS", Align::Right),
-            ("FAILED", Align::Right),
-            ("SECONDS", Align::Right),
-            ("REQUESTS/S", Align::Right),
-        ]);
-        let rate = |requests: u64, seconds: f64| {
-            let rate = per_second(
-                requests,
-                Duration::try_from_secs_f64(seconds).unwrap_or_default(),
-            );
-            rate.map_or("-".into(), |rate| format_count(rate.round() as u64))
-        };
-        let seconds = self.elapsed.as_secs_f64();
-        table.add_row([
-            format!(
-                "this run, {}",
-                if self.processes {
-                    "one process each"
-                } else {
-                    "in one process"
-                }
-            ),
-            format_count(self.clients),
-            format_count(self.clients * REQUESTS_PER_CLIENT),
-            format_count(self.failed()),
-            format!("{seconds:.3}"),
-            rate(self.succeeded, seconds),
-        ]);
-        for (label, seconds) in BASELINES {
-            let requests = BASELINE_CLIENTS * REQUESTS_PER_CLIENT;
-            table.add_row([
-                label.into(),
-                format_count(BASELINE_CLIENTS),
-                format_count(requests),
-                "0".into(),
-                format!("{seconds:.3}"),
-                rate(requests, seconds),
-            ]);
+        struct Run {
+            label: &'static str,
+            clients: u64,
+            failed: u64,
+            time: Duration,
         }
-        let mut text = table.render(style);
-        let mut table = Table::new(&[
-            ("LATENCY", Align::Left),
-            ("P50", Align::Right),
-            ("P90", Align::Right),
-            ("P99", Align::Right),
-            ("MAX", Align::Right),
-        ]);
-        for (label, latencies) in [
-            ("request, including connect", &self.request_latencies),
-            (self.completion_label(), &self.completion_times),
-        ] {
-            let [p50, p90, p99, _, max] = latencies.cells();
-            table.add_row([label.into(), p50, p90, p99, max]);
-        }
-        text.push('\n');
-        text.push_str(&table.render(style));
-        text
+
+        let mut runs = vec![Run {
+            label: if self.processes {
+                "this run, one process each"
+            } else {
+                "this run, in one process"
+            },
+            clients: self.clients,
+            failed: self.failed(),
+            time: self.elapsed,
+        }];
+        runs.extend(BASELINES.map(|(label, seconds)| Run {
+            label,
+            clients: BASELINE_CLIENTS,
+            failed: 0,
+            time: Duration::from_secs_f64(seconds),
+        }));
+        let requests = |run: &Run| run.clients * REQUESTS_PER_CLIENT;
+        let runs = Table::new(&runs)
+            .left("", |run| run.label)
+            .right("CLIENTS", |run| format_count(run.clients))
+            .right("REQUESTS", |run| format_count(requests(run)))
+            .right("FAILED", |run| format_count(run.failed))
+            .right("SECONDS", |run| format!("{:.3}", run.time.as_secs_f64()))
+            .right("REQUESTS/S", |run| {
+                format_rate(requests(run) - run.failed, run.time)
+            });
+
+        let latencies = [
+            ("request, including connect", self.request_latencies.cells()),
+            (self.completion_label(), self.completion_times.cells()),
+        ];
+        let latencies = Table::new(&latencies)
+            .left("LATENCY", |(label, _)| label)
+            .right("P50", |(_, [p50, ..])| p50)
+            .right("P90", |(_, [_, p90, ..])| p90)
+            .right("P99", |(_, [_, _, p99, ..])| p99)
+            .right("MAX", |(_, [.., max])| max);
+        format!("{}\n{}", runs.render(style), latencies.render(style))
     }
 
     fn completion_label(&self) -> &'static str {

@@ -8,7 +8,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_error};
 use hubbub_console::render;
-use hubbub_console::table::{Align, Table, format_seconds};
+use hubbub_console::table::{Table, format_seconds};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::fleet::{REPORTS_CHANNEL, Report};
 use hubbub_shared::protocol::error::Code;
@@ -80,24 +80,14 @@ pub(super) async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> 
         return out.flush();
     }
 
-    let mut table = Table::new(&[
-        ("RUN", Align::Left),
-        ("STARTED", Align::Left),
-        ("DURATION", Align::Right),
-        ("CLIENTS", Align::Right),
-        ("PASSED", Align::Right),
-        ("ABORTED", Align::Right),
-    ]);
-    for (_, report) in &reports {
-        table.add_row([
-            report.run.clone(),
-            report.started_at.clone(),
-            format_seconds(report.seconds),
-            report.clients.len().to_string(),
-            report.passed.to_string(),
-            report.aborted.to_string(),
-        ]);
-    }
+    let reports: Vec<_> = reports.into_iter().map(|(_, report)| report).collect();
+    let table = Table::new(&reports)
+        .left("RUN", |report| &report.run)
+        .left("STARTED", |report| &report.started_at)
+        .right("DURATION", |report| format_seconds(report.seconds))
+        .right("CLIENTS", |report| report.clients.len())
+        .right("PASSED", |report| report.passed)
+        .right("ABORTED", |report| report.aborted);
     out.text(&table.render(out.style))?;
     out.flush()
 }

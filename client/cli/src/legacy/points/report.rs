@@ -2,10 +2,10 @@
 
 use super::blocking::BACKLOG;
 use super::load::{FAILURE_KINDS, FailureKind, LoadResult};
-use crate::commands::bench::report::round;
+use crate::commands::bench::report::{latency_columns, round};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::style::Style;
-use hubbub_console::table::{Align, Table};
+use hubbub_console::table::Table;
 use hubbub_console::units::format_count;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -39,47 +39,24 @@ impl Report {
             format_count(self.concurrency),
             humantime::format_duration(self.timeout)
         );
-        let mut table = Table::new(&[
-            ("", Align::Left),
-            ("SERVED", Align::Right),
-            (FAILURE_KINDS[0].1, Align::Right),
-            (FAILURE_KINDS[1].1, Align::Right),
-            (FAILURE_KINDS[2].1, Align::Right),
-            (FAILURE_KINDS[3].1, Align::Right),
-            (FAILURE_KINDS[4].1, Align::Right),
-            (FAILURE_KINDS[5].1, Align::Right),
-            ("MOST AT ONCE", Align::Right),
-            ("SECONDS", Align::Right),
-        ]);
-        for ServerResult { name, result } in &self.servers {
-            let [refused, reset, closed, timed_out, wrong, other] = result.failed.map(format_count);
-            table.add_row([
-                name.clone(),
-                format_count(result.served()),
-                refused,
-                reset,
-                closed,
-                timed_out,
-                wrong,
-                other,
-                format_count(result.peak_concurrency),
-                format!("{:.3}", result.elapsed.as_secs_f64()),
-            ]);
+        let mut table = Table::new(&self.servers)
+            .left("", |server| &server.name)
+            .right("SERVED", |server| format_count(server.result.served()));
+        for (index, (_, title, _)) in FAILURE_KINDS.iter().enumerate() {
+            table = table.right(title, |server| format_count(server.result.failed[index]));
         }
+        let table = table
+            .right("MOST AT ONCE", |server| {
+                format_count(server.result.peak_concurrency)
+            })
+            .right("SECONDS", |server| {
+                format!("{:.3}", server.result.elapsed.as_secs_f64())
+            });
         text.push_str(&table.render(style));
 
-        let mut table = Table::new(&[
-            ("LATENCY, CONNECT TO CLOSE", Align::Left),
-            ("P50", Align::Right),
-            ("P90", Align::Right),
-            ("P99", Align::Right),
-            ("P99.9", Align::Right),
-            ("MAX", Align::Right),
-        ]);
-        for ServerResult { name, result } in &self.servers {
-            let [p50, p90, p99, p99_9, max] = result.latencies.cells();
-            table.add_row([name.clone(), p50, p90, p99, p99_9, max]);
-        }
+        let table =
+            Table::new(&self.servers).left("LATENCY, CONNECT TO CLOSE", |server| &server.name);
+        let table = latency_columns(table, |server| &server.result.latencies);
         text.push('\n');
         text.push_str(&table.render(style));
 
