@@ -44,6 +44,11 @@ impl Output {
         self.bytes(text.as_bytes())
     }
 
+    /// Writes `text` as one escaped line.
+    pub fn line(&mut self, text: &str) -> Result<(), Failure> {
+        self.text(&(escape_text(text) + "\n"))
+    }
+
     /// Writes bytes without escaping.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         Ok(self.writer.write_all(bytes)?)
@@ -73,6 +78,22 @@ impl Output {
     pub fn flush(&mut self) -> Result<(), Failure> {
         Ok(self.writer.flush()?)
     }
+}
+
+/// Prints the result of a command: `value` as one line of JSON if `json` is set, and otherwise
+/// whatever `print` writes.
+pub fn print_result(
+    json: bool,
+    value: &impl Serialize,
+    print: impl FnOnce(&mut Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut out = Output::lock();
+    if json {
+        out.value(value)?;
+    } else {
+        print(&mut out)?;
+    }
+    out.flush()
 }
 
 /// Appends a payload in `format`, without a trailing newline. The format for people shows the

@@ -93,11 +93,8 @@ pub(crate) async fn save_login(
     credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
 
     let mut out = Output::lock();
-    out.text(&format!(
-        "logged in to {} as {}\n",
-        escape_text(&client.server_info().server),
-        escape_text(&saved.account)
-    ))?;
+    let server = client.server_info().server;
+    out.line(&format!("logged in to {server} as {}", saved.account))?;
     out.flush()?;
     let _ = client.close().await;
 

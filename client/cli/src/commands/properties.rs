@@ -249,7 +249,7 @@ pub(crate) async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), 
     let params = json!({ "text": args.text.join(" ") });
     globals
         .run_command("reverse", params, |reply: &TextReply, out| {
-            out.text(&format!("{}\n", escape_text(&reply.text)))
+            out.line(&reply.text)
         })
         .await
 }
@@ -307,7 +307,7 @@ pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), 
             params,
             |reply: &TextReply, out| match reply.text.as_str() {
                 "" => out.text(&format!("{}\n", out.style.dim("no welcome message is set"))),
-                text => out.text(&format!("{}\n", escape_text(text))),
+                text => out.line(text),
             },
         )
         .await
@@ -334,7 +334,7 @@ pub(crate) async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failur
     let client = globals.connect(OnDisconnect::Exit).await?;
     globals
         .run_command_on(client, "name", params, |reply: &NameReply, out| {
-            out.text(&format!("{}\n", escape_text(&reply.name)))
+            out.line(&reply.name)
         })
         .await
 }

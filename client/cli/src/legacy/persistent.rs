@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use hubbub_client::legacy::persistent::{Connection, Error, Options};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
+use hubbub_console::output::{Output, print_result};
 use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
@@ -272,16 +272,10 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
     }
     let pid = connection.process_id();
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.text(&format!("{}\n", json!({ "process_id": pid })))?;
-    } else {
-        out.text(&format!(
-            "process {pid} at {} is stopping\n",
-            escape_text(connection.addr())
-        ))?;
-    }
-    out.flush()
+    let addr = connection.addr();
+    print_result(globals.json, &json!({ "process_id": pid }), |out| {
+        out.line(&format!("process {pid} at {addr} is stopping"))
+    })
 }
 
 /// Prints `field` of the response, or the whole response with `--json`.
@@ -299,10 +293,7 @@ fn print_field(
     }
     let value: Value = serde_json::from_str(response.get()).unwrap_or_default();
     match value.get(field).and_then(Value::as_str).or(value.as_str()) {
-        Some(text) => out.text(&format!("{}\n", escape_text(text))),
-        None => out.text(&format!(
-            "{}\n",
-            escape_text(&raw_json::compact(response.get()))
-        )),
+        Some(text) => out.line(text),
+        None => out.line(&raw_json::compact(response.get())),
     }
 }

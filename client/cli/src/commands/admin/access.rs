@@ -3,15 +3,14 @@
 use crate::commands::messaging::schedules::format_timestamp;
 use clap::Args;
 use hubbub_client::reply::{AccessReply, DecisionReply, RuleInfo, TokenInfo};
-use hubbub_console::connect::{Globals, parse_reply};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::Output;
+use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::Table;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Show or check permissions
 #[derive(Debug, Args)]
@@ -40,15 +39,11 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
     if let [who, permission, subject] = args.check.as_slice() {
         // On the wire, `who` is the account name and `right` is the permission to check.
         let params = json!({ "who": who, "right": permission, "subject": subject });
-        let reply: Box<RawValue> = client.command("access", params).await?;
-        let decision: DecisionReply = parse_reply(&reply)?;
-        let mut out = Output::lock();
-        match (globals.json, decision.allowed) {
-            (true, _) => out.json(&reply)?,
-            (false, true) => out.text(&format!("yes: {}\n", escape_text(&decision.reason)))?,
-            (false, false) => out.text(&format!("no: {}\n", escape_text(&decision.reason)))?,
-        }
-        out.flush()?;
+        let decision: DecisionReply = client.command("access", params).await?;
+        let answer = if decision.allowed { "yes" } else { "no" };
+        print_result(globals.json, &decision, |out| {
+            out.line(&format!("{answer}: {}", decision.reason))
+        })?;
         return if decision.allowed {
             Ok(())
         } else {
@@ -158,7 +153,9 @@ pub(crate) async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
         .left("ACCOUNT", |account| &account.name)
         .left("ROLE", |account| &account.role)
         .left("PASSWORD", |account| yes_or_no(account.password));
-    print_json_or_table(globals, &json!({ "accounts": accounts }), &table)
+    print_result(globals.json, &json!({ "accounts": accounts }), |out| {
+        out.text(&table.render(out.style))
+    })
 }
 
 /// Runs `hubbub token list`.
@@ -181,7 +178,9 @@ pub(crate) async fn list_tokens(globals: &Globals, account: Option<&str>) -> Res
         }
         tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
     }
-    print_json_or_table(globals, &json!({ "tokens": tokens }), &token_table(&tokens))
+    print_result(globals.json, &json!({ "tokens": tokens }), |out| {
+        out.text(&token_table(&tokens).render(out.style))
+    })
 }
 
 async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
@@ -189,21 +188,6 @@ async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
     let reply = client.command("access", ()).await?;
     let _ = client.close().await;
     Ok(reply)
-}
-
-fn print_json_or_table<T>(
-    globals: &Globals,
-    json: &Value,
-    table: &Table<'_, T>,
-) -> Result<(), Failure> {
-    let mut out = Output::lock();
-    let text = if globals.json {
-        format!("{json}\n")
-    } else {
-        table.render(out.style)
-    };
-    out.text(&text)?;
-    out.flush()
 }
 
 #[cfg(test)]

@@ -6,11 +6,10 @@ use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice, print_warning};
+use hubbub_console::output::{print_notice, print_result, print_warning};
 use hubbub_console::{credentials, prompt};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::access::{Access, describe_change};
-use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use std::io::IsTerminal;
 
@@ -258,7 +257,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         })
         .await?;
     let new_password = prompt::read_new_password("")?;
-    let reply: Box<RawValue> = client
+    let reply: Done = client
         .command("password", json!({ "password": new_password }))
         .await?;
 
@@ -270,19 +269,13 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     }
     let _ = client.close().await;
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.json(&reply)?;
-    } else {
-        out.text(
+    print_result(globals.json, &reply, |out| {
+        out.line(
             "password changed; your other sessions were logged out, and the tokens and \
-             scheduled messages created from them were deleted\n",
+             scheduled messages created from them were deleted",
         )?;
-        if let Ok(Done { warning, .. }) = serde_json::from_str(reply.get()) {
-            print_warning(&mut out, warning.as_deref())?;
-        }
-    }
-    out.flush()
+        print_warning(out, reply.warning.as_deref())
+    })
 }
 
 /// Manage access tokens
@@ -372,7 +365,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
     let client = globals.connect_as_admin().await?;
     globals
         .run_command_on(client, "token", params, |reply: &TokenReply, out| {
-            out.text(&format!("{}\n", escape_text(&reply.token)))?;
+            out.line(&reply.token)?;
             out.flush()?;
             print_notice(&format!(
                 "save this token now, as it will not be shown again; pass it to programs in \

@@ -1,6 +1,6 @@
 //! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
 
-use super::{connect_as_author, print_line, print_reply, priority_name};
+use super::{connect_as_author, priority_name};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use chrono::{DateTime, Local};
@@ -9,6 +9,7 @@ use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo};
 use hubbub_client::{AlertFilter, Client};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::parse_timeout;
@@ -122,7 +123,7 @@ async fn list(globals: &Globals, client: &Client, args: &AlertsArgs) -> Result<(
         .right("COUNT", |alert| alert.count)
         .left("OPENED", |alert| format_timestamp(&alert.opened_at))
         .left("TEXT", alert_summary);
-    print_reply(globals, &list, |out| {
+    print_result(globals.json, &list, |out| {
         print_list(out, &table, empty_notice, list.truncated, &[])
     })
 }
@@ -140,7 +141,7 @@ async fn show(globals: &Globals, client: &Client, selector: &Selector) -> Result
         return Err(Failure::new(Exit::Rejected, escape_text(&message)));
     };
 
-    print_reply(globals, &alert, |out| {
+    print_result(globals.json, &alert, |out| {
         out.text(&key_values(details(&alert), out.style))?;
         if !alert.deliveries.is_empty() {
             out.text(&format!("\n{}", timeline(&alert.deliveries, out.style)))?;
@@ -227,7 +228,7 @@ fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
     if let (AlertState::Acked, Some(until)) = (alert.state, &alert.acked_until) {
         line += &format!("; it reopens {}", format_timestamp(until));
     }
-    print_reply(globals, reply, |out| print_line(out, &line))
+    print_result(globals.json, reply, |out| out.line(&line))
 }
 
 /// Returns how `alert` entered its current state, and who caused that.

@@ -1,7 +1,7 @@
 //! `hubbub heartbeat` and `hubbub heartbeats`: manage the monitors that open an alert when a
 //! channel receives no message in time.
 
-use super::{connect_as_author, duration_argument, print_line, time_cell, without_nulls};
+use super::{connect_as_author, duration_argument, time_cell, without_nulls};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
@@ -79,7 +79,7 @@ pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> R
             let client = connect_as_author(globals).await?;
             globals
                 .run_command_on(client, "heartbeat", params, |_: &Value, out| {
-                    print_line(out, &format!("deleted the monitor of {channel}"))
+                    out.line(&format!("deleted the monitor of {channel}"))
                 })
                 .await
         }
@@ -126,7 +126,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
             |reply: &HeartbeatReply, out| {
                 let monitor = &reply.heartbeat;
                 let verb = if reply.created { "added" } else { "updated" };
-                print_line(out, &format!("{verb} the monitor of {}", monitor.channel))?;
+                out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
 
                 let mut details = vec![
                     ("schedule", schedule(monitor)),

@@ -10,12 +10,9 @@ use crate::commands::messaging::schedules::format_timestamp;
 use hubbub_client::{Client, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
 use hubbub_console::table::or_dash;
-use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
-use serde::Serialize;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -30,26 +27,6 @@ async fn connect_as_author(globals: &Globals) -> Result<Client, Failure> {
     globals
         .connect_with(OnDisconnect::Exit, |options| as_author(globals, options))
         .await
-}
-
-/// Prints `reply` as JSON if `--json` is set, and otherwise calls `print`.
-fn print_reply(
-    globals: &Globals,
-    reply: &impl Serialize,
-    print: impl FnOnce(&mut Output) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut out = Output::lock();
-    if globals.json {
-        out.json(&serde_json::value::to_raw_value(reply).expect("replies are serializable"))?;
-    } else {
-        print(&mut out)?;
-    }
-    out.flush()
-}
-
-/// Prints `text` as one escaped line.
-fn print_line(out: &mut Output, text: &str) -> Result<(), Failure> {
-    out.text(&format!("{}\n", escape_text(text)))
 }
 
 /// Removes the `null` members from the arguments of a command.

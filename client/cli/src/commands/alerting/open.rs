@@ -1,6 +1,6 @@
 //! `hubbub alert`: opens an alert, and optionally waits until somebody acknowledges it.
 
-use super::{as_author, duration_argument, print_line, print_reply};
+use super::{as_author, duration_argument};
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::publish::{NotificationArgs, parse_header, read_stdin_message};
 use crate::commands::messaging::schedules::format_timestamp;
@@ -10,7 +10,7 @@ use clap::builder::TypedValueParser;
 use hubbub_client::delivery::{AlertInfo, AlertReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{print_error, print_notice};
+use hubbub_console::output::{print_error, print_notice, print_result};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
@@ -90,9 +90,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertArgs) -> Result<(), Failur
             print_responder(globals, &alert)?;
         }
     } else if !args.quiet {
-        print_reply(globals, &reply, |out| {
-            print_line(out, &confirmation(&reply))
-        })?;
+        print_result(globals.json, &reply, |out| out.line(&confirmation(&reply)))?;
     }
     let _ = client.close().await;
     Ok(())
@@ -174,7 +172,7 @@ fn print_responder(globals: &Globals, alert: &AlertInfo) -> Result<(), Failure> 
         print_notice("the alert was resolved without an acknowledgment");
     }
     let name = alert.acked_by.as_ref().or(alert.resolved_by.as_ref());
-    print_reply(globals, alert, |out| {
-        print_line(out, name.map_or("", String::as_str))
+    print_result(globals.json, alert, |out| {
+        out.line(name.map_or("", String::as_str))
     })
 }

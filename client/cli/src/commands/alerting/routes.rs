@@ -1,6 +1,6 @@
 //! `hubbub route` and `hubbub routes`: manage the routes that send messages to outside targets.
 
-use super::{duration_argument, print_line, print_reply, time_cell, without_nulls};
+use super::{duration_argument, time_cell, without_nulls};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use clap::{Args, Subcommand};
@@ -8,7 +8,7 @@ use hubbub_client::Client;
 use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, print_error, print_notice};
+use hubbub_console::output::{Output, print_error, print_notice, print_result};
 use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_console::units::{parse_duration, parse_timeout};
@@ -179,9 +179,9 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let client = connect(globals).await?;
     globals
         .run_command_on(client, "route", params, |reply: &RouteReply, out| {
-            print_line(out, &confirmation(reply))?;
+            out.line(&confirmation(reply))?;
             if let Some(secret) = &reply.secret {
-                print_line(out, &format!("secret: {secret}"))?;
+                out.line(&format!("secret: {secret}"))?;
                 out.flush()?;
                 print_notice("the secret verifies the webhook's signatures; it is shown only once");
             }
@@ -217,7 +217,9 @@ async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
         .left("TARGET", |result| &result.target)
         .left("RESULT", |result| outcome(result.accepted))
         .left("RESPONSE", |result| &result.response);
-    print_reply(globals, &reply, |out| out.text(&table.render(out.style)))?;
+    print_result(globals.json, &reply, |out| {
+        out.text(&table.render(out.style))
+    })?;
 
     let failures = reply.results.iter().filter(|result| !result.accepted);
     let message = match (failures.count(), reply.results.len()) {

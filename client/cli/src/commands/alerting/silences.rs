@@ -1,6 +1,6 @@
 //! `hubbub silence` and `hubbub silences`: pause the routes of some channels.
 
-use super::{connect_as_author, duration_argument, print_line, without_nulls};
+use super::{connect_as_author, duration_argument, without_nulls};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::text_args::free_text;
@@ -49,7 +49,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
         let confirmation = format!("ended the silence of {}", args.pattern);
         return globals
             .run_command_on(client, "silence", params, |reply: &Done, out| {
-                print_line(out, &confirmation)?;
+                out.line(&confirmation)?;
                 print_warning(out, reply.warning.as_deref())
             })
             .await;
@@ -60,7 +60,7 @@ pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), 
             for silence in &reply.silences {
                 let until = format_timestamp(&silence.until);
                 let line = format!("silenced {}; this silence ends {until}", silence.channel);
-                print_line(out, &line)?;
+                out.line(&line)?;
             }
             print_warning(out, reply.warning.as_deref())
         })

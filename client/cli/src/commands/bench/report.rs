@@ -2,7 +2,7 @@
 
 use hdrhistogram::Histogram;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::Output;
+use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_console::units::{format_count, format_latency};
@@ -123,13 +123,7 @@ pub(crate) struct Report {
 impl Report {
     /// Prints the report, then fails if it has an error.
     pub(crate) fn finish(&self, json: bool) -> Result<(), Failure> {
-        let mut out = Output::lock();
-        if json {
-            out.text(&format!("{}\n", self.json()))?;
-        } else {
-            out.text(&self.text(out.style))?;
-        }
-        out.flush()?;
+        print_result(json, &self.json(), |out| out.text(&self.text(out.style)))?;
         match self.error.as_str() {
             "" => Ok(()),
             error => Err(Failure::new(Exit::Rejected, error)),

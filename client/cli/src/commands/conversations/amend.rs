@@ -8,7 +8,7 @@ use clap::Args;
 use hubbub_client::MessageId;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
+use hubbub_console::output::print_result;
 use serde_json::json;
 
 /// Replace the text of a message that you sent
@@ -70,11 +70,7 @@ pub(crate) async fn redact(globals: &Globals, args: RedactArgs) -> Result<(), Fa
 }
 
 fn confirm(globals: &Globals, action: &str, id: MessageId) -> Result<(), Failure> {
-    let mut out = Output::lock();
-    if globals.json {
-        out.value(&json!({}))?;
-    } else {
-        out.text(&format!("{action} {id}\n"))?;
-    }
-    out.flush()
+    print_result(globals.json, &json!({}), |out| {
+        out.line(&format!("{action} {id}"))
+    })
 }

@@ -9,7 +9,7 @@ use hubbub_client::reply::HistoryReply;
 use hubbub_client::{Code, Error, Message};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, OutputFormat, print_notice};
+use hubbub_console::output::{Output, OutputFormat, print_notice, print_result};
 use hubbub_console::render;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
@@ -80,13 +80,7 @@ pub(crate) async fn run(globals: &Globals, args: HistoryArgs) -> Result<(), Fail
         reply => reply?,
     };
     let _ = client.close().await;
-    let mut out = Output::lock();
-    if globals.json {
-        out.value(&list)?;
-    } else {
-        print(&list, &mut out)?;
-    }
-    out.flush()
+    print_result(globals.json, &list, |out| print(&list, out))
 }
 
 fn print_page(

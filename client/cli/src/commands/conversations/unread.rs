@@ -9,7 +9,7 @@ use hubbub_client::conversation::{ConversationInfo, ConversationsReply};
 use hubbub_client::{Client, DenialReason};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, OutputFormat};
+use hubbub_console::output::{Output, OutputFormat, print_result};
 use hubbub_console::render;
 use hubbub_console::table::Table;
 use hubbub_shared::encoding::escape::escape_text;
@@ -44,12 +44,6 @@ pub(crate) async fn unread(globals: &Globals, args: UnreadArgs) -> Result<(), Fa
     list.conversations
         .retain(|conversation| args.all || conversation.unread > 0);
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.value(&list)?;
-        return out.flush();
-    }
-
     let table = Table::new(&list.conversations)
         .left("CONVERSATION", |conversation| match &conversation.with {
             Some(name) => format!("@{name}"),
@@ -59,8 +53,9 @@ pub(crate) async fn unread(globals: &Globals, args: UnreadArgs) -> Result<(), Fa
         .right("MENTIONS", |conversation| conversation.mentions)
         .left("NOTIFY", |conversation| conversation.notify.as_str());
 
-    print_list(&mut out, &table, "no unread messages", false, &[])?;
-    out.flush()
+    print_result(globals.json, &list, |out| {
+        print_list(out, &table, "no unread messages", false, &[])
+    })
 }
 
 /// Print the unread messages of a conversation, and mark them as read

@@ -10,8 +10,7 @@ use hubbub_client::{Error, Headers};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::input;
-use hubbub_console::output::{Output, print_notice};
-use hubbub_shared::encoding::escape::escape_text;
+use hubbub_console::output::{Output, print_notice, print_result};
 use hubbub_shared::encoding::text::pluralize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -83,18 +82,11 @@ pub(crate) async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure>
         print_notice("the message was not saved in the conversation's history");
     }
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.text(&format!("{}\n", json!(reply)))?;
-    } else {
-        let to = escape_text(to);
-        let confirmation = match reply.delivered_to.len() as u64 {
-            0 => format!("{to} is offline; the message will be delivered later\n"),
-            clients => format!("sent to {to} ({})\n", pluralize(clients, "client")),
-        };
-        out.text(&confirmation)?;
-    }
-    out.flush()?;
+    let confirmation = match reply.delivered_to.len() {
+        0 => format!("{to} is offline; the message will be delivered later"),
+        clients => format!("sent to {to} ({})", pluralize(clients, "client")),
+    };
+    print_result(globals.json, &json!(reply), |out| out.line(&confirmation))?;
     let _ = client.close().await;
     Ok(())
 }

@@ -15,14 +15,14 @@ use clap::builder::TypedValueParser;
 use futures::FutureExt;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, OutputFormat};
+use hubbub_console::output::{Output, OutputFormat, print_result};
 use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
 use hubbub_shared::clock;
-use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::{self, PRIORITIES};
 use serde::Serialize;
+use serde_json::json;
 use serde_json::value::RawValue;
 use std::io::IsTerminal;
 use std::num::NonZeroU64;
@@ -210,7 +210,7 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
             "nothing to publish: pass TEXT, or - to read lines from standard input",
         )?,
         ([], Some(path)) if globals.json => {
-            serde_json::json!(file_name(path, args.filename.as_deref())).to_string()
+            json!(file_name(path, args.filename.as_deref())).to_string()
         }
         ([], Some(path)) => file_name(path, args.filename.as_deref()),
         (words, _) => words.join(" "),
@@ -248,18 +248,12 @@ async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Resul
     };
 
     let attachment = upload(globals, &args.channel, path, args.filename.as_deref()).await?;
-    args.headers.push((
-        "attachment".to_owned(),
-        serde_json::json!(attachment).to_string(),
-    ));
+    args.headers
+        .push(("attachment".to_owned(), json!(attachment).to_string()));
     publish_or_schedule(globals, &args, text, data).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::lock();
-        out.text(&format!(
-            "attached {}: {}\n",
-            escape_text(&attachment.name),
-            escape_text(&attachment.url)
-        ))?;
+        out.line(&format!("attached {}: {}", attachment.name, attachment.url))?;
         out.flush()?;
     }
     Ok(())
@@ -467,12 +461,9 @@ impl<'a> Publisher<'a> {
         let reply = self.connection.drive(message.send()).await?;
 
         if !self.quiet {
-            let mut out = Output::lock();
-            match self.format {
-                OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!(reply)))?,
-                _ => out.text(&render::publish_confirmation(self.channel, &reply))?,
-            }
-            out.flush()?;
+            print_result(self.format == OutputFormat::Json, &json!(reply), |out| {
+                out.text(&render::publish_confirmation(self.channel, &reply))
+            })?;
         }
         let _ = self.connection.client.close().await;
         Ok(())
@@ -565,19 +556,11 @@ impl<'a> Publisher<'a> {
         self.flush().await?;
         self.progress.clear();
         if !self.quiet {
-            let mut out = Output::lock();
-            match self.format {
-                OutputFormat::Json => out.text(&format!(
-                    "{}\n",
-                    serde_json::json!({ "published": self.sent })
-                ))?,
-                _ => out.text(&format!(
-                    "published {} to {}\n",
-                    pluralize(self.sent, "message"),
-                    escape_text(self.channel)
-                ))?,
-            }
-            out.flush()?;
+            let result = json!({ "published": self.sent });
+            let count = pluralize(self.sent, "message");
+            print_result(self.format == OutputFormat::Json, &result, |out| {
+                out.line(&format!("published {count} to {}", self.channel))
+            })?;
         }
         let _ = self.connection.client.close().await;
         Ok(())
@@ -621,11 +604,7 @@ mod tests {
 
     #[test]
     fn payload_is_text_or_validated_json() {
-        let serialize = |text, json| {
-            parse_payload(text, json)
-                .map(|p| serde_json::json!(p).to_string())
-                .ok()
-        };
+        let serialize = |text, json| parse_payload(text, json).map(|p| json!(p).to_string()).ok();
         assert_eq!(serialize("a \"b\"", false).as_deref(), Some(r#""a \"b\"""#));
         assert_eq!(serialize("{\"a\": 1}", true).as_deref(), Some(r#"{"a":1}"#));
         assert_eq!(serialize("{", true), None);

@@ -8,7 +8,7 @@ use hubbub_client::reply::{HistoryReply, ImportReply};
 use hubbub_client::{Client, Code, Error};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, push_json};
+use hubbub_console::output::{Output, print_result, push_json};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::pluralize;
@@ -208,24 +208,14 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
     }
 
     progress.clear();
-    let mut out = Output::lock();
     let added = importer.added;
-    let skipped = count - importer.added.min(count);
-    if globals.json {
-        out.text(&format!("{}\n", json!({ "read": count, "added": added })))?;
-    } else {
-        let skipped = match skipped {
-            0 => String::new(),
-            skipped => {
-                format!("; skipped {skipped} already present or outside the channel's retention")
-            }
-        };
-        out.text(&format!(
-            "imported {}{skipped}\n",
-            pluralize(added, "message")
-        ))?;
+    let mut summary = format!("imported {}", pluralize(added, "message"));
+    if let skipped @ 1.. = count - added.min(count) {
+        summary +=
+            &format!("; skipped {skipped} already present or outside the channel's retention");
     }
-    out.flush()?;
+    let result = json!({ "read": count, "added": added });
+    print_result(globals.json, &result, |out| out.line(&summary))?;
     let _ = importer.client.close().await;
     Ok(())
 }

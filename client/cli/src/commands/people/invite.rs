@@ -103,7 +103,7 @@ async fn create(globals: &Globals, client: Client, args: &InviteArgs) -> Result<
                 Err(error) => print_notice(&format!("cannot draw a QR code: {error}")),
             }
         }
-        out.text(&format!("{}\n", escape_text(&link)))?;
+        out.line(&link)?;
         out.flush()?;
         print_notice(&format!(
             "the link works once, until {}; revoke it with hubbub invite delete {}",

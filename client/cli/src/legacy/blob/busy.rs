@@ -13,7 +13,7 @@ use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::Output;
+use hubbub_console::output::{Output, print_result};
 use hubbub_console::style::Style;
 use hubbub_console::table::Table;
 use hubbub_console::units::format_count;
@@ -118,11 +118,16 @@ pub(super) async fn run(
 
     let completed = AtomicU64::new(0);
     let start = clock::now();
+    let mut report = Report {
+        clients: args.clients,
+        processes: args.processes,
+        elapsed: Duration::ZERO,
+        request_latencies: Latencies::new(),
+        completion_times: Latencies::new(),
+        succeeded: 0,
+        failures: Vec::new(),
+    };
     let run_clients = async {
-        let mut request_latencies = Latencies::new();
-        let mut completion_times = Latencies::new();
-        let mut succeeded = 0;
-        let mut failures = Vec::new();
         let mut clients: FuturesUnordered<_> = (0..args.clients)
             .map(|_| async {
                 if args.processes {
@@ -133,41 +138,23 @@ pub(super) async fn run(
             })
             .collect();
         while let Some(result) = clients.next().await {
-            completion_times.record(clock::since(start));
-            succeeded += result.latencies_us.len() as u64;
+            report.completion_times.record(clock::since(start));
+            report.succeeded += result.latencies_us.len() as u64;
             for us in result.latencies_us {
-                request_latencies.record(Duration::try_from_secs_f64(us / 1e6).unwrap_or_default());
+                let latency = Duration::try_from_secs_f64(us / 1e6).unwrap_or_default();
+                report.request_latencies.record(latency);
             }
-            failures.extend(result.failures);
+            report.failures.extend(result.failures);
             completed.fetch_add(1, Ordering::Relaxed);
         }
-        (request_latencies, completion_times, succeeded, failures)
     };
+    let progress = || completed.load(Ordering::Relaxed);
+    with_progress(run_clients, args.clients, progress).await;
+    report.elapsed = clock::since(start);
 
-    let (request_latencies, completion_times, succeeded, failures) =
-        with_progress(run_clients, args.clients, || {
-            completed.load(Ordering::Relaxed)
-        })
-        .await;
-    let clients = args.clients;
-    let processes = args.processes;
-    let report = Report {
-        clients,
-        processes,
-        elapsed: clock::since(start),
-        request_latencies,
-        completion_times,
-        succeeded,
-        failures,
-    };
-
-    let mut out = Output::lock();
-    if globals.json {
-        out.text(&format!("{}\n", report.json()))?;
-    } else {
-        out.text(&report.text(out.style))?;
-    }
-    out.flush()?;
+    print_result(globals.json, &report.json(), |out| {
+        out.text(&report.text(out.style))
+    })?;
     report.failure().map_or(Ok(()), Err)
 }
 
@@ -176,10 +163,7 @@ pub(super) async fn run(
 pub(super) async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
     let mut out = Output::lock();
-    out.text(&format!(
-        "{}\n",
-        serde_json::to_string(&result).expect("the result is serializable")
-    ))?;
+    out.value(&result)?;
     out.flush()
 }
 

@@ -12,7 +12,7 @@ use futures::{FutureExt, pin_mut, select_biased};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::local_servers::{LiveServer, run_files};
-use hubbub_console::output::Output;
+use hubbub_console::output::{Output, print_result};
 use hubbub_console::table::format_seconds;
 use hubbub_shared::run_file::RunFile;
 use hubbub_shared::{clock, legacy};
@@ -208,16 +208,10 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
     let timeout = globals.timeout.unwrap_or(SHUTDOWN_TIMEOUT);
     wait_for_exit(server.process, pid, timeout).await?;
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.text(&format!(
-            "{}\n",
-            json!({ "ended": true, "pid": pid, "address": server.addr })
-        ))?;
-    } else {
-        out.text(&format!("blob server ended: pid {pid}, {}\n", server.addr))?;
-    }
-    out.flush()
+    let result = json!({ "ended": true, "pid": pid, "address": server.addr });
+    print_result(globals.json, &result, |out| {
+        out.line(&format!("blob server ended: pid {pid}, {}", server.addr))
+    })
 }
 
 async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Result<(), Failure> {

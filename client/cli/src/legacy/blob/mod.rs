@@ -191,7 +191,7 @@ async fn send_and_print(
     if globals.json {
         out.json(&RawValue::from_string(response).expect("the response was validated as JSON"))?;
     } else {
-        out.text(&format!("{}\n", escape_text(&response)))?;
+        out.line(&response)?;
     }
     out.flush()
 }

@@ -12,7 +12,7 @@ use async_process::{Command, Stdio};
 use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, print_notice};
+use hubbub_console::output::{print_notice, print_result};
 use hubbub_shared::run_file::ReadyInfo;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use rustix::fs::{FlockOperation, flock};
@@ -190,16 +190,10 @@ fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), 
             format!("this {PROGRAM} does not support the blob protocol"),
         ));
     };
-    let mut out = Output::lock();
-    if globals.json {
-        out.text(&format!(
-            "{}\n",
-            json!({ "pid": info.pid, "address": addr, "log": log })
-        ))?;
-    } else {
-        out.text(&format!("blob server started: pid {}, {addr}\n", info.pid))?;
-    }
-    out.flush()
+    let result = json!({ "pid": info.pid, "address": addr, "log": log });
+    print_result(globals.json, &result, |out| {
+        out.line(&format!("blob server started: pid {}, {addr}", info.pid))
+    })
 }
 
 /// Runs the hidden command `hubbub legacy blob in-session`, which starts a new session and replaces

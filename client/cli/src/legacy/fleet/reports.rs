@@ -1,13 +1,13 @@
 //! `hubbub legacy fleet report` and `hubbub legacy fleet runs`, which read the reports of finished
 //! test runs from the hub's history.
 
+use crate::commands::lists::warn_missing_servers;
 use clap::Args;
 use hubbub_client::Error;
 use hubbub_client::reply::HistoryReply;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, print_error};
-use hubbub_console::render;
+use hubbub_console::output::{Output, print_result};
 use hubbub_console::table::{Table, format_seconds};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::fleet::{REPORTS_CHANNEL, Report};
@@ -60,13 +60,7 @@ pub(super) async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Fa
         ));
     };
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.json(&raw)?;
-    } else {
-        out.text(&format_report(&report))?;
-    }
-    out.flush()
+    print_result(globals.json, &raw, |out| out.text(&format_report(&report)))
 }
 
 /// Runs `hubbub legacy fleet runs`.
@@ -114,9 +108,7 @@ async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>
         Err(Error::Rejected(error)) if error.code == Code::NoSuchChannel => HistoryReply::default(),
         Err(error) => return Err(error.into()),
     };
-    if let Some(warning) = render::missing_servers_warning(&history.missing) {
-        print_error(&warning);
-    }
+    warn_missing_servers(&history.missing);
     let parse = |data: Box<RawValue>| {
         let report = serde_json::from_str(data.get()).ok()?;
         Some((data, report))

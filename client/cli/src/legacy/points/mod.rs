@@ -17,7 +17,7 @@ use blocking::{BACKLOG, BlockingServer};
 use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
+use hubbub_console::output::print_result;
 use hubbub_shared::legacy::POINTS;
 use load::{LoadResult, run_load};
 use report::{Report, ServerResult};
@@ -81,21 +81,9 @@ pub(super) async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failu
         .await
         .map_err(|error| error.into_failure(addr))?;
 
-    let mut out = Output::lock();
-    if globals.json {
-        let bytes: String = points
-            .bytes
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        out.text(&format!(
-            "{}\n",
-            json!({ "a": points.a, "b": points.b, "bytes": bytes })
-        ))?;
-    } else {
-        out.text(&points.to_string())?;
-    }
-    out.flush()
+    let hex = points.bytes.iter().map(|byte| format!("{byte:02x}"));
+    let result = json!({ "a": points.a, "b": points.b, "bytes": hex.collect::<String>() });
+    print_result(globals.json, &result, |out| out.text(&points.to_string()))
 }
 
 /// Runs `hubbub legacy points --clients N`.
@@ -138,13 +126,9 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
         written.map_err(|error| write_failure(path, error))?;
     }
 
-    let mut out = Output::lock();
-    if globals.json {
-        out.text(&format!("{}\n", report.json()))?;
-    } else {
-        out.text(&report.text(out.style))?;
-    }
-    out.flush()?;
+    print_result(globals.json, &report.json(), |out| {
+        out.text(&report.text(out.style))
+    })?;
     report.failure().map_or(Ok(()), Err)
 }
 
