@@ -5,20 +5,17 @@
 
 use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
-use crate::output::{Output, OutputFormat, print_warning};
+use crate::output::OutputFormat;
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers};
 use clap::Args;
 use etcetera::base_strategy::{BaseStrategy, Xdg};
-use hubbub_client::reply::Done;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::run_file::TOKEN_FILE;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value, json};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -314,55 +311,6 @@ impl Globals {
         }
     }
 
-    /// Connects, runs one command and prints its reply: verbatim with `--json`, otherwise through
-    /// `print`.
-    pub async fn run_command<T: DeserializeOwned>(
-        &self,
-        op: &str,
-        args: impl Serialize,
-        print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let client = self.connect(OnDisconnect::Exit).await?;
-        self.run_command_on(client, op, args, print).await
-    }
-
-    /// Like [`Self::run_command`], but uses and then closes an existing connection.
-    ///
-    /// If the hub requires a login and the current user runs the server, logs in with the operator
-    /// token and retries the command.
-    pub async fn run_command_on<T: DeserializeOwned>(
-        &self,
-        client: Client,
-        op: &str,
-        args: impl Serialize,
-        print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let reply: Box<RawValue> = match client.command(op, &args).await {
-            Err(Error::Rejected(error)) if error.requires_login() => {
-                match self.local_operator_token(&client)? {
-                    Some(token) => {
-                        client.login_with_token(&token).await?;
-                        client.command(op, &args).await?
-                    }
-                    None => return Err(error.into()),
-                }
-            }
-            reply => reply?,
-        };
-
-        let mut out = Output::lock();
-        if self.json {
-            out.json(&reply)?;
-        } else {
-            print(&parse_reply(&reply)?, &mut out)?;
-        }
-        out.flush()?;
-
-        // The command succeeded, so an error while closing is irrelevant.
-        let _ = client.close().await;
-        Ok(())
-    }
-
     /// Logs in with the operator token, if one is available.
     ///
     /// Fails if no operator token is available and the client is anonymous. If the client is
@@ -411,7 +359,7 @@ impl Globals {
 
     /// Returns the operator token of the connected server, if the client is anonymous and this user
     /// runs the server on this machine.
-    fn local_operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
+    pub fn local_operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() || client.account().is_some() {
             return Ok(None);
         }
@@ -421,39 +369,6 @@ impl Globals {
         data_dir
             .map(|dir| read_token(&dir.join(TOKEN_FILE)))
             .transpose()
-    }
-
-    /// Connects to the hub and calls [`Self::login_as_operator`].
-    pub async fn connect_as_admin(&self) -> Result<Client, Failure> {
-        let client = self.connect(OnDisconnect::Exit).await?;
-        self.login_as_operator(&client).await?;
-        Ok(client)
-    }
-
-    /// Connects to the hub with the user's account. A user who is not logged in acts as the
-    /// operator if the operator token is available, and otherwise stays anonymous.
-    pub async fn connect_as_account_or_operator(&self) -> Result<Client, Failure> {
-        let client = self.connect(OnDisconnect::Exit).await?;
-        if client.account().is_none() {
-            // The hub decides whether an anonymous client may run the command.
-            let _ = self.login_as_operator(&client).await;
-        }
-        Ok(client)
-    }
-
-    /// Runs an admin command and prints `message` on success.
-    pub async fn run_admin_command(
-        &self,
-        op: &str,
-        args: Map<String, Value>,
-        message: &str,
-    ) -> Result<(), Failure> {
-        let client = self.connect_as_admin().await?;
-        self.run_command_on(client, op, args, |reply: &Done, out| {
-            out.text(&format!("{}\n", escape_text(message)))?;
-            print_warning(out, reply.warning.as_deref())
-        })
-        .await
     }
 }
 
@@ -539,11 +454,6 @@ fn xdg_dir(variable: &str, base_dir: fn(&Xdg) -> Option<PathBuf>) -> Option<Path
         None => absolute(variable),
     };
     Some(base?.join("hubbub"))
-}
-
-/// Deserializes a reply from the hub.
-pub fn parse_reply<T: DeserializeOwned>(reply: &RawValue) -> Result<T, Failure> {
-    serde_json::from_str(reply.get()).map_err(|e| Error::BadReply(e.to_string()).into())
 }
 
 #[cfg(test)]

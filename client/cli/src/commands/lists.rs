@@ -1,18 +1,25 @@
 //! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services` and `groups`.
 
+use crate::commands::runner::{Role, Runner};
 use clap::{Args, ValueEnum};
-use hubbub_client::reply::{ChannelsReply, ClientsReply, GroupsReply, ServersReply, ServicesReply};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_client::reply::{
+    ChannelsReply, ClientsReply, GroupsReply, RetryReply, ServersReply, ServicesReply,
+};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::render;
 use hubbub_console::table::Table;
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::pluralize;
+use serde::Serialize;
 use serde_json::json;
 use std::io::IsTerminal;
 
 /// The connection state by which `hubbub clients` filters its list.
-#[derive(Debug, Clone, Copy, ValueEnum)]
+#[derive(Debug, Clone, Copy, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
 enum State {
     Open,
     Closed,
@@ -20,7 +27,8 @@ enum State {
 }
 
 /// Whether to list the clients of one server or of the whole cluster.
-#[derive(Debug, Clone, Copy, ValueEnum)]
+#[derive(Debug, Clone, Copy, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
 enum Scope {
     Server,
     Cluster,
@@ -49,38 +57,16 @@ pub(crate) struct ClientsArgs {
 /// Runs `hubbub clients`.
 pub(crate) async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
     let (state, pattern) = parse_filters(&args.filters)?;
-    let mut params = serde_json::Map::new();
-    let scope = args
-        .scope
-        .and_then(|s| s.to_possible_value())
-        .map(|v| v.get_name().to_owned());
-    let state = state
-        .and_then(|s| s.to_possible_value())
-        .map(|v| v.get_name().to_owned());
-    for (key, value) in [
-        ("state", json!(state)),
-        ("match", json!(pattern)),
-        ("limit", json!(args.limit)),
-        ("scope", json!(scope)),
-    ] {
-        if !value.is_null() {
-            params.insert(key.to_owned(), value);
-        }
-    }
-
-    globals
-        .run_command("clients", params, |list: &ClientsReply, out| {
-            // Truncation is expected with an explicit limit, so do not warn about it.
-            let truncated = list.truncated && args.limit.is_none();
-            print_list(
-                out,
-                &render::clients(&list.clients),
-                "no clients",
-                truncated,
-                &list.missing,
-            )
-        })
-        .await
+    let params =
+        json!({ "state": state, "match": pattern, "limit": args.limit, "scope": args.scope });
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Clients, params, |list: &ClientsReply, out| {
+        // Truncation is expected with an explicit limit, so do not warn about it.
+        let truncated = list.truncated && args.limit.is_none();
+        let table = render::clients(&list.clients);
+        print_list(out, &table, "no clients", truncated, &list.missing)
+    })
+    .await
 }
 
 /// Parses the arguments of `clients [open|closed|all] [PATTERN]`.
@@ -111,21 +97,16 @@ pub(crate) struct ServersArgs {}
 
 /// Runs `hubbub servers`.
 pub(crate) async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
-    globals
-        .run_command("servers", (), |list: &ServersReply, out| {
-            print_list(
-                out,
-                &render::servers(&list.servers),
-                "no servers",
-                false,
-                &[],
-            )?;
-            let Some(store) = &list.store else {
-                return Ok(());
-            };
-            out.bytes(&hubbub_console::output::format_notice(&store.about))
-        })
-        .await
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Servers, (), |list: &ServersReply, out| {
+        let table = render::servers(&list.servers);
+        print_list(out, &table, "no servers", false, &[])?;
+        let Some(store) = &list.store else {
+            return Ok(());
+        };
+        out.bytes(&hubbub_console::output::format_notice(&store.about))
+    })
+    .await
 }
 
 /// List channels
@@ -141,10 +122,9 @@ pub(crate) struct ChannelsArgs {
 
 /// Runs `hubbub channels`.
 pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
-    let params = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
-    globals
-        .run_command("channels", params, print_channels)
-        .await
+    let params = json!({ "match": args.pattern });
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Channels, params, print_channels).await
 }
 
 fn print_channels(list: &ChannelsReply, out: &mut Output) -> Result<(), Failure> {
@@ -176,21 +156,13 @@ pub(crate) struct WhoArgs {
 
 /// Runs `hubbub who`.
 pub(crate) async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
-    globals
-        .run_command(
-            "who",
-            json!({ "channel": args.channel }),
-            |list: &ClientsReply, out| {
-                print_list(
-                    out,
-                    &render::clients(&list.clients),
-                    "no subscribers",
-                    list.truncated,
-                    &list.missing,
-                )
-            },
-        )
-        .await
+    let hub = Runner::connect(globals, Role::User).await?;
+    let params = json!({ "channel": args.channel });
+    hub.print(Op::Who, params, |list: &ClientsReply, out| {
+        let table = render::clients(&list.clients);
+        print_list(out, &table, "no subscribers", list.truncated, &list.missing)
+    })
+    .await
 }
 
 /// List services
@@ -202,7 +174,8 @@ pub(crate) struct ServicesArgs {}
 
 /// Runs `hubbub services`.
 pub(crate) async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
-    globals.run_command("services", (), print_services).await
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Services, (), print_services).await
 }
 
 fn print_services(list: &ServicesReply, out: &mut Output) -> Result<(), Failure> {
@@ -236,34 +209,26 @@ pub(crate) struct GroupsArgs {
 
 /// Runs `hubbub groups`.
 pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
-    let change = match (args.delete.as_deref(), args.retry.as_deref()) {
-        (Some([group, channel]), _) => Some(("delete", group, channel)),
-        (_, Some([group, channel])) => Some(("retry", group, channel)),
-        _ => None,
+    let (action, group, channel) = match (args.delete.as_deref(), args.retry.as_deref()) {
+        (Some([group, channel]), _) => ("delete", group, channel),
+        (_, Some([group, channel])) => ("retry", group, channel),
+        _ => {
+            let hub = Runner::connect(globals, Role::User).await?;
+            return hub.print(Op::Groups, (), print_groups).await;
+        }
     };
-    if let Some((action, group, channel)) = change {
-        // Logging in with the server's operator token allows changing other users' groups. Ignore a
-        // failed login, because users can always change their own groups.
-        let client = globals.connect(OnDisconnect::Exit).await?;
-        let _ = globals.login_as_operator(&client).await;
-        let command = json!({ "action": action, "group": group, "channel": channel });
-        let group = format!("group {} on {}", escape_text(group), escape_text(channel));
-        let confirmation = |reply: &serde_json::Value| match reply["retried"].as_u64() {
-            Some(1) => format!("retried 1 dead letter of {group}\n"),
-            Some(count) => format!("retried {count} dead letters of {group}\n"),
-            None => format!("deleted {group}\n"),
-        };
-        return globals
-            .run_command_on(
-                client,
-                "group",
-                command,
-                |reply: &serde_json::Value, out| out.text(&confirmation(reply)),
-            )
-            .await;
-    }
 
-    globals.run_command("groups", (), print_groups).await
+    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    let params = json!({ "action": action, "group": group, "channel": channel });
+    if action == "delete" {
+        let message = format!("deleted group {group} on {channel}");
+        return hub.confirm(Op::Group, params, &message).await;
+    }
+    hub.print(Op::Group, params, |reply: &RetryReply, out| {
+        let count = pluralize(reply.retried, "dead letter");
+        out.line(&format!("retried {count} of group {group} on {channel}"))
+    })
+    .await
 }
 
 fn print_groups(list: &GroupsReply, out: &mut Output) -> Result<(), Failure> {

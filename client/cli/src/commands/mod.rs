@@ -11,4 +11,5 @@ pub(crate) mod messaging;
 pub(crate) mod people;
 pub(crate) mod ping;
 pub(crate) mod properties;
+pub(crate) mod runner;
 pub(crate) mod target;

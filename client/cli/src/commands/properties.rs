@@ -2,15 +2,18 @@
 //! `delete`, `topic`, `welcome`, `get name` and `set name`. The `reverse` command is also defined
 //! here.
 
+use crate::commands::runner::{Role, Runner, joined};
 use crate::text_args::free_text;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{ClientInfo, CreateReply, NameReply, StatsReply, TextReply, TopicReply};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_console::table::{format_seconds, key_values};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Show details of a client
@@ -29,14 +32,14 @@ pub(crate) struct WhoisArgs {
 /// Runs `hubbub whois`.
 pub(crate) async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
     let (op, params) = match args.client {
-        Some(name) => ("whois", json!({ "name": name })),
-        None => ("whoami", json!({})),
+        Some(name) => (Op::Whois, json!({ "name": name })),
+        None => (Op::Whoami, json!({})),
     };
-    globals
-        .run_command(op, params, |info: &ClientInfo, out| {
-            out.text(&key_values(client_details(info), out.style))
-        })
-        .await
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(op, params, |info: &ClientInfo, out| {
+        out.text(&key_values(client_details(info), out.style))
+    })
+    .await
 }
 
 fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
@@ -85,28 +88,26 @@ pub(crate) struct StatsArgs {}
 
 /// Runs `hubbub stats`.
 pub(crate) async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
-    globals
-        .run_command("stats", (), |stats: &StatsReply, out| {
-            let Ok(Value::Object(mut counters)) = serde_json::to_value(stats) else {
-                return Ok(());
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Stats, (), |stats: &StatsReply, out| {
+        let Ok(Value::Object(mut counters)) = serde_json::to_value(stats) else {
+            return Ok(());
+        };
+        if stats.redacted {
+            print_notice("only admins can see the traffic counters");
+            counters.retain(|key, value| key != "redacted" && value.as_f64() != Some(0.0));
+        }
+        let rows = counters.iter().map(|(key, value)| {
+            let value = match (key.as_str(), value) {
+                ("uptime_s", Value::Number(n)) => format_seconds(n.as_f64().unwrap_or_default()),
+                (_, Value::String(text)) => text.clone(),
+                (_, other) => other.to_string(),
             };
-            if stats.redacted {
-                print_notice("only admins can see the traffic counters");
-                counters.retain(|key, value| key != "redacted" && value.as_f64() != Some(0.0));
-            }
-            let rows = counters.iter().map(|(key, value)| {
-                let value = match (key.as_str(), value) {
-                    ("uptime_s", Value::Number(n)) => {
-                        format_seconds(n.as_f64().unwrap_or_default())
-                    }
-                    (_, Value::String(text)) => text.clone(),
-                    (_, other) => other.to_string(),
-                };
-                (key.strip_suffix("_s").unwrap_or(key), value)
-            });
-            out.text(&key_values(rows, out.style))
-        })
-        .await
+            (key.strip_suffix("_s").unwrap_or(key), value)
+        });
+        out.text(&key_values(rows, out.style))
+    })
+    .await
 }
 
 /// Create a channel that persists without subscribers
@@ -135,39 +136,29 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
         .topic
         .first()
         .and_then(|word| word.strip_prefix("keep="));
-    let mut params = with_text(
-        json!({ "channel": args.channel }),
-        "topic",
-        &args.topic[usize::from(keep.is_some())..],
-    );
+    let topic = joined(&args.topic[usize::from(keep.is_some())..], " ");
     if keep.is_some() && args.keep.is_some() {
         return Err(Failure::usage("pass either --keep or keep=, not both"));
     }
     let keep = keep.or(args.keep.as_deref());
-    if let Some(keep) = keep {
-        params["keep"] = json!(keep);
-    }
+    let params = json!({ "channel": args.channel, "topic": topic, "keep": keep });
 
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    let channel = escape_text(&args.channel);
+    let hub = Runner::connect(globals, Role::User).await?;
+    let channel = &args.channel;
     let confirmation = |exists: bool| match keep {
-        None if exists && args.topic.is_empty() => format!("{channel} already exists\n"),
-        None if exists => format!("{channel} already exists; its topic was set\n"),
-        None => format!("created {channel}\n"),
-        Some("none") => format!("{channel} has no retention setting of its own\n"),
-        Some(keep) => format!(
-            "{channel} is durable, with the retention {}\n",
-            escape_text(keep)
-        ),
+        None if exists && args.topic.is_empty() => format!("{channel} already exists"),
+        None if exists => format!("{channel} already exists; its topic was set"),
+        None => format!("created {channel}"),
+        Some("none") => format!("{channel} has no retention setting of its own"),
+        Some(keep) => format!("{channel} is durable, with the retention {keep}"),
     };
-    globals
-        .run_command_on(client, "create", params, |reply: &CreateReply, out| {
-            if let Some(warning) = &reply.warning {
-                print_notice(&format!("warning: {warning}"));
-            }
-            out.text(&confirmation(reply.existed))
-        })
-        .await
+    hub.print(Op::Create, params, |reply: &CreateReply, out| {
+        if let Some(warning) = &reply.warning {
+            print_notice(&format!("warning: {warning}"));
+        }
+        out.line(&confirmation(reply.existed))
+    })
+    .await
 }
 
 /// Delete a channel with its topic and history
@@ -184,16 +175,10 @@ pub(crate) struct DeleteArgs {
 
 /// Runs `hubbub delete`.
 pub(crate) async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
-    let client = globals.connect_as_admin().await?;
-    let confirmation = format!("deleted {}\n", escape_text(&args.channel));
-    globals
-        .run_command_on(
-            client,
-            "delete",
-            json!({ "channel": args.channel }),
-            |_: &Value, out| out.text(&confirmation),
-        )
-        .await
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    let params = json!({ "channel": args.channel });
+    let message = format!("deleted {}", args.channel);
+    hub.confirm(Op::Delete, params, &message).await
 }
 
 /// Show or set the topic of a channel
@@ -212,25 +197,25 @@ pub(crate) struct TopicArgs {
 
 /// Runs `hubbub topic`.
 pub(crate) async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
-    let params = with_text(json!({ "channel": args.channel }), "topic", &args.topic);
-    globals
-        .run_command("topic", params, |reply: &TopicReply, out| {
-            let attribution = match (&reply.set_by, &reply.set_at) {
-                (Some(by), Some(at)) => {
-                    format!("  (set by {} at {})", escape_text(by), escape_text(at))
-                }
-                _ => String::new(),
-            };
-            match reply.topic.as_str() {
-                "" => out.text(&format!("{}\n", out.style.dim("no topic"))),
-                topic => out.text(&format!(
-                    "{}{}\n",
-                    escape_text(topic),
-                    out.style.dim(&attribution)
-                )),
+    let params = json!({ "channel": args.channel, "topic": joined(&args.topic, " ") });
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Topic, params, |reply: &TopicReply, out| {
+        let attribution = match (&reply.set_by, &reply.set_at) {
+            (Some(by), Some(at)) => {
+                format!("  (set by {} at {})", escape_text(by), escape_text(at))
             }
-        })
-        .await
+            _ => String::new(),
+        };
+        match reply.topic.as_str() {
+            "" => out.text(&format!("{}\n", out.style.dim("no topic"))),
+            topic => out.text(&format!(
+                "{}{}\n",
+                escape_text(topic),
+                out.style.dim(&attribution)
+            )),
+        }
+    })
+    .await
 }
 
 /// Reverse text using the built-in service
@@ -247,15 +232,16 @@ pub(crate) struct ReverseArgs {
 /// Runs `hubbub reverse`.
 pub(crate) async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
     let params = json!({ "text": args.text.join(" ") });
-    globals
-        .run_command("reverse", params, |reply: &TextReply, out| {
-            out.line(&reply.text)
-        })
-        .await
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Reverse, params, |reply: &TextReply, out| {
+        out.line(&reply.text)
+    })
+    .await
 }
 
 /// The scope of a welcome message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
 enum Scope {
     /// The server's message, shown to all new clients
     Server,
@@ -283,15 +269,10 @@ pub(crate) struct WelcomeArgs {
 
 /// Runs `hubbub welcome`.
 pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
-    let scope = if args.scope == Scope::Server {
-        "server"
-    } else {
-        "me"
-    };
-    let params = with_text(json!({ "scope": scope }), "text", &args.text);
-    let client = globals.connect(OnDisconnect::Exit).await?;
+    let params = json!({ "scope": args.scope, "text": joined(&args.text, " ") });
+    let hub = Runner::connect(globals, Role::User).await?;
     if args.scope == Scope::Server && !args.text.is_empty() {
-        globals.login_as_operator(&client).await?;
+        globals.login_as_operator(&hub.client).await?;
     }
     if args.scope == Scope::Me {
         print_notice(
@@ -300,17 +281,13 @@ pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), 
         );
     }
 
-    globals
-        .run_command_on(
-            client,
-            "welcome",
-            params,
-            |reply: &TextReply, out| match reply.text.as_str() {
-                "" => out.text(&format!("{}\n", out.style.dim("no welcome message is set"))),
-                text => out.line(text),
-            },
-        )
-        .await
+    hub.print(Op::Welcome, params, |reply: &TextReply, out| {
+        match reply.text.as_str() {
+            "" => out.text(&format!("{}\n", out.style.dim("no welcome message is set"))),
+            text => out.line(text),
+        }
+    })
+    .await
 }
 
 /// Show or set the name of this connection
@@ -330,38 +307,10 @@ pub(crate) async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failur
     if args.new_name.is_some() {
         print_notice("the name applies only to this connection; use --name with other commands");
     }
-    let params = with_text(json!({}), "name", args.new_name.as_slice());
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    globals
-        .run_command_on(client, "name", params, |reply: &NameReply, out| {
-            out.line(&reply.name)
-        })
-        .await
-}
-
-/// Sets `params[key]` to the joined `words`, unless there are none.
-fn with_text(mut params: Value, key: &str, words: &[String]) -> Value {
-    if !words.is_empty() {
-        params[key] = json!(words.join(" "));
-    }
-    params
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn absent_text_is_omitted() {
-        assert_eq!(with_text(json!({"a": 1}), "t", &[]), json!({"a": 1}));
-        assert_eq!(
-            with_text(json!({}), "t", &["x".into(), "y".into()]),
-            json!({"t": "x y"})
-        );
-        // An empty argument is sent, because it clears the topic.
-        assert_eq!(
-            with_text(json!({}), "t", &[String::new()]),
-            json!({"t": ""})
-        );
-    }
+    let params = json!({ "name": args.new_name });
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Name, params, |reply: &NameReply, out| {
+        out.line(&reply.name)
+    })
+    .await
 }

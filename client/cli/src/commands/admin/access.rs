@@ -1,6 +1,7 @@
 //! `hubbub access`, `account list` and `token list`, which display accounts and permissions.
 
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::{Role, Runner};
 use clap::Args;
 use hubbub_client::reply::{AccessReply, DecisionReply, RuleInfo, TokenInfo};
 use hubbub_console::connect::Globals;
@@ -8,6 +9,7 @@ use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::Table;
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::json;
@@ -35,11 +37,12 @@ pub(crate) struct AccessArgs {
 
 /// Runs `hubbub access`.
 pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
-    let client = globals.connect_as_admin().await?;
+    let hub = Runner::connect(globals, Role::Admin).await?;
+
     if let [who, permission, subject] = args.check.as_slice() {
         // On the wire, `who` is the account name and `right` is the permission to check.
         let params = json!({ "who": who, "right": permission, "subject": subject });
-        let decision: DecisionReply = client.command("access", params).await?;
+        let decision: DecisionReply = hub.client.command("access", params).await?;
         let answer = if decision.allowed { "yes" } else { "no" };
         print_result(globals.json, &decision, |out| {
             out.line(&format!("{answer}: {}", decision.reason))
@@ -51,12 +54,11 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
         };
     }
 
-    let params = args.account.map_or(json!({}), |who| json!({ "who": who }));
-    globals
-        .run_command_on(client, "access", params, |reply: &AccessReply, out| {
-            out.text(&render_access(reply, out.style))
-        })
-        .await
+    let params = json!({ "who": args.account });
+    hub.print(Op::Access, params, |reply: &AccessReply, out| {
+        out.text(&render_access(reply, out.style))
+    })
+    .await
 }
 
 /// Renders the permissions, followed by the tokens and bans, if any.
@@ -184,7 +186,7 @@ pub(crate) async fn list_tokens(globals: &Globals, account: Option<&str>) -> Res
 }
 
 async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
-    let client = globals.connect_as_admin().await?;
+    let client = Runner::connect(globals, Role::Admin).await?.client;
     let reply = client.command("access", ()).await?;
     let _ = client.close().await;
     Ok(reply)

@@ -2,34 +2,18 @@
 
 use crate::commands::admin::access;
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::{Role, Runner, joined};
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{print_notice, print_result, print_warning};
 use hubbub_console::{credentials, prompt};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::access::{Access, describe_change};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 use std::io::IsTerminal;
-
-/// Builds the parameters of a command, omitting those that are `None`.
-fn command_params<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
-    let present = args
-        .into_iter()
-        .filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
-    present.collect()
-}
-
-/// Joins rules with commas, or returns `None` if there are none.
-fn join_rules(rules: &[String]) -> Option<String> {
-    (!rules.is_empty()).then(|| rules.join(","))
-}
-
-/// Joins words with spaces, or returns `None` if there are none.
-fn join_words(words: &[String]) -> Option<String> {
-    (!words.is_empty()).then(|| words.join(" "))
-}
 
 /// Manage accounts
 #[derive(Debug, Subcommand)]
@@ -63,12 +47,16 @@ Examples:
   hubbub account delete bob
 
 The account's connections are closed immediately.")]
-    Delete(DeleteArgs),
+    Delete {
+        /// Account name
+        #[arg(value_name = "NAME")]
+        account: String,
+    },
     /// Change your own password
     #[command(after_help = "\
 Examples:
   hubbub account password")]
-    Password(PasswordArgs),
+    Password,
 }
 
 #[derive(Debug, Args)]
@@ -76,12 +64,8 @@ pub(crate) struct AddArgs {
     /// Account name
     #[arg(value_name = "NAME")]
     account: String,
-    /// Make the account an admin
-    #[arg(long)]
-    admin: bool,
-    /// Make the account a member, who can use all channels that no rule denies
-    #[arg(long, conflicts_with = "admin")]
-    member: bool,
+    #[command(flatten)]
+    role: RoleArgs,
     /// Create the account without a password, for token logins only
     #[arg(long)]
     no_password: bool,
@@ -95,12 +79,8 @@ pub(crate) struct ChangeArgs {
     /// Account name
     #[arg(value_name = "NAME")]
     account: String,
-    /// Make the account an admin
-    #[arg(long)]
-    admin: bool,
-    /// Make the account a member, who can use all channels that no rule denies
-    #[arg(long, conflicts_with = "admin")]
-    member: bool,
+    #[command(flatten)]
+    role: RoleArgs,
     /// Make the account a regular user, subject to access rules
     #[arg(long, conflicts_with_all = ["admin", "member"])]
     user: bool,
@@ -113,14 +93,24 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
-    /// Account name
-    #[arg(value_name = "NAME")]
-    account: String,
+struct RoleArgs {
+    /// Make the account an admin
+    #[arg(long)]
+    admin: bool,
+    /// Make the account a member, who can use all channels that no rule denies
+    #[arg(long, conflicts_with = "admin")]
+    member: bool,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct PasswordArgs {}
+impl RoleArgs {
+    fn name(&self) -> Option<&'static str> {
+        if self.admin {
+            Some("admin")
+        } else {
+            self.member.then_some("member")
+        }
+    }
+}
 
 /// Runs `hubbub account`.
 pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Result<(), Failure> {
@@ -128,25 +118,22 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
         AccountCommand::List => access::list_accounts(globals).await,
         AccountCommand::Add(args) => add(globals, args).await,
         AccountCommand::Change(args) => change(globals, args).await,
-        AccountCommand::Delete(DeleteArgs { account }) => {
-            let params = command_params([
-                ("action", Some("delete".into())),
-                ("name", Some(account.clone())),
-            ]);
-            globals
-                .run_admin_command("account", params, &format!("deleted {account}"))
-                .await
+        AccountCommand::Delete { account } => {
+            let params = json!({ "action": "delete", "name": account });
+            let message = format!("deleted {account}");
+            let hub = Runner::connect(globals, Role::Admin).await?;
+            hub.confirm(Op::Account, params, &message).await
         }
-        AccountCommand::Password(_) => change_password(globals).await,
+        AccountCommand::Password => change_password(globals).await,
     }
 }
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
-    let client = globals.connect_as_admin().await?;
+    let hub = Runner::connect(globals, Role::Admin).await?;
 
     // Check for predictable errors before prompting for a password.
-    let existing: AccessReply = client.command("access", ()).await?;
-    if !args.admin && existing.accounts.is_empty() {
+    let existing: AccessReply = hub.client.command("access", ()).await?;
+    if !args.role.admin && existing.accounts.is_empty() {
         let name = escape_text(&args.account);
         let message =
             format!("the first account must be an admin: hubbub account add {name} --admin");
@@ -163,31 +150,17 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         )));
     }
 
-    let prompt_suffix = format!("for {}", escape_text(&args.account));
-    let password = if args.no_password {
-        None
-    } else {
-        Some(prompt::read_new_password(&prompt_suffix)?)
-    };
-    let role = if args.admin {
-        Some("admin")
-    } else {
-        args.member.then_some("member")
-    };
-    let params = command_params([
-        ("action", Some("add".into())),
-        ("name", Some(args.account.clone())),
-        ("role", role.map(str::to_owned)),
-        // `can` lists the permissions to grant.
-        ("can", join_rules(&args.can)),
-        ("password", password),
-    ]);
-    let message = format!("added {}\n", escape_text(&args.account));
-    globals
-        .run_command_on(client, "account", params, |_: &Value, out| {
-            out.text(&message)
-        })
-        .await?;
+    let password = read_password_if(!args.no_password, &args.account)?;
+    let role = args.role.name();
+    let params = json!({
+        "action": "add",
+        "name": args.account,
+        "role": role,
+        "can": joined(&args.can, ","),
+        "password": password,
+    });
+    let message = format!("added {}", args.account);
+    hub.confirm(Op::Account, params, &message).await?;
 
     if role.is_none() && args.can.is_empty() {
         print_notice(&format!(
@@ -200,39 +173,31 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
 }
 
 async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
-    if !(args.admin || args.member || args.user || args.password) && args.can.is_empty() {
+    let role = args.role.name().or(args.user.then_some("user"));
+    if role.is_none() && !args.password && args.can.is_empty() {
         return Err(Failure::usage(
             "nothing to change: pass --admin, --member, --user, --password or --can",
         ));
     }
 
-    let prompt_suffix = format!("for {}", escape_text(&args.account));
-    let password = if args.password {
-        Some(prompt::read_new_password(&prompt_suffix)?)
-    } else {
-        None
-    };
-    let role = if args.admin {
-        Some("admin")
-    } else if args.member {
-        Some("member")
-    } else {
-        args.user.then_some("user")
-    };
-    let params = command_params([
-        ("action", Some("change".into())),
-        ("name", Some(args.account.clone())),
-        ("role", role.map(str::to_owned)),
-        ("can", join_rules(&args.can)),
-        ("password", password),
-    ]);
-    globals
-        .run_admin_command(
-            "account",
-            params,
-            &format!("updated the account {}", args.account),
-        )
-        .await
+    let password = read_password_if(args.password, &args.account)?;
+    let params = json!({
+        "action": "change",
+        "name": args.account,
+        "role": role,
+        "can": joined(&args.can, ","),
+        "password": password,
+    });
+    let message = format!("updated the account {}", args.account);
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.confirm(Op::Account, params, &message).await
+}
+
+fn read_password_if(is_wanted: bool, account: &str) -> Result<Option<String>, Failure> {
+    if !is_wanted {
+        return Ok(None);
+    }
+    prompt::read_new_password(&format!("for {}", escape_text(account))).map(Some)
 }
 
 /// Changes the user's own password. The hub allows this only on a connection that logged in with
@@ -307,7 +272,10 @@ Examples:
   hubbub token delete 3f9c01d2ab45
 
 Use hubbub token list to find the ID.")]
-    Delete(DeleteTokenArgs),
+    Delete {
+        /// Token ID
+        id: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -325,28 +293,21 @@ pub(crate) struct CreateTokenArgs {
     expires: Option<String>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct DeleteTokenArgs {
-    /// Token ID
-    id: String,
-}
-
 /// Runs `hubbub token`.
 pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
     let args = match command {
-        TokenCommand::Delete(DeleteTokenArgs { id }) => {
+        TokenCommand::Delete { id } => {
             // `of` identifies the token to delete.
-            let params =
-                command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
+            let params = json!({ "action": "delete", "of": id });
             // The argument may be the secret token itself, which must not be printed.
             let label = if id.starts_with("tk_") {
                 "the token"
             } else {
                 &id
             };
-            return globals
-                .run_admin_command("token", params, &format!("deleted {label}"))
-                .await;
+            let message = format!("deleted {label}");
+            let hub = Runner::connect(globals, Role::Admin).await?;
+            return hub.confirm(Op::Token, params, &message).await;
         }
         TokenCommand::List { account } => {
             return access::list_tokens(globals, account.as_deref()).await;
@@ -354,30 +315,28 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         TokenCommand::Create(args) => args,
     };
 
-    let params = command_params([
-        ("action", Some("create".into())),
-        // Here, `of` is the account that the token authenticates as.
-        ("of", Some(args.account)),
-        ("label", args.label),
-        ("can", join_rules(&args.can)),
-        ("expires", args.expires),
-    ]);
-    let client = globals.connect_as_admin().await?;
-    globals
-        .run_command_on(client, "token", params, |reply: &TokenReply, out| {
-            out.line(&reply.token)?;
-            out.flush()?;
-            print_notice(&format!(
-                "save this token now, as it will not be shown again; pass it to programs in \
-                 HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
-                reply.id
-            ));
-            if let Some(at) = &reply.expires_at {
-                print_notice(&format!("the token expires {}", format_timestamp(at)));
-            }
-            Ok(())
-        })
-        .await
+    let params = json!({
+        "action": "create",
+        "of": args.account,
+        "label": args.label,
+        "can": joined(&args.can, ","),
+        "expires": args.expires,
+    });
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.print(Op::Token, params, |reply: &TokenReply, out| {
+        out.line(&reply.token)?;
+        out.flush()?;
+        print_notice(&format!(
+            "save this token now, as it will not be shown again; pass it to programs in \
+             HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
+            reply.id
+        ));
+        if let Some(at) = &reply.expires_at {
+            print_notice(&format!("the token expires {}", format_timestamp(at)));
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Grant access to a channel, service or user
@@ -408,12 +367,9 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
         .then(|| access.parse())
         .transpose();
     let message = confirmation_message(&who, &subject, granted.unwrap_or_default());
-    let params = command_params([
-        ("who", Some(who)),
-        ("subject", Some(subject)),
-        ("access", Some(access)),
-    ]);
-    globals.run_admin_command("allow", params, &message).await
+    let params = json!({ "who": who, "subject": subject, "access": access });
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.confirm(Op::Allow, params, &message).await
 }
 
 /// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
@@ -444,8 +400,9 @@ pub(crate) struct DenyArgs {
 /// Runs `hubbub deny`.
 pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation_message(&args.who, &args.subject, Some(Access::None));
-    let params = command_params([("who", Some(args.who)), ("subject", Some(args.subject))]);
-    globals.run_admin_command("deny", params, &message).await
+    let params = json!({ "who": args.who, "subject": args.subject });
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.confirm(Op::Deny, params, &message).await
 }
 
 /// Disconnect a client
@@ -468,11 +425,9 @@ pub(crate) struct KickArgs {
 /// Runs `hubbub kick`.
 pub(crate) async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
     let message = format!("kicked {}", args.client);
-    let params = command_params([
-        ("name", Some(args.client)),
-        ("reason", join_words(&args.reason)),
-    ]);
-    globals.run_admin_command("kick", params, &message).await
+    let params = json!({ "name": args.client, "reason": joined(&args.reason, " ") });
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.confirm(Op::Kick, params, &message).await
 }
 
 /// Ban an account or IP address
@@ -499,12 +454,13 @@ pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure>
         |time| format!("(expiry: {time})"),
     );
     let message = format!("banned {} {end}", args.target);
-    let params = command_params([
-        ("target", Some(args.target)),
-        ("for", args.until),
-        ("reason", join_words(&args.reason)),
-    ]);
-    globals.run_admin_command("ban", params, &message).await
+    let params = json!({
+        "target": args.target,
+        "for": args.until,
+        "reason": joined(&args.reason, " "),
+    });
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.confirm(Op::Ban, params, &message).await
 }
 
 /// Remove a ban
@@ -521,11 +477,7 @@ pub(crate) struct UnbanArgs {
 /// Runs `hubbub unban`.
 pub(crate) async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
     let message = format!("unbanned {}", args.target);
-    globals
-        .run_admin_command(
-            "unban",
-            command_params([("target", Some(args.target))]),
-            &message,
-        )
-        .await
+    let params = json!({ "target": args.target });
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    hub.confirm(Op::Unban, params, &message).await
 }

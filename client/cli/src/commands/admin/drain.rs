@@ -1,11 +1,12 @@
 //! `hubbub drain`: graceful server shutdown.
 
+use crate::commands::runner::{Role, Runner};
 use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::units::parse_duration;
-use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{Value, json};
+use hubbub_shared::Op;
+use serde_json::json;
 use std::time::Duration;
 
 /// Disconnect all clients gracefully and stop the server
@@ -26,18 +27,8 @@ pub(crate) struct DrainArgs {
 
 /// Runs `hubbub drain`.
 pub(crate) async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
-    let client = globals.connect_as_admin().await?;
-    let confirmation = format!(
-        "{} is draining\n",
-        escape_text(&client.server_info().server)
-    );
-    let params = args.deadline.map_or(
-        json!({}),
-        |d| json!({ "deadline_ms": d.as_millis() as u64 }),
-    );
-    globals
-        .run_command_on(client, "drain", params, |_: &Value, out| {
-            out.text(&confirmation)
-        })
-        .await
+    let hub = Runner::connect(globals, Role::Admin).await?;
+    let params = json!({ "deadline_ms": args.deadline.map(|time| time.as_millis() as u64) });
+    let message = format!("{} is draining", hub.client.server_info().server);
+    hub.confirm(Op::Drain, params, &message).await
 }

@@ -1,16 +1,16 @@
 //! `hubbub mqtt`: lists and deletes retained messages and persistent sessions.
 
 use crate::commands::lists::print_list;
+use crate::commands::runner::{Role, Runner};
 use clap::{Args, Subcommand};
-use hubbub_client::Client;
 use hubbub_client::reply::{RetainedReply, SessionsReply};
 use hubbub_console::ansi::plain_text;
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, raw_payload};
 use hubbub_console::table::{Table, or_dash};
-use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{Value, json};
+use hubbub_shared::Op;
+use serde_json::json;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MqttCommand {
@@ -46,49 +46,27 @@ pub(crate) struct RetainedArgs {
 
 /// Runs `hubbub mqtt`.
 pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    // Ignore a failed operator login, because the user may have permission without it. If not, the
-    // hub rejects the command.
-    let _ = globals.login_as_operator(&client).await;
+    let hub = Runner::connect(globals, Role::PreferOperator).await?;
     match command {
-        MqttCommand::Retained(args) => list_retained(globals, client, args.pattern).await,
-        MqttCommand::Sessions { client: name } => list_sessions(globals, client, name).await,
+        MqttCommand::Retained(args) => {
+            let params = json!({ "match": args.pattern });
+            hub.print(Op::Retained, params, print_retained).await
+        }
+        MqttCommand::Sessions { client } => {
+            let params = json!({ "name": client });
+            hub.print(Op::Sessions, params, print_sessions).await
+        }
         MqttCommand::Discard { id } => {
-            let confirmation = format!("discarded session {}\n", escape_text(&id));
-            globals
-                .run_command_on(
-                    client,
-                    "discard",
-                    json!({ "session_id": id }),
-                    |_: &Value, out| out.text(&confirmation),
-                )
-                .await
+            let params = json!({ "session_id": id });
+            let message = format!("discarded session {id}");
+            hub.confirm(Op::Discard, params, &message).await
         }
         MqttCommand::Unretain { channel } => {
-            let confirmation = format!(
-                "deleted the retained message of {}\n",
-                escape_text(&channel)
-            );
-            globals
-                .run_command_on(
-                    client,
-                    "unretain",
-                    json!({ "channel": channel }),
-                    |_: &Value, out| out.text(&confirmation),
-                )
-                .await
+            let params = json!({ "channel": channel });
+            let message = format!("deleted the retained message of {channel}");
+            hub.confirm(Op::Unretain, params, &message).await
         }
     }
-}
-
-async fn list_retained(
-    globals: &Globals,
-    client: Client,
-    pattern: Option<String>,
-) -> Result<(), Failure> {
-    let params = pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
-    let command = globals.run_command_on(client, "retained", params, print_retained);
-    command.await
 }
 
 fn print_retained(list: &RetainedReply, out: &mut Output) -> Result<(), Failure> {
@@ -103,16 +81,6 @@ fn print_retained(list: &RetainedReply, out: &mut Output) -> Result<(), Failure>
             Some(data) => plain_text(&raw_payload(data)).into_owned(),
         });
     print_list(out, &table, "no retained messages", list.truncated, &[])
-}
-
-async fn list_sessions(
-    globals: &Globals,
-    client: Client,
-    name: Option<String>,
-) -> Result<(), Failure> {
-    let params = name.map_or(json!({}), |name| json!({ "name": name }));
-    let command = globals.run_command_on(client, "sessions", params, print_sessions);
-    command.await
 }
 
 fn print_sessions(list: &SessionsReply, out: &mut Output) -> Result<(), Failure> {

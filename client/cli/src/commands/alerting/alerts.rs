@@ -1,8 +1,9 @@
 //! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
 
-use super::{connect_as_author, priority_name};
+use super::priority_name;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::{Role, Runner};
 use chrono::{DateTime, Local};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{AlertInfo, AlertReply, DeliveryInfo};
@@ -85,7 +86,7 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
         ));
     }
 
-    let client = connect_as_author(globals).await?;
+    let client = Runner::connect(globals, Role::Author).await?.client;
     match &args.action {
         None => list(globals, &client, &args).await?,
         Some(Action::Show(alert)) => show(globals, &client, alert).await?,

@@ -1,10 +1,11 @@
 //! `hubbub heartbeat` and `hubbub heartbeats`: manage the monitors that open an alert when a
 //! channel receives no message in time.
 
-use super::{connect_as_author, duration_argument, time_cell, without_nulls};
+use super::{duration_argument, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::{Role, Runner};
 use clap::{ArgGroup, Args, Subcommand};
 use hubbub_client::delivery::{HeartbeatInfo, HeartbeatReply, HeartbeatsReply};
 use hubbub_console::connect::Globals;
@@ -12,9 +13,10 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error};
 use hubbub_console::table::{Table, key_values};
 use hubbub_console::units::{parse_duration, parse_timeout};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_seconds;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
@@ -75,23 +77,19 @@ pub(crate) async fn heartbeat(globals: &Globals, command: HeartbeatCommand) -> R
     match command {
         HeartbeatCommand::Add(args) => add(globals, args).await,
         HeartbeatCommand::Delete { channel } => {
+            let hub = Runner::connect(globals, Role::Author).await?;
             let params = json!({ "action": "delete", "channel": channel });
-            let client = connect_as_author(globals).await?;
-            globals
-                .run_command_on(client, "heartbeat", params, |_: &Value, out| {
-                    out.line(&format!("deleted the monitor of {channel}"))
-                })
-                .await
+            let message = format!("deleted the monitor of {channel}");
+            hub.confirm(Op::Heartbeat, params, &message).await
         }
     }
 }
 
 /// Runs `hubbub heartbeats`.
 pub(crate) async fn heartbeats(globals: &Globals, args: HeartbeatsArgs) -> Result<(), Failure> {
-    let params = without_nulls(json!({ "match": args.pattern }));
-    globals
-        .run_command("heartbeats", params, print_monitors)
-        .await
+    let params = json!({ "match": args.pattern });
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Heartbeats, params, print_monitors).await
 }
 
 fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failure> {
@@ -108,7 +106,7 @@ fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failur
 }
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
-    let params = without_nulls(json!({
+    let params = json!({
         "action": "add",
         "channel": args.channel,
         "every": args.every.map(duration_argument),
@@ -116,40 +114,34 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         "tz": args.tz,
         "grace": args.grace.map(duration_argument),
         "priority": args.priority,
-    }));
-    let client = connect_as_author(globals).await?;
-    globals
-        .run_command_on(
-            client,
-            "heartbeat",
-            params,
-            |reply: &HeartbeatReply, out| {
-                let monitor = &reply.heartbeat;
-                let verb = if reply.created { "added" } else { "updated" };
-                out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
+    });
+    let hub = Runner::connect(globals, Role::Author).await?;
+    hub.print(Op::Heartbeat, params, |reply: &HeartbeatReply, out| {
+        let monitor = &reply.heartbeat;
+        let verb = if reply.created { "added" } else { "updated" };
+        out.line(&format!("{verb} the monitor of {}", monitor.channel))?;
 
-                let mut details = vec![
-                    ("schedule", schedule(monitor)),
-                    ("grace", format_seconds(monitor.grace_s)),
-                ];
-                if let Some(deadline) = &monitor.deadline {
-                    details.push(("deadline", format_timestamp(deadline)));
-                }
-                details.push(("ping URL", reply.ping_url.clone()));
-                out.text(&key_values(details, out.style))?;
+        let mut details = vec![
+            ("schedule", schedule(monitor)),
+            ("grace", format_seconds(monitor.grace_s)),
+        ];
+        if let Some(deadline) = &monitor.deadline {
+            details.push(("deadline", format_timestamp(deadline)));
+        }
+        details.push(("ping URL", reply.ping_url.clone()));
+        out.text(&key_values(details, out.style))?;
 
-                if reply.targets == 0 {
-                    out.flush()?;
-                    print_error(&format!(
-                        "warning: {} has no route to a target, so only subscribers will see its \
-                     alert; see hubbub route add --help",
-                        escape_text(&monitor.channel)
-                    ));
-                }
-                Ok(())
-            },
-        )
-        .await
+        if reply.targets == 0 {
+            out.flush()?;
+            print_error(&format!(
+                "warning: {} has no route to a target, so only subscribers will see its \
+                 alert; see hubbub route add --help",
+                escape_text(&monitor.channel)
+            ));
+        }
+        Ok(())
+    })
+    .await
 }
 
 fn schedule(monitor: &HeartbeatInfo) -> String {

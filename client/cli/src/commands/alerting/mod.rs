@@ -7,35 +7,10 @@ pub(crate) mod routes;
 pub(crate) mod silences;
 
 use crate::commands::messaging::schedules::format_timestamp;
-use hubbub_client::{Client, Options};
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
 use hubbub_console::table::or_dash;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::PRIORITIES;
-use serde_json::Value;
 use std::time::Duration;
-
-/// Adjusts `options` for a command whose author the hub records. Even if the hub requires no login,
-/// the user who runs it acts as the operator instead of under a generated name.
-fn as_author(globals: &Globals, options: Options) -> Options {
-    options.prefer_fallback_token(globals.name.is_none())
-}
-
-/// Connects with the options of [`as_author`].
-async fn connect_as_author(globals: &Globals) -> Result<Client, Failure> {
-    globals
-        .connect_with(OnDisconnect::Exit, |options| as_author(globals, options))
-        .await
-}
-
-/// Removes the `null` members from the arguments of a command.
-fn without_nulls(mut params: Value) -> Value {
-    if let Some(members) = params.as_object_mut() {
-        members.retain(|_, value| !value.is_null());
-    }
-    params
-}
 
 /// Formats a duration as the argument of a command.
 fn duration_argument(duration: Duration) -> String {

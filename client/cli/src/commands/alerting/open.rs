@@ -1,9 +1,10 @@
 //! `hubbub alert`: opens an alert, and optionally waits until somebody acknowledges it.
 
-use super::{as_author, duration_argument};
+use super::duration_argument;
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::publish::{NotificationArgs, parse_header, read_stdin_message};
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::as_author;
 use crate::text_args::free_text;
 use clap::Args;
 use clap::builder::TypedValueParser;

@@ -1,21 +1,22 @@
 //! `hubbub route` and `hubbub routes`: manage the routes that send messages to outside targets.
 
-use super::{duration_argument, time_cell, without_nulls};
+use super::{duration_argument, time_cell};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::parse_priority;
+use crate::commands::runner::{Role, Runner};
 use clap::{Args, Subcommand};
-use hubbub_client::Client;
 use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_error, print_notice, print_result};
 use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_console::units::{parse_duration, parse_timeout};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::format_conditions;
 use hubbub_shared::encoding::text::pluralize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
@@ -121,40 +122,26 @@ pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<()
         RouteCommand::Delete(DeleteArgs { route, target }) => {
             // The target may contain a secret, so it is not printed.
             let confirmation = match target {
-                Some(_) => format!("deleted the route from {route}\n"),
-                None => format!("deleted route {route}\n"),
+                Some(_) => format!("deleted the route from {route}"),
+                None => format!("deleted route {route}"),
             };
             let params = json!({ "action": "delete", "source": route, "target": target });
-            (without_nulls(params), confirmation)
+            (params, confirmation)
         }
         RouteCommand::Retry(RouteId { id }) => (
             json!({ "action": "retry", "route_id": id }),
-            format!("retrying route {id}\n"),
+            format!("retrying route {id}"),
         ),
     };
-    let client = connect(globals).await?;
-    globals
-        .run_command_on(client, "route", params, |_: &Value, out| {
-            out.text(&confirmation)
-        })
-        .await
+    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    hub.confirm(Op::Route, params, &confirmation).await
 }
 
 /// Runs `hubbub routes`.
 pub(crate) async fn routes(globals: &Globals, args: RoutesArgs) -> Result<(), Failure> {
-    let params = without_nulls(json!({ "match": args.pattern }));
-    let client = connect(globals).await?;
-    globals
-        .run_command_on(client, "routes", params, print_routes)
-        .await
-}
-
-/// Connects as the logged-in account, or else as the operator of a server on this machine.
-async fn connect(globals: &Globals) -> Result<Client, Failure> {
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    // If neither is possible, the hub's rejection explains which login the command needs.
-    let _ = globals.login_as_operator(&client).await;
-    Ok(client)
+    let params = json!({ "match": args.pattern });
+    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    hub.print(Op::Routes, params, print_routes).await
 }
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
@@ -164,7 +151,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         args.target
     };
     let after = args.after.or(args.alerts_only.then_some(Duration::ZERO));
-    let params = without_nulls(json!({
+    let params = json!({
         "action": "add",
         "source": args.source,
         "target": target,
@@ -174,24 +161,23 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         "after": after.map(duration_argument),
         "repeat": args.repeat.map(duration_argument),
         "until": args.until.map(duration_argument),
-    }));
+    });
 
-    let client = connect(globals).await?;
-    globals
-        .run_command_on(client, "route", params, |reply: &RouteReply, out| {
-            out.line(&confirmation(reply))?;
-            if let Some(secret) = &reply.secret {
-                out.line(&format!("secret: {secret}"))?;
-                out.flush()?;
-                print_notice("the secret verifies the webhook's signatures; it is shown only once");
-            }
-            if let Some(warning) = &reply.warning {
-                out.flush()?;
-                print_error(&format!("warning: {}", escape_text(warning)));
-            }
-            Ok(())
-        })
-        .await
+    let hub = Runner::connect(globals, Role::PreferOperator).await?;
+    hub.print(Op::Route, params, |reply: &RouteReply, out| {
+        out.line(&confirmation(reply))?;
+        if let Some(secret) = &reply.secret {
+            out.line(&format!("secret: {secret}"))?;
+            out.flush()?;
+            print_notice("the secret verifies the webhook's signatures; it is shown only once");
+        }
+        if let Some(warning) = &reply.warning {
+            out.flush()?;
+            print_error(&format!("warning: {}", escape_text(warning)));
+        }
+        Ok(())
+    })
+    .await
 }
 
 fn confirmation(reply: &RouteReply) -> String {
@@ -207,7 +193,7 @@ fn confirmation(reply: &RouteReply) -> String {
 }
 
 async fn test(globals: &Globals, id: u64) -> Result<(), Failure> {
-    let client = connect(globals).await?;
+    let client = Runner::connect(globals, Role::PreferOperator).await?.client;
     let reply = client.test_route(id).await?;
     let _ = client.close().await;
 

@@ -1,17 +1,18 @@
 //! `hubbub silence` and `hubbub silences`: pause the routes of some channels.
 
-use super::{connect_as_author, duration_argument, without_nulls};
+use super::duration_argument;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::runner::{Role, Runner, joined};
 use crate::text_args::free_text;
 use clap::Args;
 use hubbub_client::delivery::SilencesReply;
-use hubbub_client::reply::Done;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::Table;
 use hubbub_console::units::parse_delay;
+use hubbub_shared::Op;
 use serde_json::json;
 
 /// Stop the routes of a channel or pattern for a time
@@ -41,35 +42,30 @@ pub(crate) struct SilencesArgs {}
 
 /// Runs `hubbub silence`.
 pub(crate) async fn silence(globals: &Globals, args: SilenceArgs) -> Result<(), Failure> {
-    let reason = Some(args.reason.join(" ")).filter(|reason| !reason.is_empty());
+    let reason = joined(&args.reason, " ");
     let params = json!({ "channel": args.pattern, "for": args.time, "reason": reason });
-    let params = without_nulls(params);
-    let client = connect_as_author(globals).await?;
+
+    let hub = Runner::connect(globals, Role::Author).await?;
     if args.time == "off" {
         let confirmation = format!("ended the silence of {}", args.pattern);
-        return globals
-            .run_command_on(client, "silence", params, |reply: &Done, out| {
-                out.line(&confirmation)?;
-                print_warning(out, reply.warning.as_deref())
-            })
-            .await;
+        return hub.confirm(Op::Silence, params, &confirmation).await;
     }
 
-    globals
-        .run_command_on(client, "silence", params, |reply: &SilencesReply, out| {
-            for silence in &reply.silences {
-                let until = format_timestamp(&silence.until);
-                let line = format!("silenced {}; this silence ends {until}", silence.channel);
-                out.line(&line)?;
-            }
-            print_warning(out, reply.warning.as_deref())
-        })
-        .await
+    hub.print(Op::Silence, params, |reply: &SilencesReply, out| {
+        for silence in &reply.silences {
+            let until = format_timestamp(&silence.until);
+            let line = format!("silenced {}; this silence ends {until}", silence.channel);
+            out.line(&line)?;
+        }
+        print_warning(out, reply.warning.as_deref())
+    })
+    .await
 }
 
 /// Runs `hubbub silences`.
 pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), Failure> {
-    globals.run_command("silences", (), print_silences).await
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Silences, (), print_silences).await
 }
 
 fn print_silences(list: &SilencesReply, out: &mut Output) -> Result<(), Failure> {

@@ -2,15 +2,17 @@
 
 use crate::commands::lists::{report_empty, warn_missing_servers};
 use crate::commands::messaging::transfer;
+use crate::commands::runner::{Role, Runner};
 use crate::commands::target;
 use clap::Args;
 use hubbub_client::direct::is_direct_channel;
 use hubbub_client::reply::HistoryReply;
 use hubbub_client::{Code, Error, Message};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, OutputFormat, print_notice, print_result};
 use hubbub_console::render;
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 
@@ -56,8 +58,8 @@ pub(crate) async fn run(globals: &Globals, args: HistoryArgs) -> Result<(), Fail
         return transfer::export(globals, &args.channel, args.since).await;
     }
 
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    let channel = target::resolve(&client, &args.channel).await?;
+    let hub = Runner::connect(globals, Role::User).await?;
+    let channel = target::resolve(&hub.client, &args.channel).await?;
     let mut params = json!({ "channel": channel, "limit": args.limit });
     if let Some(since) = &args.since {
         params["since"] = json!(since);
@@ -69,17 +71,15 @@ pub(crate) async fn run(globals: &Globals, args: HistoryArgs) -> Result<(), Fail
     let format = globals.output_format(args.raw);
     let print = |list: &HistoryReply, out: &mut Output| print_page(out, list, format, args.ids);
     if !is_direct_channel(&channel) {
-        return globals
-            .run_command_on(client, "history", params, print)
-            .await;
+        return hub.print(Op::History, params, print).await;
     }
 
-    let list = match client.command("history", params).await {
+    let list = match hub.client.command("history", params).await {
         // The channel of a direct conversation is created by its first message.
         Err(Error::Rejected(error)) if error.code == Code::NoSuchChannel => HistoryReply::default(),
         reply => reply?,
     };
-    let _ = client.close().await;
+    let _ = hub.client.close().await;
     print_result(globals.json, &list, |out| print(&list, out))
 }
 

@@ -2,18 +2,19 @@
 
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::OutgoingPayload;
+use crate::commands::runner::{Role, Runner};
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use clap::Args;
 use hubbub_client::reply::{ScheduleReply, SchedulesReply};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, OutputFormat, push_payload};
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::push_title_and_attachment;
-use hubbub_shared::{clock, datetime};
+use hubbub_shared::{Op, clock, datetime};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -93,27 +94,26 @@ pub(crate) async fn schedule(
     quiet: bool,
 ) -> Result<(), Failure> {
     let channel = request.channel;
-    let client = globals.connect(OnDisconnect::Exit).await?;
+    let hub = Runner::connect(globals, Role::User).await?;
     if quiet {
-        let _: ScheduleReply = client.command("schedule", request).await?;
-        let _ = client.close().await;
+        let _: ScheduleReply = hub.client.command("schedule", request).await?;
+        let _ = hub.client.close().await;
         return Ok(());
     }
-    globals
-        .run_command_on(client, "schedule", request, |reply: &ScheduleReply, out| {
-            let warning = if reply.in_memory {
-                "; it will be lost if the server restarts"
-            } else {
-                ""
-            };
-            let channel = escape_text(channel);
-            let when = format_timestamp(&reply.at);
-            out.text(&format!(
-                "will be published to {channel} {when} (schedule {}){warning}\n",
-                reply.id
-            ))
-        })
-        .await
+    hub.print(Op::Schedule, request, |reply: &ScheduleReply, out| {
+        let warning = if reply.in_memory {
+            "; it will be lost if the server restarts"
+        } else {
+            ""
+        };
+        let channel = escape_text(channel);
+        let when = format_timestamp(&reply.at);
+        out.text(&format!(
+            "will be published to {channel} {when} (schedule {}){warning}\n",
+            reply.id
+        ))
+    })
+    .await
 }
 
 /// Formats an RFC 3339 timestamp relative to now, in the local time zone.
@@ -149,27 +149,23 @@ pub(crate) struct SchedulesArgs {
 /// Runs `hubbub schedules`.
 pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
     if let Some(id) = args.cancel {
-        return cancel(globals, &id).await;
+        let hub = Runner::connect(globals, Role::PreferOperator).await?;
+        let params = json!({ "schedule_id": id });
+        let message = format!("canceled {id}");
+        return hub.confirm(Op::Cancel, params, &message).await;
     }
     if let Some(key) = args.cancel_key {
         // Each user has separate keys. Do not log in as the server's operator, because the hub
         // would then search the operator's keys instead.
+        let hub = Runner::connect(globals, Role::User).await?;
         let params = json!({ "channel": args.pattern, "key": key });
-        let confirmation = format!("canceled {}\n", escape_text(&key));
-        let client = globals.connect(OnDisconnect::Exit).await?;
-        return globals
-            .run_command_on(client, "cancel", params, |_: &Value, out| {
-                out.text(&confirmation)
-            })
-            .await;
+        let message = format!("canceled {key}");
+        return hub.confirm(Op::Cancel, params, &message).await;
     }
 
-    let params = args
-        .pattern
-        .map_or(json!({}), |pattern| json!({ "match": pattern }));
-    globals
-        .run_command("schedules", params, print_schedules)
-        .await
+    let params = json!({ "match": args.pattern });
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::Schedules, params, print_schedules).await
 }
 
 fn print_schedules(list: &SchedulesReply, out: &mut Output) -> Result<(), Failure> {
@@ -192,20 +188,4 @@ fn print_schedules(list: &SchedulesReply, out: &mut Output) -> Result<(), Failur
         list.truncated,
         &list.missing,
     )
-}
-
-async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
-    // Logging in with the server's operator token allows canceling other users' messages. Ignore a
-    // failed login, because users can always cancel their own messages.
-    let client = globals.connect(OnDisconnect::Exit).await?;
-    let _ = globals.login_as_operator(&client).await;
-    let confirmation = format!("canceled {}\n", escape_text(id));
-    globals
-        .run_command_on(
-            client,
-            "cancel",
-            json!({ "schedule_id": id }),
-            |_: &Value, out| out.text(&confirmation),
-        )
-        .await
 }

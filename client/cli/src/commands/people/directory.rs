@@ -1,6 +1,7 @@
 //! `hubbub people` and `hubbub profile`, which list accounts and set their display names.
 
 use crate::commands::lists::print_list;
+use crate::commands::runner::{Role, Runner, joined};
 use crate::commands::target;
 use clap::Args;
 use hubbub_client::people::PeopleReply;
@@ -8,6 +9,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
 use hubbub_console::table::Table;
+use hubbub_shared::Op;
 use serde_json::json;
 
 /// List the accounts, and whether they are online
@@ -25,7 +27,8 @@ pub(crate) struct PeopleArgs {
 /// Runs `hubbub people`.
 pub(crate) async fn people(globals: &Globals, args: PeopleArgs) -> Result<(), Failure> {
     let params = json!({ "name": args.account.as_deref().map(target::person) });
-    globals.run_command("people", params, print_people).await
+    let hub = Runner::connect(globals, Role::User).await?;
+    hub.print(Op::People, params, print_people).await
 }
 
 /// Show or set your display name
@@ -48,15 +51,12 @@ pub(crate) struct ProfileArgs {
 
 /// Runs `hubbub profile`.
 pub(crate) async fn profile(globals: &Globals, args: ProfileArgs) -> Result<(), Failure> {
-    let words = &args.display_name;
     let params = json!({
         "account": args.account.as_deref().map(target::person),
-        "display_name": (!words.is_empty()).then(|| words.join(" ")),
+        "display_name": joined(&args.display_name, " "),
     });
-    let client = globals.connect_as_account_or_operator().await?;
-    globals
-        .run_command_on(client, "profile", params, print_people)
-        .await
+    let hub = Runner::connect(globals, Role::PreferAccount).await?;
+    hub.print(Op::Profile, params, print_people).await
 }
 
 fn print_people(list: &PeopleReply, out: &mut Output) -> Result<(), Failure> {

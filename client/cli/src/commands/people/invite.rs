@@ -1,6 +1,7 @@
 //! `hubbub invite`: creates, lists and deletes single-use invitations.
 
 use crate::commands::lists::print_list;
+use crate::commands::runner::{Role, Runner};
 use clap::{Args, Subcommand};
 use hubbub_client::Client;
 use hubbub_client::people::{InviteReply, InvitesReply, QrReply};
@@ -10,8 +11,8 @@ use hubbub_console::link::{invitation, loopback_warning};
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::qr;
 use hubbub_console::table::{Table, or_dash};
-use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{Value, json};
+use hubbub_shared::Op;
+use serde_json::json;
 use std::io::IsTerminal;
 
 /// Create a link with which one person can sign up
@@ -60,22 +61,15 @@ pub(crate) async fn run(globals: &Globals, args: InviteArgs) -> Result<(), Failu
         ));
     }
 
-    let client = globals.connect_as_admin().await?;
+    let hub = Runner::connect(globals, Role::Admin).await?;
     match &args.command {
-        None => create(globals, client, &args).await,
-        Some(InviteCommand::List) => {
-            globals
-                .run_command_on(client, "invites", (), print_invitations)
-                .await
-        }
+        None => create(globals, hub.client, &args).await,
+        Some(InviteCommand::List) => hub.print(Op::Invites, (), print_invitations).await,
         Some(InviteCommand::Delete { id }) => {
             // `label` holds the ID of the invitation to delete.
             let params = json!({ "action": "delete", "label": id });
-            globals
-                .run_command_on(client, "invite", params, |_: &Value, out| {
-                    out.text(&format!("deleted invitation {}\n", escape_text(id)))
-                })
-                .await
+            let message = format!("deleted invitation {id}");
+            hub.confirm(Op::Invite, params, &message).await
         }
     }
 }

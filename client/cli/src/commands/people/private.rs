@@ -1,5 +1,6 @@
 //! `hubbub private` and `hubbub members`, which manage and list the members of a channel.
 
+use crate::commands::runner::{Role, Runner};
 use crate::commands::target;
 use clap::{Args, Subcommand};
 use hubbub_client::people::MembersReply;
@@ -7,6 +8,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::render;
+use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
 
@@ -61,18 +63,17 @@ pub(crate) async fn private(globals: &Globals, command: PrivateCommand) -> Resul
         params["members"] = Value::from_iter(members.iter().map(|name| target::person(name)));
     }
 
-    let client = globals.connect_as_account_or_operator().await?;
-    globals
-        .run_command_on(client, "private", params, |reply: &MembersReply, out| {
-            let channel = render::channel_label(&reply.channel);
-            let status = match (reply.private, reply.members.as_slice()) {
-                (false, _) => "public".to_owned(),
-                (true, []) => "private, without members".to_owned(),
-                (true, members) => format!("private: @{}", members.join(" @")),
-            };
-            out.text(&(escape_text(&format!("{channel} is {status}")) + "\n"))
-        })
-        .await
+    let hub = Runner::connect(globals, Role::PreferAccount).await?;
+    hub.print(Op::Private, params, |reply: &MembersReply, out| {
+        let channel = render::channel_label(&reply.channel);
+        let status = match (reply.private, reply.members.as_slice()) {
+            (false, _) => "public".to_owned(),
+            (true, []) => "private, without members".to_owned(),
+            (true, members) => format!("private: @{}", members.join(" @")),
+        };
+        out.line(&format!("{channel} is {status}"))
+    })
+    .await
 }
 
 /// List the members of a private channel, or the followers of a public one
@@ -89,11 +90,9 @@ pub(crate) struct MembersArgs {
 
 /// Runs `hubbub members`.
 pub(crate) async fn members(globals: &Globals, args: MembersArgs) -> Result<(), Failure> {
-    let client = globals.connect_as_account_or_operator().await?;
+    let hub = Runner::connect(globals, Role::PreferAccount).await?;
     let params = json!({ "channel": args.channel });
-    globals
-        .run_command_on(client, "members", params, print_members)
-        .await
+    hub.print(Op::Members, params, print_members).await
 }
 
 fn print_members(reply: &MembersReply, out: &mut Output) -> Result<(), Failure> {
