@@ -9,6 +9,7 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_shared::clock;
 use std::future::Future;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The default of `--timeout` for benchmarks.
@@ -54,12 +55,12 @@ pub(crate) fn spawn<T: Send + 'static>(
     async_std::task::spawn(work)
 }
 
-/// Awaits `work` while displaying a progress bar. `completed` returns how many of the `total` items
+/// Awaits `work` while displaying a progress bar. `completed` counts how many of the `total` items
 /// are complete.
 pub(crate) async fn with_progress<T>(
     work: impl Future<Output = T>,
     total: u64,
-    completed: impl Fn() -> u64,
+    completed: &AtomicU64,
 ) -> T {
     let bar = progress::bar(total, "{human_pos} of {human_len}, {per_sec:0}");
     let work = work.fuse();
@@ -68,7 +69,7 @@ pub(crate) async fn with_progress<T>(
         select_biased! {
             output = work => return output,
             _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {
-                bar.set_position(completed().min(total));
+                bar.set_position(completed.load(Ordering::Relaxed).min(total));
             }
         }
     }

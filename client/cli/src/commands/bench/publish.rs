@@ -16,7 +16,6 @@ use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Error, Event, Events};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::print_notice;
 use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::clock;
 use std::sync::Arc;
@@ -88,7 +87,7 @@ struct Benchmark {
 pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
     let mut publishers = Vec::new();
     let mut publisher_totals = Vec::new();
-    let mut subscribers = Vec::new();
+
     for number in 0..args.pubs {
         let client = connect(globals, "pub", number + 1).await?;
         publisher_totals.push((client.name(), client_share(args.msgs, args.pubs, number)));
@@ -96,12 +95,8 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
     }
 
     let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    for number in 0..args.subs {
-        let client = connect(globals, "sub", number + 1).await?;
-        let receiver =
-            Receiver::subscribe(&client, std::slice::from_ref(&args.channel), idle_timeout).await?;
-        subscribers.push((receiver, client));
-    }
+    let channels = std::slice::from_ref(&args.channel);
+    let subscribers = Receiver::connect_all(globals, channels, args.subs).await?;
 
     let needs_window = args.subs > 0 && args.rate.is_none();
     let start = clock::now();
@@ -122,14 +117,9 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
         .collect();
     let receiving: Vec<_> = (0..)
         .zip(subscribers)
-        .map(|(index, (receiver, client))| {
-            spawn(receive(
-                bench.clone(),
-                index,
-                receiver,
-                client,
-                Tally::new(publisher_totals.clone()),
-            ))
+        .map(|(index, receiver)| {
+            let tally = Tally::new(publisher_totals.clone());
+            spawn(receive(bench.clone(), index, receiver, tally))
         })
         .collect();
 
@@ -144,8 +134,7 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
     } else {
         &bench.sent
     };
-    let (publisher_stats, subscriber_stats) =
-        with_progress(work, total, || counter.load(Ordering::Relaxed)).await?;
+    let (publisher_stats, subscriber_stats) = with_progress(work, total, counter).await?;
     build_report(&bench, &publisher_stats, &subscriber_stats).finish(globals.json)
 }
 
@@ -291,7 +280,6 @@ async fn receive(
     bench: Arc<Benchmark>,
     index: usize,
     mut receiver: Receiver,
-    client: Client,
     mut tally: Tally,
 ) -> SubscriberStats {
     let mut gaps = 0;
@@ -320,27 +308,19 @@ async fn receive(
             Item::Idle if bench.is_publishing_done.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {
-                    print_notice(&format!("subscriber {} timed out", index + 1));
+                    receiver.report("timed out");
                     break;
                 }
             }
             Item::Idle => {}
-            Item::Closed => {
-                print_notice(&format!(
-                    "subscriber {} lost its connection: {}",
-                    index + 1,
-                    receiver.close_reason()
-                ));
-                break;
-            }
+            Item::Closed => break,
         }
     }
 
     if let Some(window) = &bench.window {
         window.remove_subscriber(index);
     }
-    drop(receiver);
-    let _ = client.close().await;
+    receiver.close().await;
     SubscriberStats {
         tally,
         gaps,
@@ -374,10 +354,8 @@ fn build_report(
     let mut latencies = Vec::new();
     let mut counts = Vec::new();
     if args.ack {
-        latencies.push((
-            "acknowledged",
-            merge(publishers.iter().map(|s| &s.ack_latencies)),
-        ));
+        let sum = publishers.iter().map(|s| &s.ack_latencies).sum();
+        latencies.push(("acknowledged", sum));
     }
     let mut error = String::new();
     if args.subs > 0 {
@@ -389,10 +367,8 @@ fn build_report(
             messages,
             subscribers.iter().map(|r| r.last_arrival).max(),
         ));
-        latencies.push((
-            "end to end",
-            merge(subscribers.iter().map(|r| &r.latencies)),
-        ));
+        let sum = subscribers.iter().map(|r| &r.latencies).sum();
+        latencies.push(("end to end", sum));
         let lost = total(|r| r.tally.missing());
         let repeated = total(|r| r.tally.repeated);
         counts.push(("lost", lost));
@@ -409,29 +385,16 @@ fn build_report(
             );
         }
     }
-    // `due` refers to the scheduled send time, and `sending` to the actual one.
-    let measured_from = if args.rate.is_some() {
-        "due"
-    } else {
-        "sending"
-    };
+
     let target = args.channel.clone();
     Report {
         kind: "pub",
         target,
         roles,
         latencies,
-        measured_from,
+
         rate: args.rate,
         counts,
         error,
     }
-}
-
-fn merge<'a>(histograms: impl Iterator<Item = &'a Latencies>) -> Latencies {
-    let mut sum = Latencies::new();
-    for latencies in histograms {
-        sum.add(latencies);
-    }
-    sum
 }

@@ -1,14 +1,20 @@
 //! A benchmark subscription with an idle timeout.
 
+use super::common::{DEFAULT_TIMEOUT, connect};
 use async_io::Timer;
 use futures::{FutureExt, StreamExt, select_biased};
 use hubbub_client::{Client, Delivery, Event, Events, Message, Subscription};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_console::output::print_notice;
 use hubbub_console::render;
 use std::time::Duration;
 
-/// A subscription together with the events of its connection.
+/// A subscriber on a connection of its own.
 pub(super) struct Receiver {
+    /// The number of the subscriber, from 1.
+    number: u64,
+    client: Client,
     subscription: Subscription,
     events: Events,
     idle_timeout: Duration,
@@ -23,23 +29,29 @@ pub(super) enum Item {
     Gap(u64),
     /// Nothing arrived within the idle timeout.
     Idle,
-    /// The connection or subscription has closed.
+    /// The connection or subscription has closed, which has been reported to the user.
     Closed,
 }
 
 impl Receiver {
-    /// Subscribes to `patterns`.
-    pub(super) async fn subscribe(
-        client: &Client,
+    /// Connects `count` subscribers to `patterns`.
+    pub(super) async fn connect_all(
+        globals: &Globals,
         patterns: &[String],
-        idle_timeout: Duration,
-    ) -> Result<Receiver, Failure> {
-        let events = client.events();
-        Ok(Receiver {
-            subscription: client.subscribe(patterns).await?,
-            events,
-            idle_timeout,
-        })
+        count: u64,
+    ) -> Result<Vec<Receiver>, Failure> {
+        let mut all = Vec::new();
+        for number in 1..=count {
+            let client = connect(globals, "sub", number).await?;
+            all.push(Receiver {
+                number,
+                events: client.events(),
+                subscription: client.subscribe(patterns).await?,
+                client,
+                idle_timeout: globals.timeout.unwrap_or(DEFAULT_TIMEOUT),
+            });
+        }
+        Ok(all)
     }
 
     pub(super) async fn next(&mut self) -> Item {
@@ -56,13 +68,27 @@ impl Receiver {
             Some(Delivery::Gap(gap)) => Item::Gap(gap.missed),
             // Stop at a disconnect. Messages missed while disconnected could not be distinguished
             // from messages that the hub lost.
-            Some(Delivery::Disconnected | Delivery::Reconnected) | None => Item::Closed,
+            Some(Delivery::Disconnected | Delivery::Reconnected) | None => {
+                let reason = self.close_reason();
+                self.report(&format!("lost its connection: {reason}"));
+                Item::Closed
+            }
         }
+    }
+
+    /// Prints a notice about this subscriber.
+    pub(super) fn report(&self, problem: &str) {
+        print_notice(&format!("subscriber {} {problem}", self.number));
+    }
+
+    pub(super) async fn close(self) {
+        drop(self.subscription);
+        let _ = self.client.close().await;
     }
 
     /// Returns the reason that the connection closed, preferring the hub's explanation if it sent
     /// one.
-    pub(super) fn close_reason(&mut self) -> String {
+    fn close_reason(&mut self) -> String {
         let mut reason = None;
         while let Some(Some(event)) = self.events.next().now_or_never() {
             if matches!(event, Event::Closing(_))

@@ -7,6 +7,7 @@ use hubbub_console::style::Style;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_console::units::{format_count, format_latency};
 use serde_json::{Map, Value, json};
+use std::iter::Sum;
 use std::time::Duration;
 
 /// The largest recordable latency: one hour. Values are recorded with three significant digits.
@@ -33,12 +34,6 @@ impl Latencies {
     pub(crate) fn record(&mut self, latency: Duration) {
         self.0
             .saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
-    }
-
-    pub(crate) fn add(&mut self, other: &Latencies) {
-        self.0
-            .add(&other.0)
-            .expect("histograms have the same bounds");
     }
 
     /// Returns the latency at a percentile between 0 and 100.
@@ -86,6 +81,16 @@ impl Latencies {
     }
 }
 
+impl<'a> Sum<&'a Latencies> for Latencies {
+    fn sum<I: Iterator<Item = &'a Latencies>>(parts: I) -> Self {
+        let mut sum = Latencies::new();
+        for part in parts {
+            sum.0.add(&part.0).expect("histograms have the same bounds");
+        }
+        sum
+    }
+}
+
 /// The combined totals of the clients in one role, such as the publishers.
 #[derive(Debug)]
 pub(crate) struct RoleTotals {
@@ -109,9 +114,7 @@ pub(crate) struct Report {
     /// The latency histograms, each with a label. The label also determines the JSON key:
     /// `end to end` becomes `end_to_end_us`.
     pub latencies: Vec<(&'static str, Latencies)>,
-    /// The point from which latency is measured: `"due"` for a message's scheduled send time, or
-    /// `"sending"` for its actual send time.
-    pub measured_from: &'static str,
+
     /// The value of `--rate`, in messages per second. It applies to the first entry of `roles`.
     pub rate: Option<u64>,
     /// Additional counters, with their JSON keys.
@@ -127,6 +130,16 @@ impl Report {
         match self.error.as_str() {
             "" => Ok(()),
             error => Err(Failure::new(Exit::Rejected, error)),
+        }
+    }
+
+    /// Returns the point from which latency is measured: `due` for a message's scheduled send time,
+    /// or `sending` for its actual send time.
+    fn measured_from(&self) -> &'static str {
+        if self.rate.is_some() {
+            "due"
+        } else {
+            "sending"
         }
     }
 
@@ -148,7 +161,7 @@ impl Report {
         for (label, latencies) in &self.latencies {
             let mut fields = latencies.json();
             fields.insert("count".into(), latencies.count().into());
-            fields.insert("since".into(), self.measured_from.into());
+            fields.insert("since".into(), self.measured_from().into());
             object.insert(format!("{}_us", label.replace(' ', "_")), fields.into());
         }
         if let Some(rate) = self.rate {
@@ -173,7 +186,7 @@ impl Report {
         let mut text = table.render(style);
 
         let table = Table::new(&self.latencies).left("LATENCY", |(label, _)| {
-            format!("{label}, from {}", self.measured_from)
+            format!("{label}, from {}", self.measured_from())
         });
         let latencies = latency_columns(table, |(_, latencies)| latencies).render(style);
         if !latencies.is_empty() {
@@ -265,7 +278,6 @@ mod tests {
                 time,
             }],
             latencies: vec![("end to end", latencies)],
-            measured_from: "sending",
             rate: Some(400_000),
             counts: vec![("lost", 0), ("gaps", 0), ("repeated", 3)],
             error: String::new(),
@@ -279,8 +291,8 @@ mod tests {
             "            CLIENTS  MESSAGES  SECONDS  MESSAGES/S  MIB/S\n\
              publishers        2   100,000    0.500     200,000   2.00\n\
              \n\
-             LATENCY                      P50     P90     P99   P99.9     MAX\n\
-             end to end, from sending  500 µs  900 µs  990 µs  1.0 ms  1.0 ms\n\
+             LATENCY                  P50     P90     P99   P99.9     MAX\n\
+             end to end, from due  500 µs  900 µs  990 µs  1.0 ms  1.0 ms\n\
              \n\
              lost 0, repeated 3\n\
              target rate was 400,000/s, but only 200,000/s was reached\n"

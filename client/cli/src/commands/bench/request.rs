@@ -126,10 +126,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
     let workers: Vec<_> = workers
         .map(|client| spawn(send_requests(bench.clone(), client.clone())))
         .collect();
-    let latencies = with_progress(try_join_all(workers), bench.args.msgs, || {
-        bench.succeeded.load(Ordering::Relaxed)
-    })
-    .await?;
+    let latencies = with_progress(try_join_all(workers), bench.args.msgs, &bench.succeeded).await?;
     let elapsed = clock::since(start);
 
     for client in callers.into_iter().chain(provider) {
@@ -194,10 +191,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
 fn build_report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report {
     let args = &bench.args;
     let messages = bench.succeeded.load(Ordering::Relaxed);
-    let mut merged = Latencies::new();
-    for histogram in latencies {
-        merged.add(histogram);
-    }
+
     let bytes = messages * args.size as u64;
     let failed = bench.failed.load(Ordering::Relaxed);
     let lost = args.msgs - messages;
@@ -222,13 +216,8 @@ fn build_report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> R
             bytes,
             time,
         }],
-        latencies: vec![("answered", merged)],
-        // `due` refers to the scheduled send time, and `sending` to the actual one.
-        measured_from: if args.rate.is_some() {
-            "due"
-        } else {
-            "sending"
-        },
+        latencies: vec![("answered", latencies.iter().sum())],
+
         rate: args.rate,
         counts: vec![("lost", lost), ("failed", failed)],
         error,

@@ -1,11 +1,10 @@
 //! `hubbub bench sub`: runs subscribers that count the messages published by other processes.
 
-use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, spawn, with_progress};
+use super::common::{MAX_CLIENTS, spawn, with_progress};
 use super::receiver::{Item, Receiver};
 use super::report::{Report, RoleTotals};
 use clap::Args;
 use futures::future::join_all;
-use hubbub_client::Client;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
@@ -52,42 +51,21 @@ struct SubscriberStats {
 
 /// Runs `hubbub bench sub`.
 pub(super) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
-    let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let mut subscribers = Vec::new();
-    for number in 0..args.subs {
-        let client = connect(globals, "sub", number + 1).await?;
-        subscribers.push((
-            Receiver::subscribe(&client, &args.channels, idle_timeout).await?,
-            client,
-        ));
-    }
+    let subscribers = Receiver::connect_all(globals, &args.channels, args.subs).await?;
     print_notice(&format!("subscribed to {}", args.channels.join(" ")));
 
     let received = Arc::new(AtomicU64::new(0));
-    let receiving: Vec<_> = (1..)
-        .zip(subscribers)
-        .map(|(number, (receiver, client))| {
-            spawn(receive(
-                number,
-                receiver,
-                client,
-                args.msgs,
-                received.clone(),
-            ))
-        })
+    let receiving: Vec<_> = subscribers
+        .into_iter()
+        .map(|receiver| spawn(receive(receiver, args.msgs, received.clone())))
         .collect();
     let total = args.msgs.saturating_mul(args.subs);
-    let results = with_progress(join_all(receiving), total, || {
-        received.load(Ordering::Relaxed)
-    })
-    .await;
+    let results = with_progress(join_all(receiving), total, &received).await;
     build_report(&args, &results).finish(globals.json)
 }
 
 async fn receive(
-    number: u64,
     mut receiver: Receiver,
-    client: Client,
     expected: u64,
     received: Arc<AtomicU64>,
 ) -> SubscriberStats {
@@ -105,20 +83,13 @@ async fn receive(
             Item::Gap(missed) => stats.gaps += missed,
             Item::Idle if stats.first_arrival.is_none() => {}
             Item::Idle => {
-                print_notice(&format!("subscriber {number} timed out"));
+                receiver.report("timed out");
                 break;
             }
-            Item::Closed => {
-                print_notice(&format!(
-                    "subscriber {number} lost its connection: {}",
-                    receiver.close_reason()
-                ));
-                break;
-            }
+            Item::Closed => break,
         }
     }
-    drop(receiver);
-    let _ = client.close().await;
+    receiver.close().await;
     stats
 }
 
@@ -158,7 +129,7 @@ fn build_report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
         target: args.channels.join(" "),
         roles: vec![role],
         latencies: Vec::new(),
-        measured_from: "",
+
         rate: None,
         counts: vec![("lost", lost), ("gaps", gaps)],
         error,

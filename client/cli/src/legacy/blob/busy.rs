@@ -148,8 +148,8 @@ pub(super) async fn run(
             completed.fetch_add(1, Ordering::Relaxed);
         }
     };
-    let progress = || completed.load(Ordering::Relaxed);
-    with_progress(run_clients, args.clients, progress).await;
+
+    with_progress(run_clients, args.clients, &completed).await;
     report.elapsed = clock::since(start);
 
     print_result(globals.json, &report.json(), |out| {

@@ -26,7 +26,7 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// The default `--timeout` for a single request.
@@ -140,7 +140,7 @@ async fn measure(
 ) -> LoadResult {
     let completed = AtomicU64::new(0);
     let load = run_load(addr, clients, concurrency, timeout, &completed);
-    with_progress(load, clients, || completed.load(Ordering::Relaxed)).await
+    with_progress(load, clients, &completed).await
 }
 
 /// Opens the plot file. Call this before the test, so that an invalid path is reported before the
