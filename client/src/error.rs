@@ -82,4 +82,11 @@ impl Error {
             reason: reason.into(),
         }
     }
+
+    pub(crate) fn timeout(operation: impl Into<String>, after: Duration) -> Self {
+        Error::Timeout {
+            operation: operation.into(),
+            after,
+        }
+    }
 }

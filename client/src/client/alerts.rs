@@ -198,12 +198,7 @@ impl Client {
         }
 
         let result = rt::timeout(timeout, self.poll_while_open(alert)).await;
-        result.unwrap_or_else(|| {
-            Err(Error::Timeout {
-                operation: "waiting for an acknowledgment".to_owned(),
-                after: timeout,
-            })
-        })
+        result.unwrap_or_else(|| Err(Error::timeout("waiting for an acknowledgment", timeout)))
     }
 
     /// Sends a test notification through the route with this ID, and returns the response of each
@@ -269,13 +264,7 @@ impl Client {
 
         let result = rt::timeout(timeout, attempts).await;
         result.unwrap_or_else(|| {
-            Err(rejection.map_or_else(
-                || Error::Timeout {
-                    operation: op.to_owned(),
-                    after: timeout,
-                },
-                Error::Rejected,
-            ))
+            Err(rejection.map_or_else(|| Error::timeout(op, timeout), Error::Rejected))
         })
     }
 

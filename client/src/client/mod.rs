@@ -230,12 +230,7 @@ impl Client {
             http::upload(&addr, options, channel, name, content),
         )
         .await;
-        result.unwrap_or_else(|| {
-            Err(Error::Timeout {
-                operation: "upload".to_owned(),
-                after: timeout,
-            })
-        })
+        result.unwrap_or_else(|| Err(Error::timeout("upload", timeout)))
     }
 
     /// Sends an arbitrary command and deserializes its reply.
@@ -608,10 +603,9 @@ impl Client {
             .await
         {
             Ok(reply) => Ok(parse_reply::<RequestReply>("request", &reply)?.data),
-            Err(Error::Rejected(error)) if error.code == Code::Timeout => Err(Error::Timeout {
-                operation: format!("request to {service}"),
-                after: timeout,
-            }),
+            Err(Error::Rejected(error)) if error.code == Code::Timeout => {
+                Err(Error::timeout(format!("request to {service}"), timeout))
+            }
             Err(error) => Err(error),
         }
     }
@@ -781,10 +775,7 @@ impl Client {
                 return result;
             }
             if self.with_session(|session| session.router.replayed_count()) == replayed_before {
-                return Err(Error::Timeout {
-                    operation: operation.to_owned(),
-                    after: timeout,
-                });
+                return Err(Error::timeout(operation, timeout));
             }
         }
     }

@@ -146,13 +146,7 @@ impl Connection {
             connect_and_login(addr, identity, options, follow_redirects),
         )
         .await
-        .unwrap_or_else(|| {
-            Err(Error::Timeout {
-                operation: format!("connecting to {addr}"),
-                after: timeout,
-            }
-            .into())
-        })
+        .unwrap_or_else(|| Err(Error::timeout(format!("connecting to {addr}"), timeout).into()))
     }
 
     /// Drives the connection until it fails or the client is closed.

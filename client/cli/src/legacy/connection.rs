@@ -1,8 +1,7 @@
 //! Connection helpers shared by the legacy clients: address resolution, timeouts, the file
 //! descriptor limit and errors.
 
-use async_io::{Async, Timer};
-use futures::{FutureExt, pin_mut, select_biased};
+use async_io::Async;
 use hubbub_console::connect::with_default_port;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::encoding::escape::escape_text;
@@ -68,12 +67,8 @@ pub(super) async fn with_timeout<T>(
     timeout: Duration,
     future: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
-    let future = future.fuse();
-    pin_mut!(future);
-    select_biased! {
-        result = future => result,
-        _ = FutureExt::fuse(Timer::after(timeout)) => Err(RequestError::Timeout(timeout)),
-    }
+    let result = async_std::future::timeout(timeout, future).await;
+    result.unwrap_or(Err(RequestError::Timeout(timeout)))
 }
 
 /// Returns the help text for `--at`.

@@ -211,10 +211,7 @@ impl Options {
             Ok((framed, opened))
         };
         let opened = rt::timeout(timeout, opening).await;
-        let timed_out = || ClientError::Timeout {
-            operation: format!("connecting to {}", self.addr),
-            after: timeout,
-        };
+        let timed_out = || ClientError::timeout(format!("connecting to {}", self.addr), timeout);
         let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
 
         let shared = Arc::new(Shared {
@@ -383,10 +380,7 @@ impl Shared {
         let exchange = async { self.framed.lock().await.exchange(name, data).await };
         let response = rt::timeout(self.request_timeout, exchange).await;
         *self.last_used.lock() = clock::now();
-        let timed_out = || ClientError::Timeout {
-            operation: format!("request to {name}"),
-            after: self.request_timeout,
-        };
+        let timed_out = || ClientError::timeout(format!("request to {name}"), self.request_timeout);
         response.unwrap_or_else(|| Err(timed_out().into()))
     }
 }
