@@ -6,12 +6,12 @@
 
 use crate::history::{History, contains_secret};
 use crate::parser::{InputMode, needs_password_prompt};
-use crate::session::{Execution, IDLE_TIMEOUT, Outcome, Session};
+use crate::session::{Execution, Outcome, Session, connect_interactive};
 use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::prompt;
 use hubbub_console::style::Style;
@@ -22,10 +22,6 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
 use std::time::{Duration, Instant};
 
-/// Maximum number of messages buffered while the terminal cannot keep up. This is ten times the
-/// client library's default.
-const QUEUE_CAPACITY: usize = 1_000_000;
-
 /// A second Ctrl-C within this interval quits.
 const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 
@@ -35,15 +31,7 @@ type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
 
 /// Runs until the user quits.
 pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
-    let configure = |options: hubbub_client::Options| {
-        options
-            .direct_messages(true)
-            .queue_capacity(QUEUE_CAPACITY)
-            .idle_timeout(IDLE_TIMEOUT)
-    };
-    let client = globals
-        .connect_with(OnDisconnect::Reconnect, configure)
-        .await?;
+    let client = connect_interactive(globals).await?;
     let server = client.server_info();
     let style = Style::detect(&std::io::stdout());
     let mut session = Session::new(client, globals, InputMode::Interactive, style);

@@ -13,7 +13,7 @@ use super::screen::{self, Screen, ScreenOptions};
 use crate::history::{History, contains_secret};
 use crate::inbox::Incoming;
 use crate::parser::Target;
-use crate::session::{Execution, IDLE_TIMEOUT, Outcome, Session};
+use crate::session::{Execution, Outcome, Session, connect_interactive};
 use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -22,7 +22,7 @@ use futures::future::{LocalBoxFuture, join_all, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hubbub_client::Event as ClientEvent;
-use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_notice;
 use hubbub_console::render::label_direct_channels;
@@ -35,9 +35,6 @@ use std::path::Path;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Maximum number of messages buffered while the terminal cannot keep up. This is ten times the
-/// client library's default, because a terminal on a slow connection can stall for seconds.
-const QUEUE_CAPACITY: usize = 1_000_000;
 /// Interval between calls to [`App::tick`].
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time spent on incoming messages before checking for input again: about a quarter of a
@@ -90,15 +87,7 @@ pub(crate) async fn run(
     let mut globals = globals.clone();
     globals.name = globals.name.or_else(|| config.name.clone());
     let signals = watch_signals()?;
-    let configure = |options: hubbub_client::Options| {
-        options
-            .direct_messages(true)
-            .queue_capacity(QUEUE_CAPACITY)
-            .idle_timeout(IDLE_TIMEOUT)
-    };
-    let client = globals
-        .connect_with(OnDisconnect::Reconnect, configure)
-        .await?;
+    let client = connect_interactive(&globals).await?;
     let session = Session::new_full_screen(client, &globals);
 
     let (store, mut saved) = StateStore::open(&globals.server);

@@ -19,8 +19,8 @@ use hubbub_console::render::label_direct_channels;
 use hubbub_console::units::format_bytes;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::json as wire;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 use std::collections::HashSet;
 
 /// Maximum size of the displayed part of a retained message: more than a row can show.
@@ -45,11 +45,11 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
     Ok(match query {
         Query::Ping => {
             let start = clock::now();
-            let _: IgnoredAny = command(client, "ping", json!({})).await?;
+            let _: IgnoredAny = client.command("ping", ()).await?;
             QueryResult::Ping(u64::try_from(clock::since(start).as_micros()).unwrap_or(u64::MAX))
         }
         Query::Servers => {
-            let reply: ServersReply = command(client, "servers", json!({})).await?;
+            let reply: ServersReply = client.command("servers", ()).await?;
             let alive = reply
                 .servers
                 .into_iter()
@@ -57,8 +57,8 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
             QueryResult::Servers(alive.map(|server| server.name).collect())
         }
         Query::UserServer(name) => {
-            let reply: Result<ClientInfo, Error> =
-                command(client, "whois", json!({ "name": name })).await;
+            let args = json!({ "name": name });
+            let reply: Result<ClientInfo, Error> = client.command("whois", args).await;
             match reply {
                 Ok(client) => QueryResult::UserServer(name.clone(), Some(client.server)),
                 Err(Error::Rejected(error)) if error.code == Code::NoSuchClient => {
@@ -71,12 +71,13 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
             QueryResult::Members(channel.clone(), members(client, channel).await?)
         }
         Query::Topic(channel) => {
-            let reply: TopicReply = command(client, "topic", json!({ "channel": channel })).await?;
+            let args = json!({ "channel": channel });
+            let reply: TopicReply = client.command("topic", args).await?;
             QueryResult::Topic(channel.clone(), reply)
         }
         Query::Retained(channel) => {
-            let reply: RetainedReply =
-                command(client, "retained", json!({ "match": channel })).await?;
+            let args = json!({ "match": channel });
+            let reply: RetainedReply = client.command("retained", args).await?;
             QueryResult::Retained(channel.clone(), reply.retained.first().map(retained_text))
         }
         Query::History(request) => {
@@ -93,14 +94,11 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
         } => {
             let args =
                 json!({ "action": "add", "channel": channel, "notify": notify, "read": read });
-            QueryResult::Added(
-                channel.clone(),
-                command(client, "conversation", args).await?,
-            )
+            QueryResult::Added(channel.clone(), client.command("conversation", args).await?)
         }
         Query::Remove(channel) => {
             let args = json!({ "action": "remove", "channel": channel });
-            let _: IgnoredAny = command(client, "conversation", args).await?;
+            let _: IgnoredAny = client.command("conversation", args).await?;
             QueryResult::Done
         }
         Query::MarkRead(channel, id) => {
@@ -122,11 +120,11 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
                 .map_err(|failure| failure.message),
         },
         Query::Channels => {
-            let reply: ChannelsReply = command(client, "channels", json!({})).await?;
+            let reply: ChannelsReply = client.command("channels", ()).await?;
             QueryResult::Channels(reply.channels)
         }
         Query::Clients => {
-            let reply: ClientsReply = command(client, "clients", json!({})).await?;
+            let reply: ClientsReply = client.command("clients", ()).await?;
             QueryResult::Clients(
                 reply
                     .clients
@@ -136,7 +134,7 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
             )
         }
         Query::Services => {
-            let reply: ServicesReply = command(client, "services", json!({})).await?;
+            let reply: ServicesReply = client.command("services", ()).await?;
             QueryResult::Services(
                 reply
                     .services
@@ -146,19 +144,20 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
             )
         }
         Query::SetAway(text) => {
-            let info: ClientInfo = command(client, "whoami", json!({})).await?;
+            let info: ClientInfo = client.command("whoami", ()).await?;
             // The away status is stored as the client's `welcome` text. Ignore an error here: the
             // command may have taken effect anyway, so the caller needs the previous text in order
             // to restore it later.
-            let _: Result<TextReply, Error> =
-                command(client, "welcome", json!({ "text": text })).await;
+            let args = json!({ "text": text });
+            let _: Result<TextReply, Error> = client.command("welcome", args).await;
             QueryResult::AwaySet {
                 text: text.clone(),
                 previous_welcome: info.welcome.unwrap_or_default(),
             }
         }
         Query::SetWelcome(text) => {
-            let _: TextReply = command(client, "welcome", json!({ "text": text })).await?;
+            let args = json!({ "text": text });
+            let _: TextReply = client.command("welcome", args).await?;
             QueryResult::Done
         }
     })
@@ -167,14 +166,14 @@ async fn try_query(client: &Client, query: &Query) -> Result<QueryResult, Error>
 /// Lists the subscribers of `channel`, and the accounts that follow it without being subscribed.
 async fn members(client: &Client, channel: &str) -> Result<Vec<Member>, Error> {
     let args = json!({ "channel": channel });
-    let ClientsReply { clients, .. } = command(client, "who", args.clone()).await?;
+    let ClientsReply { clients, .. } = client.command("who", args.clone()).await?;
     let mut members: Vec<Member> = clients
         .iter()
         .map(|c| Member::new(&c.name, &c.server))
         .collect();
 
     if client.account().is_some()
-        && let Ok(accounts) = command::<MembersReply>(client, "members", args).await
+        && let Ok(accounts) = client.command::<MembersReply>("members", args).await
     {
         let present: HashSet<&String> = clients
             .iter()
@@ -206,12 +205,8 @@ async fn counts(client: &Client, request: &CountRequest) -> Result<Conversations
         CountScope::Account => client.conversations(None).await,
         CountScope::One(channel) => client.conversations(Some(channel)).await,
         CountScope::Markers => {
-            command(
-                client,
-                "conversations",
-                json!({ "markers": request.markers }),
-            )
-            .await
+            let args = json!({ "markers": request.markers });
+            client.command("conversations", args).await
         }
     }
 }
@@ -229,7 +224,7 @@ async fn history_page(
             // older pages remain available.
             Err(Error::Rejected(_)) => {
                 let args = json!({ "channel": channel, "limit": limit });
-                let newest: HistoryReply = command(client, "history", args).await?;
+                let newest: HistoryReply = client.command("history", args).await?;
                 let older = match newest.messages.first().and_then(|message| message.id) {
                     Some(first) => before(Some(first), limit).await.unwrap_or_default(),
                     None => HistoryReply::default(),
@@ -262,8 +257,4 @@ async fn history_page(
         older.messages.into_iter().chain(newer.messages).collect(),
         bounds,
     ))
-}
-
-async fn command<T: DeserializeOwned>(client: &Client, op: &str, args: Value) -> Result<T, Error> {
-    client.command(op, args).await
 }

@@ -22,9 +22,9 @@ use hubbub_client::direct::is_direct_channel;
 use hubbub_client::people::InviteReply;
 use hubbub_client::reply::MsgReply;
 use hubbub_client::{
-    Client, DenialReason, Error, Event, MessageId, ProtocolError, Requests, Subscription,
+    Client, DenialReason, Error, Event, MessageId, Options, ProtocolError, Requests, Subscription,
 };
-use hubbub_console::connect::Globals;
+use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::link;
 use hubbub_console::output::{OutputFormat, push_json};
@@ -49,7 +49,24 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 /// Time without any data from the hub after which an interactive connection is considered dead. It
 /// is short enough for users to notice an outage within 15 s, and long enough for a busy hub to
 /// answer a ping.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Maximum number of messages buffered while the terminal cannot keep up. This is ten times the
+/// client library's default, because a terminal on a slow connection can stall for seconds.
+const QUEUE_CAPACITY: usize = 1_000_000;
+
+/// Connects to the hub for a session on a terminal.
+pub(crate) async fn connect_interactive(globals: &Globals) -> Result<Client, Failure> {
+    let configure = |options: Options| {
+        options
+            .direct_messages(true)
+            .queue_capacity(QUEUE_CAPACITY)
+            .idle_timeout(IDLE_TIMEOUT)
+    };
+    globals
+        .connect_with(OnDisconnect::Reconnect, configure)
+        .await
+}
 
 /// A connection to the hub, with its subscriptions and its target (the channel or user that
 /// receives typed text).
