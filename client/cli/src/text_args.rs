@@ -33,8 +33,8 @@ pub(crate) fn reorder(
     while let Some(arg) = args.next() {
         let arg_text = arg.to_string_lossy();
         let is_separator = arg_text == "--";
-        if let Some(takes_next) =
-            classify_option(command, &arg_text, !text.is_empty()).filter(|_| !is_separator)
+        if let Some(takes_next) = classify_option(command, &arg_text, !text.is_empty())
+            && !is_separator
         {
             reordered.push(arg);
             reordered.extend(args.by_ref().take(usize::from(takes_next)));

@@ -184,18 +184,12 @@ impl Globals {
         // operator token, provided that the current user runs the server.
         let globals = self.clone();
         Ok(options.fallback_token(move |local, peer| {
+            let mut dir = globals.local_data_dir((local, peer));
             // `--data-dir` applies only to servers on this machine.
-            let explicit_dir = globals
-                .data_dir
-                .clone()
-                .filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
-            read_token(
-                &globals
-                    .local_data_dir((local, peer))
-                    .or(explicit_dir)?
-                    .join(TOKEN_FILE),
-            )
-            .ok()
+            if dir.is_none() && (peer.ip().is_loopback() || peer.ip() == local.ip()) {
+                dir = globals.data_dir.clone();
+            }
+            read_token(&dir?.join(TOKEN_FILE)).ok()
         }))
     }
 

@@ -510,7 +510,9 @@ impl Client {
         let reply = self
             .exchange("subscribe", line, CommandKind::Subscribe(id), timeout)
             .await?;
-        subscription.start = session::start_cursor(&reply).filter(|_| since.is_none());
+        if since.is_none() {
+            subscription.start = session::start_cursor(&reply);
+        }
         Ok(subscription)
     }
 

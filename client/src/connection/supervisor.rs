@@ -220,7 +220,9 @@ async fn reconnect(
             }
             // Stop requesting a name that is taken. It belongs to another client, not to this
             // client's previous connection.
-            name = name.filter(|_| !failures.iter().any(is_name_error));
+            if failures.iter().any(is_name_error) {
+                name = None;
+            }
             if let Some(error) = failures.last() {
                 log::debug!("reconnect failed: {error}");
             }

@@ -174,7 +174,7 @@ impl Session {
     /// If `hello` names no account, the client logged in with the operator token (a server's own
     /// admin token). That token is not stored, because it changes when the server restarts.
     pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
-        self.login = Some(login).filter(|_| hello.account.is_some());
+        self.login = hello.account.is_some().then_some(login);
         self.hello = hello;
     }
 

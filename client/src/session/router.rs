@@ -313,7 +313,9 @@ impl Router {
         } else {
             self.advance_replay(&message)
         };
-        if let Some(id) = message.id.filter(|_| replay_target.is_none()) {
+        if let Some(id) = message.id
+            && replay_target.is_none()
+        {
             self.live_cursor = Some(Cursor::advance(self.live_cursor, id));
         }
         self.replayed_count += u64::from(replay_target.is_some() || self.is_restoring);
@@ -531,8 +533,9 @@ impl Target {
     /// Returns `true` if the subscription is live, and `message` is the next one that it should
     /// receive from the message's origin.
     fn is_waiting_for(&self, message: &Message) -> bool {
-        let Some(tracker) = self.tracker.as_ref().filter(|_| !self.is_replaying) else {
-            return false;
+        let tracker = match &self.tracker {
+            Some(tracker) if !self.is_replaying => tracker,
+            _ => return false,
         };
         match tracker.last_seq(&message.origin) {
             Some(last) => message.seq.checked_sub(1) == Some(last),
@@ -559,10 +562,8 @@ impl Target {
         let is_system_event = is_system_channel(&message.channel)
             && !is_direct_channel(&message.channel)
             && message.seq != TRANSIENT_SEQ;
-        let mut lower_bounds = self
-            .start
-            .into_iter()
-            .chain(resume_cursor.filter(|_| is_system_event));
+        let resumed = if is_system_event { resume_cursor } else { None };
+        let mut lower_bounds = self.start.into_iter().chain(resumed);
         match self.tracker {
             Some(_) => message
                 .id

@@ -85,28 +85,25 @@ pub(crate) async fn upload(
                 .map_err(|error| Error::BadReply(format!("upload: {error}")));
         }
 
-        let fallback = options
-            .fallback_token
-            .as_ref()
-            .filter(|_| login.is_none() && matches!(response.status, 401 | 403));
-        match fallback
-            .zip(addrs)
-            .and_then(|(source, (local, peer))| (source.0)(local, peer))
+        if login.is_none()
+            && matches!(response.status, 401 | 403)
+            && let Some(source) = &options.fallback_token
+            && let Some(token) = addrs.and_then(|(local, peer)| (source.0)(local, peer))
         {
-            Some(token) => login = Some(Login::Token(token)),
-            None => {
-                // HTTP errors have no `reason` field, so infer it from the request.
-                let reason = match (&login, response.status) {
-                    (None, 401 | 403) => Some(DenialReason::LoginRequired),
-                    (Some(_), 403) => Some(DenialReason::AccessDenied),
-                    _ => None,
-                };
-                return Err(match response.into_error(addr) {
-                    Error::Rejected(error) => ProtocolError { reason, ..error }.into(),
-                    error => error,
-                });
-            }
+            login = Some(Login::Token(token));
+            continue;
         }
+
+        // HTTP errors have no `reason` field, so infer it from the request.
+        let reason = match (&login, response.status) {
+            (None, 401 | 403) => Some(DenialReason::LoginRequired),
+            (Some(_), 403) => Some(DenialReason::AccessDenied),
+            _ => None,
+        };
+        return Err(match response.into_error(addr) {
+            Error::Rejected(error) => ProtocolError { reason, ..error }.into(),
+            error => error,
+        });
     }
 }
 

@@ -51,8 +51,9 @@ impl History {
 /// Returns `true` if `line` belongs in the file. An unknown command does not, because it may be a
 /// mistyped message.
 fn is_saved(line: &str) -> bool {
-    let Some(command) = line.strip_prefix('/').filter(|_| !contains_secret(line)) else {
-        return false;
+    let command = match line.strip_prefix('/') {
+        Some(command) if !contains_secret(line) => command,
+        _ => return false,
     };
     let (word, rest) = command
         .split_once(char::is_whitespace)

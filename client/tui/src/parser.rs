@@ -124,7 +124,7 @@ impl HubCommand {
         let is_test = self.op == Op::Route
             && self.text("action").eq_ignore_ascii_case("test")
             && self.text("target").is_empty();
-        self.text("source").parse().ok().filter(|_| is_test)
+        is_test.then_some(self.text("source").parse().ok()?)
     }
 }
 
@@ -374,9 +374,10 @@ fn to_action(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action,
 /// Inserts the current channel into a command that omits it, such as `/who`, `/topic TEXT`,
 /// `/history 20` or `/alert ack`.
 fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<String> {
-    let target = context
-        .target
-        .filter(|_| context.mode == InputMode::Interactive)?;
+    if context.mode != InputMode::Interactive {
+        return None;
+    }
+    let target = context.target?;
     let mut words = text::split_arguments(line);
     let command = words.next()?;
     let first = words.next();
@@ -441,14 +442,10 @@ fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
         let Some(Raw::Text(text)) = value else {
             continue;
         };
-        let number = text
-            .parse::<u64>()
-            .ok()
-            .filter(|_| NUMERIC_ARGS.contains(&arg.name));
-        let value = match number {
-            Some(number) => Value::from(number),
-            None if arg.kind == ArgKind::Words => text::split_arguments(text).collect(),
-            None => Value::from(*text),
+        let value = match text.parse::<u64>() {
+            Ok(number) if NUMERIC_ARGS.contains(&arg.name) => Value::from(number),
+            _ if arg.kind == ArgKind::Words => text::split_arguments(text).collect(),
+            _ => Value::from(*text),
         };
         args.insert(arg.name.to_owned(), value);
     }

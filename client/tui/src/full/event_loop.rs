@@ -103,7 +103,10 @@ pub(crate) async fn run(
     let cli_channel = cli_channels.last().map(name);
     // An account's direct conversations appear only once the hub has listed them. Opening another
     // conversation in the meantime would mark its messages as read.
-    let fallback = channels.first().filter(|_| saved.account.is_none());
+    let fallback = match saved.account {
+        None => channels.first(),
+        Some(_) => None,
+    };
     let initial_labels = cli_channel
         .into_iter()
         .chain(saved.active.clone())
@@ -242,8 +245,8 @@ fn startup_channels(
         .map(parse)
         .collect::<Result<Vec<_>, _>>()?;
     let mut channels: Vec<Pattern> = Vec::new();
-    let previous = saved.channels.iter().filter(|_| config.rejoin);
-    for pattern in previous.chain(&config.join).chain(&cli_channels) {
+    let previous: &[Pattern] = if config.rejoin { &saved.channels } else { &[] };
+    for pattern in previous.iter().chain(&config.join).chain(&cli_channels) {
         if !channels.contains(pattern) {
             channels.push(pattern.clone());
         }
@@ -511,9 +514,10 @@ impl EventLoop {
                         // priority keep their order.
                         let first_low_priority =
                             self.queued_queries.iter().position(Query::is_low_priority);
-                        let index = first_low_priority
-                            .filter(|_| !query.is_low_priority())
-                            .unwrap_or(self.queued_queries.len());
+                        let index = match first_low_priority {
+                            Some(index) if !query.is_low_priority() => index,
+                            _ => self.queued_queries.len(),
+                        };
                         self.queued_queries.insert(index, query);
                     }
                     Effect::CancelQueries => {
@@ -642,7 +646,11 @@ impl EventLoop {
             self.exclusive_running = false;
             self.exclusive_line = None;
             self.app.sending_since = None;
-            let target = self.session.target().filter(|_| target_changed).cloned();
+            let target = if target_changed {
+                self.session.target().cloned()
+            } else {
+                None
+            };
             if self.restored && (target.is_some() || added.is_some()) {
                 self.app
                     .switch_after_command(&completed.source, target.as_ref(), added);

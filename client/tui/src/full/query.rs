@@ -189,12 +189,9 @@ async fn members(client: &Client, channel: &str) -> Result<Vec<Member>, Error> {
 }
 
 fn retained_text(retained: &RetainedInfo) -> String {
-    let Some(data) = retained
-        .data
-        .as_ref()
-        .filter(|_| !retained.headers.is_base64())
-    else {
-        return format!("(binary, {})", format_bytes(retained.bytes));
+    let data = match &retained.data {
+        Some(data) if !retained.headers.is_base64() => data,
+        _ => return format!("(binary, {})", format_bytes(retained.bytes)),
     };
     let text = wire::parse_string(data.get()).unwrap_or(data.get().into());
     plain_text(&text[..text.floor_char_boundary(MAX_RETAINED_BYTES)]).into_owned()

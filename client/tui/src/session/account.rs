@@ -85,7 +85,9 @@ impl Session {
             && self.format == OutputFormat::Human
             && !self.full_screen;
         async move {
-            client.account().filter(|_| is_line_mode)?;
+            if !is_line_mode || client.account().is_none() {
+                return None;
+            }
             let list = client.conversations(None).await.ok()?;
             list.changes.as_ref()?;
             let feeds = account::subscribe_feeds(&client, account::feed_patterns(&list)).await;

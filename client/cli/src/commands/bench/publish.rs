@@ -218,8 +218,9 @@ async fn wait_for_window(
     limit: u64,
     events: &mut Events,
 ) -> Result<u64, Failure> {
-    let Some(window) = bench.window.as_ref().filter(|_| number >= limit) else {
-        return Ok(limit);
+    let window = match &bench.window {
+        Some(window) if number >= limit => window,
+        _ => return Ok(limit),
     };
     if let Some(limit) = window
         .wait_for_capacity(index as usize, number, limit)

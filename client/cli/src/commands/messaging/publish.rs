@@ -307,7 +307,9 @@ async fn publish_or_schedule(
                 )
                 .await?;
         }
-        if let Some(interval) = args.interval.filter(|_| n < count) {
+        if let Some(interval) = args.interval
+            && n < count
+        {
             // Flush before sleeping, so that an error is reported immediately.
             publisher.flush().await?;
             Timer::after(interval).await;

@@ -319,7 +319,8 @@ mod tests {
                 (Framing::LengthPrefixed, framed(json.as_bytes())),
                 (Framing::Bare, format!("{json}\n").into_bytes()),
             ] {
-                let (mut decoder, mut rest) = (ResponseDecoder::new(framing), &encoded[..]);
+                let mut decoder = ResponseDecoder::new(framing);
+                let mut rest = &encoded[..];
                 let mut sizes = sizes.iter().cycle();
                 loop {
                     let size = *sizes.next().expect("the cycle is infinite");

@@ -58,7 +58,9 @@ impl Drop for BlockingServer {
         self.stop.store(true, Ordering::Relaxed);
         // Connect once to unblock `accept`, so that the thread sees the flag.
         let woken = TcpStream::connect_timeout(&self.addr, WAKE_TIMEOUT).is_ok();
-        if let Some(thread) = self.thread.take().filter(|_| woken) {
+        if let Some(thread) = self.thread.take()
+            && woken
+        {
             let _ = thread.join();
         }
     }

@@ -260,7 +260,9 @@ impl App {
         if let Some(sent) = &result.sent_direct {
             self.handle_sent_direct(sent);
         }
-        if let Some(id) = result.published.filter(|_| is_message(line)) {
+        if let Some(id) = result.published
+            && is_message(line)
+        {
             // The hub counts the user's own messages too. The user may have switched away before
             // this one came back.
             let conversation = &mut self.conversations[index];

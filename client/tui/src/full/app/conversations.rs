@@ -59,8 +59,9 @@ impl App {
     /// account, or else to a client on some server.
     pub(super) fn look_up_user(&mut self, index: usize) {
         let c = &self.conversations[index];
-        let Some(name) = c.kind.user().filter(|_| c.direct_channel.is_none()) else {
-            return;
+        let name = match c.kind.user() {
+            Some(name) if c.direct_channel.is_none() => name,
+            _ => return,
         };
         if self.identity.account.is_some() {
             self.send_query(Query::Person(name.to_owned()));
@@ -230,7 +231,8 @@ impl App {
                 .as_ref()
                 .is_some_and(|previous| !self.connection.live_servers.contains(previous));
             if server_is_dead && c.draft.is_empty() {
-                let (now, text) = (self.now, format!("{name} is now on {server}"));
+                let now = self.now;
+                let text = format!("{name} is now on {server}");
                 self.conversations[index].push_notice(now, text);
                 self.conversations[index].server = Some(server.to_owned());
                 return Some(index);
@@ -424,8 +426,10 @@ impl App {
 
         let account = self.synced_account();
         let marker = |c: &Conversation| {
-            let channel = c.synced_channel().filter(|_| account.is_none())?;
-            Some((channel.to_owned(), c.sync.saved_marker?))
+            if account.is_some() {
+                return None;
+            }
+            Some((c.synced_channel()?.to_owned(), c.sync.saved_marker?))
         };
         let labels_with = |level| {
             all()

@@ -218,8 +218,10 @@ impl App {
 
     /// Displays a direct message that the user sent, unless the hub echoes it.
     pub(super) fn handle_sent_direct(&mut self, sent: &SentDirect) {
-        let stored = sent.channel.as_deref().filter(|_| self.sync.has_feeds);
-        let stored = stored.and_then(|channel| self.open_stored_direct(channel, None));
+        let stored = match &sent.channel {
+            Some(channel) if self.sync.has_feeds => self.open_stored_direct(channel, None),
+            _ => None,
+        };
         let index = stored.unwrap_or_else(|| self.open_direct(&sent.to));
         let conversation = &mut self.conversations[index];
         conversation.pinned = true;

@@ -461,7 +461,9 @@ impl App {
         };
         self.mode = Mode::Copy(Selection { cursor, mark: None });
         // Anchor the view so that new messages do not move it.
-        if let Some(id) = newest.filter(|_| self.active().scroll.is_following()) {
+        if let Some(id) = newest
+            && self.active().scroll.is_following()
+        {
             self.active_mut().scroll = ScrollPosition::Anchored { id, rows_below: 0 };
         }
     }

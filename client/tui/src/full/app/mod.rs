@@ -483,10 +483,8 @@ impl App {
 
     /// Activates the conversation that was missing at startup, now that the hub has listed it.
     fn retry_initial_activation(&mut self) {
-        if let Some(label) = self
-            .initial_label
-            .take()
-            .filter(|_| matches!(self.mode, Mode::Typing))
+        if let Some(label) = self.initial_label.take()
+            && matches!(self.mode, Mode::Typing)
         {
             self.activate_initial(&[label]);
             self.initial_label = None;

@@ -26,14 +26,19 @@ impl App {
         };
 
         let missing = c.unloaded_unread();
-        let marker = c.read.marker.filter(|_| c.unread > 0);
+        let marker = if c.unread > 0 { c.read.marker } else { None };
         // A conversation that was unloaded long ago may have received any number of messages since.
         let is_recent = c.scrollback.older.is_none() && c.scrollback.len() <= limit;
-        let reloaded = c.paging.replay_from.filter(|_| is_recent);
-        let since = reloaded.into_iter().chain(marker.filter(|_| missing > 0));
+        let mut starts = Vec::new();
+        if is_recent {
+            starts.extend(c.paging.replay_from);
+        }
+        if missing > 0 {
+            starts.extend(marker);
+        }
 
-        match since.min().filter(|_| c.unread <= limit as u64) {
-            Some(since) => {
+        match starts.into_iter().min() {
+            Some(since) if c.unread <= limit as u64 => {
                 (c.paging.loaded, c.paging.replay_from) = (false, Some(since));
                 c.paging.loading = Some((marker.map_or(Page::Latest, Page::Around), serial));
                 self.emit(Effect::Replay {
@@ -42,7 +47,7 @@ impl App {
                     serial,
                 });
             }
-            None => {
+            _ => {
                 c.paging.loaded = true;
                 report_omitted(c, now);
             }
@@ -84,10 +89,12 @@ impl App {
         let c = &mut self.conversations[index];
         let newest = c.scrollback.iter().rev().filter_map(|e| e.message_id());
         let first = newest.take(limit).min().map(id_before);
-        let replay_from = c.paging.replay_from.filter(|_| !c.paging.loaded);
-        let replay_from = replay_from.filter(|_| c.scrollback.len() <= limit);
+        let replay_from = match c.paging.replay_from {
+            Some(id) if !c.paging.loaded && c.scrollback.len() <= limit => Some(id),
+            _ => first,
+        };
         c.unload();
-        c.paging.replay_from = replay_from.or(first);
+        c.paging.replay_from = replay_from;
     }
 
     /// Returns `true` if `channel` is known to be private. Wildcards never match such a channel.

@@ -218,7 +218,9 @@ impl App {
         };
         let due =
             now - active.members_polled_at >= interval && self.show_members && self.away.is_none();
-        if let Some(channel) = active.channel().filter(|_| due) {
+        if let Some(channel) = active.channel()
+            && due
+        {
             self.active_mut().members_polled_at = now;
             self.send_query(Query::Members(channel));
         }
@@ -233,8 +235,9 @@ impl App {
         let now = self.now;
         let active = self.active_mut();
         let due = now - active.topic_polled_at >= TOPIC_POLL_INTERVAL_MS && !is_idle;
-        let Some(channel) = active.channel().filter(|_| due) else {
-            return;
+        let channel = match active.channel() {
+            Some(channel) if due => channel,
+            _ => return,
         };
         active.topic_polled_at = now;
         if std::mem::take(&mut active.retained_stale) || active.retained.is_some() {

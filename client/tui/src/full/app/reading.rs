@@ -184,7 +184,9 @@ impl App {
         } else {
             (below, c.scrollback.newer.map(Page::After))
         };
-        if let Some(page) = page.filter(|_| remaining <= self.page_messages() / 2) {
+        if let Some(page) = page
+            && remaining <= self.page_messages() / 2
+        {
             self.request_page(self.active_index, page);
         }
     }

@@ -63,11 +63,10 @@ impl SearchResults {
 impl App {
     /// Runs the `/search` command `line`, or the previous one if `args` is empty.
     pub(super) fn search_hub(&mut self, line: &str, args: &str) {
-        let line = self
-            .last_search
-            .clone()
-            .filter(|_| args.is_empty())
-            .unwrap_or(line.to_owned());
+        let line = match &self.last_search {
+            Some(last) if args.is_empty() => last.clone(),
+            _ => line.to_owned(),
+        };
         let context = ParseContext {
             target: None,
             mode: InputMode::Interactive,
@@ -141,7 +140,9 @@ impl App {
         };
         let count = results.hits.len();
         let is_wanted = count < MAX_HITS.min(results.selected + PREFETCH_HITS) && !results.loading;
-        if let Some(next) = results.next.filter(|_| is_wanted) {
+        if let Some(next) = results.next
+            && is_wanted
+        {
             results
                 .args
                 .insert("before".to_owned(), next.to_string().into());
@@ -221,7 +222,10 @@ fn to_hit(message: Message, words: &str, account: Option<&str>) -> Option<Hit> {
     let channel = message.channel.clone();
     let timestamp = parse_timestamp(&message.at);
     let message = ChatMessage::from_message(message);
-    let id = message.id.filter(|_| !message.deleted)?;
+    if message.deleted {
+        return None;
+    }
+    let id = message.id?;
 
     let text = format!("{}{}{}", message.prefix, message.text(), message.suffix);
     let matches = words

@@ -19,8 +19,8 @@ impl App {
         let cursor = cursor;
         self.fetch_names(arg_type_at_cursor(&line, cursor, &commands));
         let menu = self.build_menu(&line, cursor, &commands);
-        self.name_cache.pending_completion =
-            Some((line, cursor)).filter(|_| menu.is_none() && self.is_fetching_names());
+        let is_pending = menu.is_none() && self.is_fetching_names();
+        self.name_cache.pending_completion = is_pending.then_some((line, cursor));
         if let Some(mut menu) = menu {
             menu.next();
             let (text, cursor) = menu.apply();

@@ -361,7 +361,7 @@ impl App {
     /// Returns the account whose conversations the list mirrors, if any.
     pub(crate) fn synced_account(&self) -> Option<&str> {
         let is_mirror = self.sync.has_feeds || self.conversations.iter().any(|c| c.sync.listed);
-        self.identity.account.as_deref().filter(|_| is_mirror)
+        is_mirror.then_some(self.identity.account.as_deref()?)
     }
 
     /// Closes the conversations of the previous account, after the user has logged in.

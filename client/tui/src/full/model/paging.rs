@@ -92,11 +92,15 @@ impl Conversation {
             Page::After(_) => {
                 // Keep the view in place, instead of following to the end of the page.
                 let last = self.scrollback.iter().rev().find(|e| e.message().is_some());
-                if let Some(id) = last.filter(|_| self.scroll.is_following()).map(|e| e.id) {
+                if let Some(id) = last.map(|e| e.id)
+                    && self.scroll.is_following()
+                {
                     self.scroll = ScrollPosition::Anchored { id, rows_below: 0 };
                 }
                 self.scrollback.newer = bounds.newer;
-                if let Some(held) = held.filter(|_| bounds.newer.is_none()) {
+                if let Some(held) = held
+                    && bounds.newer.is_none()
+                {
                     let copies = held
                         .iter()
                         .filter_map(|entry| Some((entry.timestamp, entry.message()?.clone())));

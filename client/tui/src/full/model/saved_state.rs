@@ -249,8 +249,10 @@ impl StateFile {
     /// Returns `None` if `text` is not a valid state file.
     fn parse(text: &[u8]) -> Option<StateFile> {
         // Require an object, because serde would also deserialize a struct from an array.
-        let is_object = text.trim_ascii_start().starts_with(b"{");
-        serde_json::from_slice(text).ok().filter(|_| is_object)
+        if !text.trim_ascii_start().starts_with(b"{") {
+            return None;
+        }
+        serde_json::from_slice(text).ok()
     }
 
     /// Inserts or replaces a server's entry, making it the most recently used.
@@ -293,7 +295,10 @@ fn read_file(dir: &Path) -> io::Result<Option<StateFile>> {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Some(StateFile::default())),
         result => result?,
     };
-    Ok(StateFile::parse(&text).filter(|_| text.len() <= MAX_FILE_BYTES))
+    if text.len() > MAX_FILE_BYTES {
+        return Ok(None);
+    }
+    Ok(StateFile::parse(&text))
 }
 
 /// Updates one entry and atomically replaces the file.

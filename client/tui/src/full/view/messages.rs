@@ -95,7 +95,11 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     app.active_mut().record_frame(entries.len());
 
     let conversation = app.active();
-    let indicator = scroll_indicator(conversation).filter(|_| height > 1);
+    let indicator = if height > 1 {
+        scroll_indicator(conversation)
+    } else {
+        None
+    };
     let message_rows = height - usize::from(indicator.is_some());
     let mut rows = visible;
     let is_at_top = is_at_top(app, &rows, area);
@@ -122,15 +126,11 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     for (offset, row) in rows.iter().enumerate() {
         let y = area.y + u16::try_from(top + offset).unwrap_or(0);
         draw_segments(&row.segments, buffer, (area.x, y), area.right());
-        let index = row
-            .entry_id
-            .filter(|_| selection.is_some())
-            .and_then(|id| conversation.scrollback.index_of(id));
-        if index.is_some_and(|index| {
-            selection
-                .as_ref()
-                .is_some_and(|selection| selection.contains(&index))
-        }) {
+        if let Some(selection) = &selection
+            && let Some(id) = row.entry_id
+            && let Some(index) = conversation.scrollback.index_of(id)
+            && selection.contains(&index)
+        {
             buffer.set_style(
                 Rect {
                     y,
@@ -196,10 +196,10 @@ fn is_at_top(app: &App, rows: &[Row], area: Rect) -> bool {
 
 /// Inserts a "new" separator above the first unread row.
 fn insert_unread_separator(app: &App, rows: &mut Vec<Row>, area: Rect, is_at_top: bool) {
-    let first_unread = app
-        .active()
-        .first_unread
-        .filter(|_| !matches!(app.mode, Mode::Copy(_)));
+    if matches!(app.mode, Mode::Copy(_)) {
+        return;
+    }
+    let first_unread = app.active().first_unread;
     let index = first_unread.and_then(|id| rows.iter().position(|row| row.entry_id == Some(id)));
     // In the top row, the start of the entry may be scrolled out of view.
     if let Some(index) = index.filter(|index| *index > 0 || is_at_top) {

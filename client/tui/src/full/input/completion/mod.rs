@@ -379,8 +379,10 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
 
     let mut candidates = Vec::with_capacity(found.len());
     for command in found {
-        let matched_alias =
-            matching_alias(command).filter(|_| rank(prefix, command.name) != Some(0));
+        let matched_alias = match rank(prefix, command.name) {
+            Some(0) => None,
+            _ => matching_alias(command),
+        };
         let space = if command.usage.is_empty() { "" } else { " " };
         let text = format!("{sigil}{}{space}", matched_alias.unwrap_or(command.name));
         let usage = match matched_alias {

@@ -97,7 +97,8 @@ fn upper(c: char) -> Option<char> {
 }
 
 fn single_char(mut chars: impl Iterator<Item = char>) -> Option<char> {
-    chars.next().filter(|_| chars.next().is_none())
+    let first = chars.next()?;
+    chars.next().is_none().then_some(first)
 }
 
 /// Parses a chord such as `ctrl-k`, `shift-tab`, `page-up` or `f1`. Case is ignored, except that a

@@ -72,7 +72,8 @@ impl Keymap {
                 let conflict = chords_by_binding[second]
                     .iter()
                     .find(|chord| chords_by_binding[first].contains(chord));
-                if let Some(conflict) = conflict.filter(|_| binding.context.overlaps(other.context))
+                if let Some(conflict) = conflict
+                    && binding.context.overlaps(other.context)
                 {
                     // Report the conflict on the action that the user rebound.
                     let (reported, conflicting) = if overrides.contains_key(binding.name) {
