@@ -2,7 +2,9 @@
 
 use crate::commands::messaging::attachment::{file_name, upload};
 use crate::commands::messaging::connection::{DEFAULT_TIMEOUT, RetryingConnection};
-use crate::commands::messaging::publish::{OutgoingPayload, invalid_json, parse_payload};
+use crate::commands::messaging::publish::{
+    OutgoingPayload, invalid_json, message_payload, parse_payload,
+};
 use crate::commands::target;
 use crate::text_args::free_text;
 use clap::Args;
@@ -54,7 +56,7 @@ pub(crate) async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure>
         Some(path) if args.text.is_empty() => (file_name(path, filename), false),
         _ => (text_or_stdin(&args.text)?, globals.json),
     };
-    let mut data = parse_payload(&text, is_json).map_err(|e| invalid_json("the message", &e))?;
+    let mut data = message_payload(&text, is_json)?;
     let attachment = match &args.file {
         Some(path) => Some(upload(globals, &format!("person:{account}"), path, filename).await?),
         None => None,

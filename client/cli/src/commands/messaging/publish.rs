@@ -7,15 +7,17 @@ use crate::commands::messaging::attachment::{file_name, upload};
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::schedules::{self, ScheduleRequest, ScheduleTime};
 use crate::commands::messaging::template::{self, TemplateContext};
+use crate::commands::runner::joined;
 use crate::progress::Progress;
 use crate::text_args::free_text;
 use async_io::Timer;
 use clap::Args;
 use clap::builder::TypedValueParser;
 use futures::FutureExt;
+use hubbub_client::{Client, PublishBuilder};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{Output, OutputFormat, print_result};
+use hubbub_console::output::{Output, print_result};
 use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
 use hubbub_shared::clock;
@@ -24,6 +26,7 @@ use hubbub_shared::message::notification::{self, PRIORITIES};
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::io::IsTerminal;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -100,6 +103,33 @@ pub(crate) struct PubArgs {
     notification: NotificationArgs,
 }
 
+impl PubArgs {
+    /// Returns the content of the message with this `number`, from 1, with any templates expanded.
+    fn content<'a>(&'a self, text: &'a str, number: u64) -> Content<'a> {
+        let mut content = Content {
+            text: text.into(),
+            headers: self.headers.as_slice().into(),
+        };
+        if self.template {
+            let context = TemplateContext {
+                count: number,
+                now: clock::local().to_utc(),
+            };
+            content.text = template::expand(text, &context).into();
+            for (_, value) in content.headers.to_mut() {
+                *value = template::expand(value, &context);
+            }
+        }
+        content
+    }
+}
+
+/// The text and headers of one message.
+struct Content<'a> {
+    text: Cow<'a, str>,
+    headers: Cow<'a, [(String, String)]>,
+}
+
 /// Options that control how a message is displayed. Each sets a header.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Notification options")]
@@ -130,10 +160,7 @@ impl NotificationArgs {
         let headers = [
             ("title", self.title.clone()),
             ("priority", self.priority.clone()),
-            (
-                "tags",
-                Some(self.tags.join(",")).filter(|tags| !tags.is_empty()),
-            ),
+            ("tags", joined(&self.tags, ",")),
             ("click", self.click.clone()),
             ("icon", self.icon.clone()),
             (
@@ -236,21 +263,15 @@ pub(crate) fn read_stdin_message(terminal_error: &str) -> Result<String, Failure
 
 async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Result<(), Failure> {
     // Validate the payload before connecting.
-    let first_text = if args.template {
-        template::expand(text, &template_context(1))
-    } else {
-        text.to_owned()
-    };
-    let data =
-        parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
+    message_payload(&args.content(text, 1).text, globals.json)?;
     let Some(path) = &args.file else {
-        return publish_or_schedule(globals, &args, text, data).await;
+        return publish_or_schedule(globals, &args, text).await;
     };
 
     let attachment = upload(globals, &args.channel, path, args.filename.as_deref()).await?;
     args.headers
         .push(("attachment".to_owned(), json!(attachment).to_string()));
-    publish_or_schedule(globals, &args, text, data).await?;
+    publish_or_schedule(globals, &args, text).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::lock();
         out.line(&format!("attached {}: {}", attachment.name, attachment.url))?;
@@ -259,54 +280,28 @@ async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Resul
     Ok(())
 }
 
-/// Publishes or schedules `text`. `data` is `text` converted to a payload, and is used only for
-/// scheduling.
-async fn publish_or_schedule(
-    globals: &Globals,
-    args: &PubArgs,
-    text: &str,
-    data: OutgoingPayload<'_>,
-) -> Result<(), Failure> {
-    let count = args.count.map_or(1, NonZeroU64::get);
+async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> Result<(), Failure> {
     if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
-        let headers = if args.template {
-            expand_headers(&args.headers, &template_context(1))
-        } else {
-            args.headers.clone()
+        let content = args.content(text, 1);
+        let request = ScheduleRequest {
+            channel: &args.channel,
+            key: args.schedule_key.as_deref(),
+            at: when.to_argument(),
+            data: message_payload(&content.text, globals.json)?,
+            headers: content.headers.iter().cloned().collect(),
+            reply: args.reply.as_deref(),
         };
-        let request = ScheduleRequest::new(
-            &when,
-            &args.channel,
-            args.schedule_key.as_deref(),
-            data,
-            &headers,
-            args.reply.as_deref(),
-        );
         return schedules::schedule(globals, request, args.quiet).await;
     }
 
     let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
-    let headers_vary = args
-        .headers
-        .iter()
-        .any(|(_, value)| template::is_template(value));
-    let is_constant = !(args.template && (template::is_template(text) || headers_vary));
+    let count = args.count.map_or(1, NonZeroU64::get);
     if count == 1 {
-        return publisher.publish_one(args, text).await;
+        return publisher.publish_one(text).await;
     }
 
     for n in 1..=count {
-        if is_constant {
-            publisher.publish_pipelined(text, &args.headers).await?;
-        } else {
-            let context = template_context(n);
-            publisher
-                .publish_pipelined(
-                    &template::expand(text, &context),
-                    &expand_headers(&args.headers, &context),
-                )
-                .await?;
-        }
+        publisher.publish_pipelined(text).await?;
         if let Some(interval) = args.interval
             && n < count
         {
@@ -347,7 +342,7 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
                 let failure = invalid_json(&format!("line {line_number} of standard input"), &e);
                 return publisher.flush_on_error(Err(failure)).await;
             }
-            publisher.publish_pipelined(&line, &args.headers).await?;
+            publisher.publish_pipelined(&line).await?;
             if let Some(interval) = args.interval {
                 publisher.flush().await?;
                 Timer::after(interval).await;
@@ -355,23 +350,6 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
         }
     }
     publisher.finish().await
-}
-
-fn template_context(count: u64) -> TemplateContext {
-    TemplateContext {
-        count,
-        now: clock::local().to_utc(),
-    }
-}
-
-fn expand_headers(
-    headers: &[(String, String)],
-    context: &TemplateContext,
-) -> Vec<(String, String)> {
-    headers
-        .iter()
-        .map(|(key, value)| (key.clone(), template::expand(value, context)))
-        .collect()
 }
 
 /// A payload to be sent.
@@ -396,6 +374,11 @@ pub(crate) fn parse_payload(
     }
 }
 
+/// Like [`parse_payload`], with an error for the user.
+pub(crate) fn message_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, Failure> {
+    parse_payload(text, json).map_err(|e| invalid_json("the message", &e))
+}
+
 /// Creates the failure for invalid JSON. `source` names the input, such as `the message`.
 pub(crate) fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
     let reason = error.to_string();
@@ -413,10 +396,8 @@ pub(crate) fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
 /// Publishes messages in a pipeline and tracks how many were accepted.
 struct Publisher<'a> {
     connection: RetryingConnection,
-    channel: &'a str,
-    reply: Option<&'a str>,
-    format: OutputFormat,
-    quiet: bool,
+    args: &'a PubArgs,
+    json: bool,
     sent: u64,
     /// The number of sent messages that the hub has acknowledged.
     confirmed: u64,
@@ -427,44 +408,40 @@ impl<'a> Publisher<'a> {
     fn new(globals: &Globals, args: &'a PubArgs, connection: RetryingConnection) -> Self {
         Publisher {
             connection,
-            channel: &args.channel,
-            reply: args.reply.as_deref(),
-            format: globals.output_format(false),
-            quiet: args.quiet,
+            args,
+            json: globals.json,
             sent: 0,
             confirmed: 0,
             progress: Progress::new(true),
         }
     }
 
-    /// Publishes a single message and prints its sequence number and subscriber count.
-    async fn publish_one(mut self, args: &PubArgs, text: &str) -> Result<(), Failure> {
-        let context = template_context(1);
-        let text = if args.template {
-            template::expand(text, &context)
-        } else {
-            text.to_owned()
-        };
-        let headers = if args.template {
-            expand_headers(&args.headers, &context)
-        } else {
-            args.headers.clone()
-        };
-        let data = parse_payload(&text, self.format == OutputFormat::Json)
-            .map_err(|e| invalid_json("the message", &e))?;
-        let client = self.connection.client.clone();
-        let mut message = client.publish_with(self.channel, data);
-        for (key, value) in &headers {
+    fn next_message<'c>(
+        &self,
+        client: &'c Client,
+        text: &str,
+    ) -> Result<PublishBuilder<'c>, Failure> {
+        let content = self.args.content(text, self.sent + 1);
+        let data = message_payload(&content.text, self.json)?;
+        let mut message = client.publish_with(&self.args.channel, data);
+        for (key, value) in content.headers.iter() {
             message = message.header(key, value);
         }
-        if let Some(reply) = self.reply {
+        if let Some(reply) = &self.args.reply {
             message = message.reply_to(reply);
         }
+        Ok(message)
+    }
+
+    /// Publishes a single message and prints its sequence number and subscriber count.
+    async fn publish_one(mut self, text: &str) -> Result<(), Failure> {
+        let client = self.connection.client.clone();
+        let message = self.next_message(&client, text)?;
         let reply = self.connection.drive(message.send()).await?;
 
-        if !self.quiet {
-            print_result(self.format == OutputFormat::Json, &json!(reply), |out| {
-                out.text(&render::publish_confirmation(self.channel, &reply))
+        if !self.args.quiet {
+            print_result(self.json, &json!(reply), |out| {
+                out.text(&render::publish_confirmation(&self.args.channel, &reply))
             })?;
         }
         let _ = self.connection.client.close().await;
@@ -472,21 +449,9 @@ impl<'a> Publisher<'a> {
     }
 
     /// Sends a message without waiting for its reply, periodically checking for errors.
-    async fn publish_pipelined(
-        &mut self,
-        text: &str,
-        headers: &[(String, String)],
-    ) -> Result<(), Failure> {
-        let data = parse_payload(text, self.format == OutputFormat::Json)
-            .map_err(|e| invalid_json("the message", &e))?;
+    async fn publish_pipelined(&mut self, text: &str) -> Result<(), Failure> {
         let client = self.connection.client.clone();
-        let mut message = client.publish_with(self.channel, data);
-        for (key, value) in headers {
-            message = message.header(key, value);
-        }
-        if let Some(reply) = self.reply {
-            message = message.reply_to(reply);
-        }
+        let message = self.next_message(&client, text)?;
 
         let mut sending = std::pin::pin!(message.send_unacked());
         let sent = match sending.as_mut().now_or_never() {
@@ -557,11 +522,11 @@ impl<'a> Publisher<'a> {
     async fn finish(mut self) -> Result<(), Failure> {
         self.flush().await?;
         self.progress.clear();
-        if !self.quiet {
+        if !self.args.quiet {
             let result = json!({ "published": self.sent });
             let count = pluralize(self.sent, "message");
-            print_result(self.format == OutputFormat::Json, &result, |out| {
-                out.line(&format!("published {count} to {}", self.channel))
+            print_result(self.json, &result, |out| {
+                out.line(&format!("published {count} to {}", self.args.channel))
             })?;
         }
         let _ = self.connection.client.close().await;

@@ -27,6 +27,20 @@ pub(crate) enum ScheduleTime {
     In(Duration),
 }
 
+impl ScheduleTime {
+    /// Formats the time as the `at` argument of `schedule`.
+    pub(crate) fn to_argument(&self) -> String {
+        match self {
+            ScheduleTime::At(time) => time
+                .with_timezone(&Utc)
+                .to_rfc3339_opts(SecondsFormat::Millis, true),
+            ScheduleTime::In(delay) => humantime::format_duration(*delay)
+                .to_string()
+                .replace(' ', ""),
+        }
+    }
+}
+
 /// Parses the value of `--at`, rejecting times in the past.
 pub(crate) fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     let now = clock::local();
@@ -43,48 +57,15 @@ pub(crate) fn parse_at(text: &str) -> Result<ScheduleTime, String> {
 /// The parameters of the `schedule` command.
 #[derive(Serialize)]
 pub(crate) struct ScheduleRequest<'a> {
-    channel: &'a str,
+    pub channel: &'a str,
+    /// The message replaces any that the same sender has scheduled in this channel with this key.
     #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    at: String,
-    data: OutgoingPayload<'a>,
+    pub key: Option<&'a str>,
+    pub at: String,
+    pub data: OutgoingPayload<'a>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    headers: BTreeMap<&'a str, &'a str>,
-    reply: Option<&'a str>,
-}
-
-impl<'a> ScheduleRequest<'a> {
-    /// Creates a request. If `key` is set, the new message replaces any message that the same
-    /// sender has scheduled in this channel with the same key.
-    pub(crate) fn new(
-        when: &ScheduleTime,
-        channel: &'a str,
-        key: Option<&'a str>,
-        data: OutgoingPayload<'a>,
-        headers: &'a [(String, String)],
-        reply: Option<&'a str>,
-    ) -> ScheduleRequest<'a> {
-        let at = match when {
-            ScheduleTime::At(time) => time
-                .with_timezone(&Utc)
-                .to_rfc3339_opts(SecondsFormat::Millis, true),
-            ScheduleTime::In(delay) => humantime::format_duration(*delay)
-                .to_string()
-                .replace(' ', ""),
-        };
-        let headers = headers
-            .iter()
-            .map(|(key, value)| (key.as_str(), value.as_str()))
-            .collect();
-        ScheduleRequest {
-            channel,
-            key,
-            at,
-            data,
-            headers,
-            reply,
-        }
-    }
+    pub headers: BTreeMap<String, String>,
+    pub reply: Option<&'a str>,
 }
 
 /// Schedules a message and prints when it will be published.

@@ -24,11 +24,6 @@ pub(crate) struct TemplateContext {
     pub now: DateTime<Utc>,
 }
 
-/// Returns `true` if `text` may contain a placeholder.
-pub(crate) fn is_template(text: &str) -> bool {
-    text.contains("{{")
-}
-
 /// Expands the placeholders in `text`.
 pub(crate) fn expand(text: &str, context: &TemplateContext) -> String {
     let mut out = String::with_capacity(text.len() + 16);
