@@ -273,10 +273,7 @@ impl Session {
                     return rejected(ProtocolError::new(Code::NoSuchService, message));
                 };
                 let lines = self.ok_line(format!("no longer serving {service}"));
-                catch_errors(requests.unserve().map_ok(|()| Outcome {
-                    lines,
-                    ..Outcome::default()
-                }))
+                catch_errors(requests.unserve().map_ok(|()| Outcome::output(lines)))
             }
             Action::Respond { request_id, text } => {
                 let Some(request) = self.inbox.take_request(&request_id) else {
@@ -284,21 +281,12 @@ impl Session {
                     return rejected(ProtocolError::bad_argument(message));
                 };
                 let lines = self.ok_line(format!("responded to {request_id}"));
-                catch_errors(request.respond(text).map_ok(|()| Outcome {
-                    lines,
-                    ..Outcome::default()
-                }))
+                catch_errors(request.respond(text).map_ok(|()| Outcome::output(lines)))
             }
             Action::Quiet(quiet) => {
                 self.quiet = quiet;
                 let lines = self.ok_line(format!("quiet {}", if quiet { "on" } else { "off" }));
-                async {
-                    Outcome {
-                        lines,
-                        ..Outcome::default()
-                    }
-                }
-                .boxed_local()
+                async { Outcome::output(lines) }.boxed_local()
             }
             Action::SwitchTarget { target, text } => {
                 let action = text.map(|text| send_action(&target, &text));
@@ -332,14 +320,10 @@ impl Session {
                 };
                 sent.map(move |sent| match sent {
                     Ok(_) if full_screen => Outcome::default(),
-                    Ok(file) => Outcome {
-                        lines: ok_line(format, format!("sent {}", file.summary())),
-                        ..Outcome::default()
-                    },
-                    Err(failure) => Outcome {
-                        failures: vec![failure],
-                        ..Outcome::default()
-                    },
+                    Ok(file) => {
+                        Outcome::output(ok_line(format, format!("sent {}", file.summary())))
+                    }
+                    Err(failure) => Outcome::failed(failure),
                 })
                 .boxed_local()
             }
@@ -659,6 +643,20 @@ impl Session {
 }
 
 impl Outcome {
+    fn output(lines: Vec<u8>) -> Outcome {
+        Outcome {
+            lines,
+            ..Outcome::default()
+        }
+    }
+
+    fn failed(failure: Failure) -> Outcome {
+        Outcome {
+            failures: vec![failure],
+            ..Outcome::default()
+        }
+    }
+
     /// Returns the most severe exit code among the failures.
     pub(crate) fn exit(&self) -> Exit {
         self.failures
@@ -697,13 +695,7 @@ fn to_failure(error: Error) -> Failure {
 
 /// Returns a future that fails immediately with `error`.
 fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
-    async {
-        Outcome {
-            failures: vec![error.into()],
-            ..Outcome::default()
-        }
-    }
-    .boxed_local()
+    async { Outcome::failed(error.into()) }.boxed_local()
 }
 
 /// Boxes `future`, converting its error into a failed [`Outcome`].
@@ -711,11 +703,6 @@ fn catch_errors(
     future: impl std::future::Future<Output = Result<Outcome, Error>> + 'static,
 ) -> LocalBoxFuture<'static, Outcome> {
     future
-        .map(|outcome| {
-            outcome.unwrap_or_else(|e| Outcome {
-                failures: vec![to_failure(e)],
-                ..Outcome::default()
-            })
-        })
+        .map(|outcome| outcome.unwrap_or_else(|e| Outcome::failed(to_failure(e))))
         .boxed_local()
 }
