@@ -38,6 +38,18 @@ pub(crate) fn rank(query: &str, items: &[&str]) -> Vec<usize> {
     scored.into_iter().map(|(_, index)| index).collect()
 }
 
+/// Returns up to `height` of `items` with their indices, centered on `selected` if possible.
+pub(crate) fn window<T>(
+    items: &[T],
+    selected: usize,
+    height: usize,
+) -> impl Iterator<Item = (usize, &T)> {
+    let first = selected
+        .saturating_sub(height / 2)
+        .min(items.len().saturating_sub(height));
+    items.iter().enumerate().skip(first).take(height)
+}
+
 /// A list with a query and a selected item.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Picker {
@@ -126,22 +138,9 @@ impl Picker {
     /// Returns up to `height` matches around the selection. Each is a tuple of its index in the
     /// unfiltered list, its text and whether it is selected.
     pub(crate) fn rows(&self, height: usize) -> impl Iterator<Item = (usize, &str, bool)> {
-        // Center the selection, except near either end of the list.
-        let last = self.matches.len().saturating_sub(height);
-        let first = self.selected.saturating_sub(height / 2).min(last);
-        let row = move |(position, index): (usize, &usize)| {
-            (
-                *index,
-                self.items[*index].as_str(),
-                position == self.selected,
-            )
-        };
-        self.matches
-            .iter()
-            .enumerate()
-            .skip(first)
-            .take(height)
-            .map(row)
+        window(&self.matches, self.selected, height).map(|(position, &index)| {
+            (index, self.items[index].as_str(), position == self.selected)
+        })
     }
 
     fn refilter(&mut self) {

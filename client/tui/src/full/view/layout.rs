@@ -11,6 +11,8 @@ use crate::full::text::wrap::wrap;
 use chrono::{DateTime, Local, NaiveDateTime};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -459,7 +461,7 @@ fn push_segments(
 /// cells.
 pub(crate) fn draw_segments(
     segments: &[Segment],
-    buffer: &mut ratatui::buffer::Buffer,
+    buffer: &mut Buffer,
     (x, y): (u16, u16),
     end: u16,
 ) {
@@ -482,6 +484,15 @@ pub(crate) fn draw_segments(
                 cell.set_style(*style);
             }
             x += columns;
+        }
+    }
+}
+
+/// Draws a vertical border in column `x`, over the height of `area`.
+pub(super) fn draw_border(buffer: &mut Buffer, x: u16, area: Rect, style: Style) {
+    for y in area.top()..area.bottom() {
+        if let Some(cell) = buffer.cell_mut((x, y)) {
+            cell.set_symbol("│").set_style(style);
         }
     }
 }

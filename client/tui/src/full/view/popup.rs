@@ -1,11 +1,11 @@
 //! Draws the popups: the completion menu, the conversation switcher, the history search, the search
 //! results, the key help and confirmations.
 
-use super::layout::{Segment, draw_segments, pad_or_truncate};
+use super::layout::{Segment, draw_border, draw_segments, pad_or_truncate};
 use crate::full::app::{App, Confirmation, Mode, SearchResults};
 use crate::full::input::completion::Candidate;
 use crate::full::input::keys::KeyContext;
-use crate::full::input::picker::Picker;
+use crate::full::input::picker::{Picker, window};
 use crate::full::input::switcher::Switcher;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
@@ -69,14 +69,6 @@ pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> O
             None
         }
     }
-}
-
-/// Returns up to `height` of `items` with their indices, centered on `selected` if possible.
-fn window<T>(items: &[T], selected: usize, height: usize) -> impl Iterator<Item = (usize, &T)> {
-    let first = selected
-        .saturating_sub(height / 2)
-        .min(items.len().saturating_sub(height));
-    items.iter().enumerate().skip(first).take(height)
 }
 
 fn draw_switcher(
@@ -202,7 +194,8 @@ fn draw_list(
         height,
     };
     clear(buffer, popup, app.theme.popup);
-    draw_border(app, buffer, popup.right() - 1, popup);
+    let border = app.theme.popup.patch(app.theme.border);
+    draw_border(buffer, popup.right() - 1, popup, border);
     let popup = Rect {
         width: popup.width - 1,
         ..popup
@@ -253,16 +246,6 @@ fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
                 cell.reset();
                 cell.set_style(style);
             }
-        }
-    }
-}
-
-/// Draws a vertical border, which delimits the popup even without colors.
-fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
-    for y in area.top()..area.bottom() {
-        if let Some(cell) = buffer.cell_mut((x, y)) {
-            cell.set_symbol("│")
-                .set_style(app.theme.popup.patch(app.theme.border));
         }
     }
 }
@@ -334,8 +317,9 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &Confi
 
     let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
     clear(buffer, popup, app.theme.popup);
-    draw_border(app, buffer, popup.x, popup);
-    draw_border(app, buffer, popup.right() - 1, popup);
+    let border = app.theme.popup.patch(app.theme.border);
+    draw_border(buffer, popup.x, popup, border);
+    draw_border(buffer, popup.right() - 1, popup, border);
     let popup = Rect {
         x: popup.x + 1,
         width: popup.width.saturating_sub(2),

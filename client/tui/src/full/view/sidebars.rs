@@ -1,7 +1,8 @@
 //! Draws the conversation list on the left and the member list on the right.
 
-use super::layout::{draw_segments, pad_or_truncate};
+use super::layout::{draw_border, draw_segments, pad_or_truncate};
 use crate::full::app::App;
+use crate::full::input::picker::window;
 use crate::full::model::conversation::Conversation;
 use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use ratatui::buffer::Buffer;
@@ -13,11 +14,11 @@ pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> 
     if area.width < 2 {
         return Vec::new();
     }
-    draw_border(app, buffer, area.right() - 1, area);
+    let border = app.theme.border.remove_modifier(Modifier::REVERSED);
+    draw_border(buffer, area.right() - 1, area, border);
 
     let height = usize::from(area.height);
-    let top = scroll_offset(app.active_index, app.conversations.len(), height);
-    let visible = app.conversations.iter().enumerate().skip(top).take(height);
+    let visible = window(&app.conversations, app.active_index, height);
     let mut row_areas = Vec::new();
     for (row, (index, conversation)) in visible.enumerate() {
         let row = Rect {
@@ -47,14 +48,6 @@ pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> 
         row_areas.push((row, index));
     }
     row_areas
-}
-
-/// Returns the scroll offset that keeps `selected` visible, centered if possible.
-fn scroll_offset(selected: usize, count: usize, height: usize) -> usize {
-    if count <= height {
-        return 0;
-    }
-    selected.saturating_sub(height / 2).min(count - height)
 }
 
 /// Returns the unread and mention counts as a styled badge.
@@ -94,7 +87,8 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.width < 2 {
         return;
     }
-    draw_border(app, buffer, area.x, area);
+    let border = app.theme.border.remove_modifier(Modifier::REVERSED);
+    draw_border(buffer, area.x, area, border);
     let area = Rect {
         x: area.x + 1,
         width: area.width - 1,
@@ -154,14 +148,5 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
             (area.x, area.y + u16::try_from(offset).unwrap_or(0)),
             area.right(),
         );
-    }
-}
-
-fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
-    for y in area.top()..area.bottom() {
-        if let Some(cell) = buffer.cell_mut((x, y)) {
-            cell.set_symbol("│")
-                .set_style(app.theme.border.remove_modifier(Modifier::REVERSED));
-        }
     }
 }
