@@ -8,7 +8,6 @@ use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use futures::future::{Either, select};
 use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt, try_join};
-use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::lossy;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::Write;
@@ -47,7 +46,7 @@ pub(crate) struct ExecOutput {
 }
 
 /// The reason that a command did not run to completion.
-pub enum ExecError {
+pub(crate) enum ExecError {
     /// Spawning, reading from or waiting for the command failed.
     Io(std::io::Error),
     /// The command was killed after this timeout.
@@ -212,12 +211,6 @@ impl Drop for KillGuard {
         if let Some(pid) = self.0 {
             let _ = kill_process_group(pid, Signal::KILL);
         }
-    }
-}
-
-impl From<ExecError> for Failure {
-    fn from(error: ExecError) -> Self {
-        Failure::usage(error.to_string())
     }
 }
 

@@ -13,17 +13,18 @@ use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{print_notice, print_result};
+use hubbub_console::private_file::{create_private_dir, open_private};
 use hubbub_shared::run_file::ReadyInfo;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -103,11 +104,7 @@ pub(super) async fn run(
     };
     let data_dir =
         std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&data_dir)
-        .map_err(|error| path_failure(&data_dir, error))?;
+    create_private_dir(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
 
     let _lock = acquire_start_lock(&data_dir.join(LOCK_FILE), timeout).await?;
     // Check again, because another `start` command may have finished while this one waited for the
@@ -252,13 +249,7 @@ fn already_running_failure(server: &RunningServer) -> Failure {
 /// Takes an exclusive lock on `path`, waiting for any other `start` command. Closing the returned
 /// file releases the lock.
 async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Failure> {
-    let opened = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path);
-    let file = opened.map_err(|error| path_failure(path, error))?;
+    let file = open_private(path).map_err(|error| path_failure(path, error))?;
     let lock = async_std::task::spawn_blocking(move || {
         loop {
             match flock(&file, FlockOperation::LockExclusive) {

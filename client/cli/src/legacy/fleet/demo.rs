@@ -14,8 +14,9 @@ use crate::progress::{
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use async_signal::Signals;
+use async_std::future::timeout;
 use clap::Args;
-use futures::future::{Either, join_all, select};
+use futures::future::join_all;
 use futures::{AsyncReadExt, FutureExt, StreamExt, select_biased};
 use hubbub_client::{Delivery, Options, Subscription};
 use hubbub_console::connect::Globals;
@@ -140,10 +141,7 @@ async fn run_demo(
     let mut client_stderrs = Vec::new();
     for (fraction, chunk_mb, file_mb) in CLIENTS {
         let runtime = args.runtime.mul_f64(fraction);
-        let mut command = isolated_command("hubbub", std::env::current_exe());
-        let command = command
-            .as_mut()
-            .map_err(|failure| local_error(std::mem::take(&mut failure.message)))?;
+        let mut command = isolated_command("hubbub", std::env::current_exe())?;
         command
             .args(["legacy", "fleet", "client", "--quiet", "--at", &fleet_addr])
             .arg("--dir")
@@ -217,8 +215,7 @@ async fn run_demo(
                 .flatten()
                 .map(|mut stderr| async move {
                     let mut text = String::new();
-                    let read = Box::pin(stderr.read_to_string(&mut text));
-                    let _ = select(read, Timer::after(GRACE_PERIOD)).await;
+                    let _ = timeout(GRACE_PERIOD, stderr.read_to_string(&mut text)).await;
                     text
                 }),
         );
@@ -323,15 +320,7 @@ async fn terminate(child: &mut Child) {
     {
         let _ = kill_process(pid, Signal::TERM);
     }
-    let exited = {
-        let status = child.status();
-        futures::pin_mut!(status);
-        matches!(
-            select(status, Timer::after(GRACE_PERIOD)).await,
-            Either::Left(_)
-        )
-    };
-    if !exited {
+    if timeout(GRACE_PERIOD, child.status()).await.is_err() {
         let _ = child.kill();
         let _ = child.status().await;
     }
