@@ -163,7 +163,7 @@ impl Options {
     /// Logs in with an access token on every connection. The token is never logged or included in
     /// `Debug` output.
     ///
-    /// The operator token (the admin token that a server writes to its data directory) also works,
+    /// The [operator token](hubbub_shared::run_file::TOKEN_FILE) also works,
     /// until that server restarts.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.login = Some(Login::Token(token.into()));

@@ -167,8 +167,8 @@ impl Client {
 
     /// Logs in with an access token, and stores it for use after a reconnect.
     ///
-    /// The operator token (the admin token in a server's data directory) is accepted too. It is not
-    /// stored, because it changes whenever the server restarts.
+    /// The [operator token](hubbub_shared::run_file::TOKEN_FILE) is accepted too. It is not stored,
+    /// because it changes whenever the server restarts.
     ///
     /// # Errors
     /// See [`Self::login`].

@@ -171,8 +171,8 @@ impl Session {
 
     /// Records a successful login for reuse after a reconnect.
     ///
-    /// If `hello` names no account, the client logged in with the operator token (a server's own
-    /// admin token). That token is not stored, because it changes when the server restarts.
+    /// If `hello` names no account, the client logged in with the operator token. That token
+    /// is not stored, because it changes when the server restarts.
     pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
         self.login = hello.account.is_some().then_some(login);
         self.hello = hello;
