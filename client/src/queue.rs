@@ -27,13 +27,13 @@ pub(crate) trait QueueItem {
 /// The producer's side of a queue, owned by the session.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<QueueState<T>>,
     max_items: usize,
     max_bytes: usize,
 }
 
 #[derive(Debug)]
-struct State<T> {
+struct QueueState<T> {
     items: VecDeque<T>,
     bytes: usize,
     consumer_waker: Option<Waker>,
@@ -59,7 +59,7 @@ pub(crate) fn queue<T: QueueItem>(
     max_items: usize,
     max_bytes: usize,
 ) -> (Arc<Queue<T>>, Receiver<T>) {
-    let state = State {
+    let state = QueueState {
         items: VecDeque::new(),
         bytes: 0,
         consumer_waker: None,
@@ -113,7 +113,7 @@ impl<T: QueueItem> Queue<T> {
         is_full
     }
 
-    fn is_full(&self, state: &State<T>, additional: usize) -> bool {
+    fn is_full(&self, state: &QueueState<T>, additional: usize) -> bool {
         state.items.len() >= self.max_items || state.bytes + additional > self.max_bytes
     }
 
@@ -160,7 +160,7 @@ impl<T: QueueItem> Queue<T> {
 }
 
 /// Releases the lock, then wakes the consumer.
-fn wake_consumer<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
+fn wake_consumer<T>(mut state: parking_lot::MutexGuard<'_, QueueState<T>>) {
     let waker = state.consumer_waker.take();
     drop(state);
     if let Some(waker) = waker {

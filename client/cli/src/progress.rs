@@ -69,17 +69,17 @@ impl StatusLine {
 }
 
 /// A message counter that appears once an operation has run for a second.
-pub(crate) struct Progress {
+pub(crate) struct MessageCounter {
     enabled: bool,
     started: Instant,
     bar: Option<ProgressBar>,
 }
 
-impl Progress {
+impl MessageCounter {
     const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
     pub(crate) fn new(enabled: bool) -> Self {
-        Progress {
+        MessageCounter {
             enabled,
             started: clock::now(),
             bar: None,

@@ -50,12 +50,12 @@ pub enum AlertFilter {
 #[must_use = "the alert is not opened until `open` is called"]
 pub struct AlertBuilder<'a> {
     client: &'a Client,
-    args: AlertArgs<'a>,
+    args: AlertParams<'a>,
 }
 
 /// The arguments of the `alert` command.
 #[derive(Debug, Default, Serialize)]
-struct AlertArgs<'a> {
+struct AlertParams<'a> {
     action: &'a str,
     channel: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,11 +103,11 @@ impl Client {
     pub fn alert<'a>(&'a self, channel: &'a str, text: &'a str) -> AlertBuilder<'a> {
         AlertBuilder {
             client: self,
-            args: AlertArgs {
+            args: AlertParams {
                 action: "open",
                 channel,
                 text: Some(text),
-                ..AlertArgs::default()
+                ..AlertParams::default()
             },
         }
     }
@@ -126,12 +126,12 @@ impl Client {
         key: Option<&str>,
         duration: Option<Duration>,
     ) -> Result<AlertReply, Error> {
-        let args = AlertArgs {
+        let args = AlertParams {
             action: "ack",
             channel,
             key,
             duration: duration.map(|duration| format!("{}ms", duration.as_millis())),
-            ..AlertArgs::default()
+            ..AlertParams::default()
         };
         self.command("alert", args).await
     }
@@ -146,11 +146,11 @@ impl Client {
         channel: &str,
         key: Option<&str>,
     ) -> Result<AlertReply, Error> {
-        let args = AlertArgs {
+        let args = AlertParams {
             action: "resolve",
             channel,
             key,
-            ..AlertArgs::default()
+            ..AlertParams::default()
         };
         self.command("alert", args).await
     }

@@ -81,7 +81,7 @@ struct SubscriptionState {
     patterns: Vec<Pattern>,
     membership: Option<Membership>,
     queue: Arc<Queue<Delivery>>,
-    stage: Stage,
+    stage: SubscriptionStage,
     /// The subscription receives only messages after this cursor.
     start: Option<Cursor>,
     /// Whether a full queue pauses reading from the hub instead of dropping messages.
@@ -89,7 +89,7 @@ struct SubscriptionState {
 }
 
 #[derive(Debug, PartialEq)]
-enum Stage {
+enum SubscriptionStage {
     /// Not yet confirmed by the hub. Messages are ignored in this stage. They may have been sent
     /// for an earlier subscription, and would then give gap detection the wrong starting point.
     Unconfirmed,
@@ -107,12 +107,12 @@ impl SubscriptionState {
 /// The cached subscriptions that match one channel.
 #[derive(Debug, Default)]
 struct ChannelRoute {
-    targets: Vec<Target>,
+    targets: Vec<Recipient>,
 }
 
 /// A subscription's entry in a [`ChannelRoute`].
 #[derive(Debug)]
-struct Target {
+struct Recipient {
     id: SubscriptionId,
     queue: Arc<Queue<Delivery>>,
     /// `None` for consumer group members, which receive only some of the messages.
@@ -150,7 +150,7 @@ impl Router {
         since: Option<Since>,
         queue: Arc<Queue<Delivery>>,
     ) {
-        let stage = since.map_or(Stage::Unconfirmed, Stage::Replaying);
+        let stage = since.map_or(SubscriptionStage::Unconfirmed, SubscriptionStage::Replaying);
         let sub = SubscriptionState {
             patterns,
             membership,
@@ -174,7 +174,9 @@ impl Router {
         let Some(sub) = self.subscriptions.get_mut(&id) else {
             return;
         };
-        if std::mem::replace(&mut sub.stage, Stage::Live) == Stage::Unconfirmed {
+        if std::mem::replace(&mut sub.stage, SubscriptionStage::Live)
+            == SubscriptionStage::Unconfirmed
+        {
             sub.start = start;
         }
         self.replaying.retain(|other| *other != id);
@@ -279,9 +281,9 @@ impl Router {
     /// subscriptions would never receive the messages that they missed during the outage.
     pub(crate) fn restore_args(&self) -> Vec<RestoreArgs<'_>> {
         let since = |sub: &SubscriptionState| match sub.stage {
-            Stage::Unconfirmed => None,
-            Stage::Replaying(since) => Some(since),
-            Stage::Live => self.resume_cursor.map(Since::from),
+            SubscriptionStage::Unconfirmed => None,
+            SubscriptionStage::Replaying(since) => Some(since),
+            SubscriptionStage::Live => self.resume_cursor.map(Since::from),
         };
         let subs = self.subscriptions.iter();
         let mut args: Vec<_> = subs
@@ -323,7 +325,7 @@ impl Router {
         if !self.channels.contains_key(message.channel.as_str()) {
             let mut channel = ChannelRoute::default();
             for (id, sub) in &self.subscriptions {
-                if sub.stage != Stage::Unconfirmed
+                if sub.stage != SubscriptionStage::Unconfirmed
                     && sub.patterns.iter().any(|p| p.matches(&message.channel))
                 {
                     channel.add(*id, sub);
@@ -381,7 +383,7 @@ impl Router {
             }
             // Deliver to the previous recipient and defer this one. The last recipient can then
             // take the message without a clone.
-            let target: &Target = target;
+            let target: &Recipient = target;
             if let Some(previous) = last.replace(target) {
                 push_message(previous, message.clone(), &mut self.full_queues);
             }
@@ -407,7 +409,7 @@ impl Router {
             else {
                 continue;
             };
-            if let (Stage::Replaying(since), Some(id)) = (&mut sub.stage, message.id) {
+            if let (SubscriptionStage::Replaying(since), Some(id)) = (&mut sub.stage, message.id) {
                 *since = since.advance(id);
             }
             self.replay_started = Some(*id);
@@ -514,10 +516,10 @@ impl ChannelRoute {
         if sub.is_job_consumer() {
             return;
         }
-        let is_replaying = matches!(sub.stage, Stage::Replaying(_));
+        let is_replaying = matches!(sub.stage, SubscriptionStage::Replaying(_));
         match self.targets.iter_mut().find(|target| target.id == id) {
             Some(target) => target.is_replaying = is_replaying,
-            None => self.targets.push(Target {
+            None => self.targets.push(Recipient {
                 id,
                 queue: sub.queue.clone(),
                 tracker: sub.membership.is_none().then(SeqTracker::default),
@@ -529,7 +531,7 @@ impl ChannelRoute {
     }
 }
 
-impl Target {
+impl Recipient {
     /// Returns `true` if the subscription is live, and `message` is the next one that it should
     /// receive from the message's origin.
     fn is_waiting_for(&self, message: &Message) -> bool {
@@ -608,7 +610,7 @@ fn gap_before(message: &Message, missed: u64) -> Gap {
     }
 }
 
-fn push_message(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
+fn push_message(target: &Recipient, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
     if target.is_lossless {
         if target.queue.force_push(Delivery::Message(message))
             && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))

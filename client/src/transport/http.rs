@@ -128,7 +128,7 @@ fn authority(addr: &str) -> &str {
         .unwrap_or(addr)
 }
 
-struct Response {
+struct HttpResponse {
     status: u16,
     /// The names and values of the header fields.
     fields: Vec<(String, String)>,
@@ -137,7 +137,7 @@ struct Response {
     body: Vec<u8>,
 }
 
-impl Response {
+impl HttpResponse {
     /// Returns the values of the header fields with this name.
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.fields
@@ -216,7 +216,7 @@ async fn exchange(
     addr: &str,
     head: &str,
     body: &[u8],
-) -> Result<Response, Error> {
+) -> Result<HttpResponse, Error> {
     let receive = pin!(read_response(stream));
     let send = pin!(async {
         stream.write_all(head.as_bytes()).await?;
@@ -234,7 +234,7 @@ async fn exchange(
     })
 }
 
-async fn read_response(mut stream: &Stream) -> io::Result<Response> {
+async fn read_response(mut stream: &Stream) -> io::Result<HttpResponse> {
     let mut bytes = vec![0; MAX_RESPONSE];
     let mut filled = 0;
     while filled < MAX_RESPONSE {
@@ -252,7 +252,7 @@ async fn read_response(mut stream: &Stream) -> io::Result<Response> {
 }
 
 /// Returns `None` while the response is incomplete.
-fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
+fn parse(bytes: &[u8]) -> io::Result<Option<HttpResponse>> {
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut head = httparse::Response::new(&mut fields);
     let parsed = head
@@ -268,7 +268,7 @@ fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
             String::from_utf8_lossy(field.value).into(),
         )
     });
-    let response = Response {
+    let response = HttpResponse {
         status: head.code.unwrap_or_default(),
         fields: fields.collect(),
         body: bytes[start..].to_vec(),

@@ -99,16 +99,16 @@ fn bad_argument(error: rustls::Error) -> Error {
 }
 
 /// Process-wide TLS state.
-struct Globals {
+struct TlsDefaults {
     provider: Arc<CryptoProvider>,
     /// The verifier for the system's root certificates, loaded lazily. `None` if there are no
     /// roots.
     system_verifier: OnceLock<Option<Arc<WebPkiServerVerifier>>>,
 }
 
-fn globals() -> &'static Globals {
-    static GLOBALS: OnceLock<Globals> = OnceLock::new();
-    let new = || Globals {
+fn globals() -> &'static TlsDefaults {
+    static GLOBALS: OnceLock<TlsDefaults> = OnceLock::new();
+    let new = || TlsDefaults {
         provider: Arc::new(crypto::aws_lc_rs::default_provider()),
         system_verifier: OnceLock::new(),
     };

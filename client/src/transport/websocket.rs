@@ -17,11 +17,11 @@ const READ_SIZE: usize = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct WebSocket {
     pub(crate) socket: Stream,
-    state: Mutex<State>,
+    state: Mutex<WebSocketState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct WebSocketState {
     framing: WebSocketContext,
     /// The unread part of the current message. If it is empty, only the terminating newline remains
     /// to be returned.
@@ -40,7 +40,7 @@ impl WebSocket {
         let framing = WebSocketContext::from_partially_read(unread, Role::Client, Some(config));
         WebSocket {
             socket,
-            state: Mutex::new(State {
+            state: Mutex::new(WebSocketState {
                 framing,
                 incoming: None,
                 outgoing: Vec::new(),

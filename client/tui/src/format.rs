@@ -1,6 +1,6 @@
 //! Formats incoming items for the line-based front ends.
 
-use crate::inbox::{Incoming, ServiceRequest};
+use crate::inbox::{InboxItem, ServiceRequest};
 use hubbub_client::{Event, Message};
 use hubbub_console::output::{OutputFormat, push_json};
 use hubbub_console::render;
@@ -10,22 +10,22 @@ use hubbub_shared::encoding::{Payload, json, text};
 
 /// Appends `incoming` to `out` as lines of text or JSON.
 pub(crate) fn push_incoming(
-    incoming: &Incoming,
+    incoming: &InboxItem,
     format: OutputFormat,
     style: Style,
     out: &mut Vec<u8>,
 ) {
     match incoming {
-        Incoming::Message(message) => render::push_message(message, format, style, out),
-        Incoming::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),
-        Incoming::Event(Event::Amended(message)) => push_amended(message, format, style, out),
-        Incoming::Event(event) => push_event(event, format, style, out),
-        Incoming::Request(request) => push_request(request, format, out),
-        Incoming::Unsubscribed(pattern) => {
+        InboxItem::Message(message) => render::push_message(message, format, style, out),
+        InboxItem::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),
+        InboxItem::Event(Event::Amended(message)) => push_amended(message, format, style, out),
+        InboxItem::Event(event) => push_event(event, format, style, out),
+        InboxItem::Request(request) => push_request(request, format, out),
+        InboxItem::Unsubscribed(pattern) => {
             let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
             push_notice("error", &message, format, style, out);
         }
-        Incoming::Change(_) | Incoming::Replayed(..) | Incoming::Closed => {}
+        InboxItem::Change(_) | InboxItem::Replayed(..) | InboxItem::Closed => {}
     }
 }
 

@@ -30,7 +30,7 @@ const MAX_DIRECT_IDS: usize = 256;
 
 /// An item yielded by the [`Inbox`].
 #[derive(Debug)]
-pub(crate) enum Incoming {
+pub(crate) enum InboxItem {
     /// A channel message, yielded once even if several subscriptions match it.
     Message(Message),
     /// Messages of a channel were lost.
@@ -70,7 +70,7 @@ pub(crate) struct Inbox {
     /// it.
     round_robin: (usize, usize),
     /// The items that were taken from the subscriptions' queues before a replay, oldest first.
-    backlog: VecDeque<Incoming>,
+    backlog: VecDeque<InboxItem>,
     services: Vec<(String, Requests)>,
     /// The requests that are awaiting `/respond`, oldest first.
     requests: VecDeque<IncomingRequest>,
@@ -171,7 +171,7 @@ impl Inbox {
     }
 
     /// Starts fetching the messages of a joined `pattern` after `since`, replacing any replay of it
-    /// in progress. The result is yielded as [`Incoming::Replayed`] with `serial`.
+    /// in progress. The result is yielded as [`InboxItem::Replayed`] with `serial`.
     ///
     /// # Errors
     /// Returns the reason if `pattern` is not joined, or was joined with a consumer group.
@@ -252,13 +252,13 @@ impl Inbox {
         self.requests.remove(index)
     }
 
-    /// Waits for the next item. Stays pending forever after yielding [`Incoming::Closed`].
-    pub(crate) async fn next(&mut self) -> Incoming {
+    /// Waits for the next item. Stays pending forever after yielding [`InboxItem::Closed`].
+    pub(crate) async fn next(&mut self) -> InboxItem {
         poll_fn(|cx| self.poll(cx)).await
     }
 
     /// Polls for the next item.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<InboxItem> {
         if self.closed {
             return Poll::Pending;
         }
@@ -300,27 +300,27 @@ impl Inbox {
                 {
                     self.unserve(service);
                 }
-                return Poll::Ready(Incoming::Event(event));
+                return Poll::Ready(InboxItem::Event(event));
             }
             Poll::Ready(None) | Poll::Pending => {}
         }
 
         if let Poll::Ready(request) = self.poll_services(cx) {
-            return Poll::Ready(Incoming::Request(request));
+            return Poll::Ready(InboxItem::Request(request));
         }
         if let Poll::Ready(incoming) = self.poll_subscriptions(cx, closed) {
             return Poll::Ready(incoming);
         }
         if let Some(event) = self.amendments.pop_front() {
-            return Poll::Ready(Incoming::Event(event));
+            return Poll::Ready(InboxItem::Event(event));
         }
         if let Some((event, _)) = self.pending_reconnect.take() {
-            return Poll::Ready(Incoming::Event(event));
+            return Poll::Ready(InboxItem::Event(event));
         }
 
         self.closed = closed;
         if closed {
-            Poll::Ready(Incoming::Closed)
+            Poll::Ready(InboxItem::Closed)
         } else {
             Poll::Pending
         }
@@ -384,7 +384,7 @@ impl Inbox {
     /// Polls the subscriptions round-robin, reading up to [`MAX_BURST`] messages from each.
     /// `closed` is `true` if the connection has closed, in which case all subscriptions are
     /// expected to end.
-    fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
+    fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<InboxItem> {
         let mut empty_polls = 0;
         while empty_polls < self.subscriptions.len() {
             let index = self.round_robin.0 % self.subscriptions.len();
@@ -398,7 +398,7 @@ impl Inbox {
                         let messages = replayed.messages;
                         *source = replayed.subscription.map_or(Source::Ended, Source::Live);
                         let messages = messages.map_err(|error| error.to_string());
-                        return Poll::Ready(Incoming::Replayed(serial, messages));
+                        return Poll::Ready(InboxItem::Replayed(serial, messages));
                     }
                     Poll::Pending => Poll::Pending,
                 },
@@ -419,7 +419,7 @@ impl Inbox {
                 Poll::Ready(None) if !closed => {
                     let ended = self.subscriptions.remove(index);
                     if !ended.is_feed {
-                        return Poll::Ready(Incoming::Unsubscribed(ended.pattern));
+                        return Poll::Ready(InboxItem::Unsubscribed(ended.pattern));
                     }
                     empty_polls = 0;
                 }
@@ -445,25 +445,25 @@ impl Inbox {
 
     /// Converts a delivery from the subscription at `index`. Returns `None` if it should not be
     /// yielded.
-    fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
+    fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<InboxItem> {
         let is_feed = self.subscriptions[index].is_feed;
         match delivery {
             Delivery::Message(message) if is_feed && is_direct_channel(&message.channel) => self
                 .is_first_copy(message.id)
-                .then_some(Incoming::Message(message)),
+                .then_some(InboxItem::Message(message)),
             // A change of a kind that this version does not know is ignored.
             Delivery::Message(message) if is_feed => serde_json::from_str(message.data.get())
                 .ok()
-                .map(Incoming::Change),
+                .map(InboxItem::Change),
             // The library delivers a message or gap to every matching subscription, so keep only
             // the first subscription's copy. A gap that summarizes several channels matches no
             // subscription and is always kept.
             Delivery::Message(message) => self
                 .is_first_match(index, &message.channel)
-                .then_some(Incoming::Message(message)),
+                .then_some(InboxItem::Message(message)),
             Delivery::Gap(gap) => self
                 .is_first_match(index, &gap.channel)
-                .then_some(Incoming::Gap(gap)),
+                .then_some(InboxItem::Gap(gap)),
             // Already reported by the event stream.
             Delivery::Disconnected => None,
             Delivery::Reconnected => {
@@ -472,7 +472,7 @@ impl Inbox {
                     self.pending_reconnect = Some((event, remaining - 1));
                     return None;
                 }
-                Some(Incoming::Event(event))
+                Some(InboxItem::Event(event))
             }
         }
     }

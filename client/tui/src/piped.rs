@@ -5,7 +5,7 @@
 //! the process exits with the most severe of their exit codes.
 
 use crate::parser::InputMode;
-use crate::session::{Execution, Outcome, Session};
+use crate::session::{ChatSession, Execution, Outcome};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use hubbub_console::connect::{Globals, OnDisconnect};
@@ -17,7 +17,7 @@ use hubbub_console::output::{Output, print_error};
 pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let out = Output::lock();
-    let session = Session::new(client, globals, InputMode::Script, out.style);
+    let session = ChatSession::new(client, globals, InputMode::Script, out.style);
     let mut script = Script {
         session,
         out,
@@ -33,7 +33,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
 }
 
 struct Script {
-    session: Session,
+    session: ChatSession,
     out: Output,
     worst_exit: Exit,
 }

@@ -6,7 +6,7 @@
 
 use crate::history::{History, contains_secret};
 use crate::parser::{InputMode, needs_password_prompt};
-use crate::session::{Execution, Outcome, Session, connect_interactive};
+use crate::session::{ChatSession, Execution, Outcome, connect_interactive};
 use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
@@ -34,7 +34,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
     let client = connect_interactive(globals).await?;
     let server = client.server_info();
     let style = Style::detect(&std::io::stdout());
-    let mut session = Session::new(client, globals, InputMode::Interactive, style);
+    let mut session = ChatSession::new(client, globals, InputMode::Interactive, style);
     let mut signals = Signals::new([Signal::Term, Signal::Hup])
         .map_err(|e| Failure::usage(format!("cannot install signal handlers: {e}")))?
         .fuse();

@@ -3,9 +3,9 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::inbox::Incoming;
+use crate::inbox::InboxItem;
 use crate::parser::InputMode;
-use crate::session::{Execution, Outcome, Session};
+use crate::session::{ChatSession, Execution, Outcome};
 use async_io::{Timer, block_on};
 use futures::future::{Either, join, select};
 use hubbub_client::Event;
@@ -48,7 +48,7 @@ pub(crate) fn check_guide_section(name: &str, expected: &str) {
         .expect("cannot write docs/guides/terminal.md");
 }
 
-struct TestSession(Session);
+struct TestSession(ChatSession);
 
 impl TestSession {
     async fn new(hub: &Hub, name: &str, mode: InputMode) -> TestSession {
@@ -65,7 +65,7 @@ impl TestSession {
             key: None,
         };
         let client = globals.connect(OnDisconnect::Reconnect).await.unwrap();
-        TestSession(Session::new(client, &globals, mode, Style::PLAIN))
+        TestSession(ChatSession::new(client, &globals, mode, Style::PLAIN))
     }
 
     async fn interactive(hub: &Hub, name: &str) -> TestSession {
@@ -321,7 +321,7 @@ fn publish_during_replays(patterns: &str) {
         // Only one copy of the first message has been read when the replay starts.
         let since = publish().await.unwrap().id;
         client.flush().await.unwrap();
-        assert!(matches!(inbox.next().await, Incoming::Message(_)));
+        assert!(matches!(inbox.next().await, InboxItem::Message(_)));
         let pattern = Pattern::parse("ops.>").unwrap();
         inbox.replay(&client, pattern.clone(), since, 0).unwrap();
 
@@ -334,14 +334,14 @@ fn publish_during_replays(patterns: &str) {
             for seq in 2..=COUNT {
                 loop {
                     match inbox.next().await {
-                        Incoming::Message(message) => {
+                        InboxItem::Message(message) => {
                             break assert_eq!(message.seq, seq, "{patterns}");
                         }
-                        Incoming::Replayed(_, Ok(_)) => {
+                        InboxItem::Replayed(_, Ok(_)) => {
                             inbox.replay(&client, pattern.clone(), since, 0).unwrap();
                         }
                         // The replay lacks what the hub has sent to the other subscription.
-                        Incoming::Event(Event::Gap(_)) => {}
+                        InboxItem::Event(Event::Gap(_)) => {}
                         other => panic!("{patterns}: {other:?}"),
                     }
                 }

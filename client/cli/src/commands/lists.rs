@@ -20,7 +20,7 @@ use std::io::IsTerminal;
 /// The connection state by which `hubbub clients` filters its list.
 #[derive(Debug, Clone, Copy, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum State {
+enum ClientState {
     Open,
     Closed,
     All,
@@ -70,14 +70,14 @@ pub(crate) async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), 
 }
 
 /// Parses the arguments of `clients [open|closed|all] [PATTERN]`.
-fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Failure> {
+fn parse_filters(filters: &[String]) -> Result<(Option<ClientState>, Option<&str>), Failure> {
     match filters {
         [] => Ok((None, None)),
-        [filter] => match State::from_str(filter, true) {
+        [filter] => match ClientState::from_str(filter, true) {
             Ok(state) => Ok((Some(state), None)),
             Err(_) => Ok((None, Some(filter))),
         },
-        [state, pattern, ..] => match State::from_str(state, true) {
+        [state, pattern, ..] => match ClientState::from_str(state, true) {
             Ok(state) => Ok((Some(state), Some(pattern))),
             Err(_) => Err(Failure::usage(format!(
                 "invalid state \"{}\": expected open, closed or all",

@@ -242,7 +242,7 @@ pub(crate) async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), 
 /// The scope of a welcome message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-enum Scope {
+enum WelcomeScope {
     /// The server's message, shown to all new clients
     Server,
     /// This connection's message
@@ -264,17 +264,17 @@ pub(crate) struct WelcomeArgs {
     text: Vec<String>,
     /// Which welcome message to show or set
     #[arg(long, value_enum, default_value = "me")]
-    scope: Scope,
+    scope: WelcomeScope,
 }
 
 /// Runs `hubbub welcome`.
 pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
     let params = json!({ "scope": args.scope, "text": joined(&args.text, " ") });
     let hub = Runner::connect(globals, Role::User).await?;
-    if args.scope == Scope::Server && !args.text.is_empty() {
+    if args.scope == WelcomeScope::Server && !args.text.is_empty() {
         globals.login_as_operator(&hub.client).await?;
     }
-    if args.scope == Scope::Me {
+    if args.scope == WelcomeScope::Me {
         print_notice(
             "this welcome message applies only to this connection; use --scope server for the \
              server's",

@@ -51,7 +51,7 @@ Examples:
     Ping(PingArgs),
     Uuid(UuidArgs),
     Normalize(NormalizeArgs),
-    Bench(BenchArgs),
+    Bench(PersistentBenchArgs),
     /// Stop the server
     #[command(after_help = "\
 Examples:
@@ -115,7 +115,7 @@ Examples:
   hubbub legacy persistent bench
   hubbub legacy persistent bench --pickle --msgs 100k --size 1000
   hubbub legacy persistent bench --service uuid --json | jq .answered_us.p99")]
-struct BenchArgs {
+struct PersistentBenchArgs {
     /// Number of requests
     #[arg(long, value_name = "N", default_value = "10k", value_parser = parse_count)]
     msgs: u64,
@@ -180,7 +180,11 @@ async fn ping(
     Ok(())
 }
 
-async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Result<(), Failure> {
+async fn bench(
+    globals: &Globals,
+    connect: &ConnectArgs,
+    args: PersistentBenchArgs,
+) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
     let request = json!({ "title": "x".repeat(args.size as usize) });
     let mut latencies = Latencies::new();

@@ -214,7 +214,7 @@ impl Options {
         let timed_out = || ClientError::timeout(format!("connecting to {}", self.addr), timeout);
         let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
 
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedConnection {
             last_used: parking_lot::Mutex::new(clock::now()),
             framed: Mutex::new(framed),
             request_timeout: self.request_timeout,
@@ -248,14 +248,14 @@ struct OpenResponse {
 ///
 /// Dropping it closes the socket. Use [`Self::close`] to notify the server first.
 pub struct Connection {
-    shared: Arc<Shared>,
+    shared: Arc<SharedConnection>,
     process_id: u64,
     addr: String,
     /// Stops the keep-alive task when dropped.
     _stop_tx: oneshot::Sender<()>,
 }
 
-struct Shared {
+struct SharedConnection {
     framed: Mutex<Framed>,
     /// When the last response arrived.
     last_used: parking_lot::Mutex<Instant>,
@@ -371,7 +371,7 @@ impl Connection {
     }
 }
 
-impl Shared {
+impl SharedConnection {
     async fn exchange<Q, A>(&self, name: &str, data: &Q) -> Result<A, Error>
     where
         Q: Serialize + ?Sized,
@@ -386,7 +386,11 @@ impl Shared {
 }
 
 /// Sends a ping after each idle interval, until the connection is dropped or lost.
-async fn keep_alive(shared: Weak<Shared>, interval: Duration, mut stop_rx: oneshot::Receiver<()>) {
+async fn keep_alive(
+    shared: Weak<SharedConnection>,
+    interval: Duration,
+    mut stop_rx: oneshot::Receiver<()>,
+) {
     loop {
         let Some(due) = shared
             .upgrade()

@@ -3,7 +3,7 @@
 //! It feeds terminal events, command results and hub events to [`App`], performs the resulting
 //! effects, and redraws after changes at a limited frame rate.
 
-use super::app::{App, Effect, Identity, LineResult, Query, QueryResult};
+use super::app::{App, Effect, LineResult, Query, QueryResult, SessionIdentity};
 use super::config::theme::Theme;
 use super::config::{self, Config};
 use super::model::conversation::ConversationKind;
@@ -11,9 +11,9 @@ use super::model::saved_state::{SavedState, StateStore};
 use super::query::run_query;
 use super::screen::{self, Screen, ScreenOptions};
 use crate::history::{History, contains_secret};
-use crate::inbox::Incoming;
+use crate::inbox::InboxItem;
 use crate::parser::Target;
-use crate::session::{Execution, Outcome, Session, connect_interactive};
+use crate::session::{ChatSession, Execution, Outcome, connect_interactive};
 use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -88,7 +88,7 @@ pub(crate) async fn run(
     globals.name = globals.name.or_else(|| config.name.clone());
     let signals = watch_signals()?;
     let client = connect_interactive(&globals).await?;
-    let session = Session::new_full_screen(client, &globals);
+    let session = ChatSession::new_full_screen(client, &globals);
 
     let (store, mut saved) = StateStore::open(&globals.server);
     if saved.account.is_some() && saved.account != session.client().account() {
@@ -220,9 +220,9 @@ fn now() -> i64 {
     clock::unix_ms()
 }
 
-fn identity(session: &Session) -> Identity {
+fn identity(session: &ChatSession) -> SessionIdentity {
     let info = session.client().server_info();
-    Identity {
+    SessionIdentity {
         name: info.name,
         account: info.account,
         server: info.server,
@@ -256,7 +256,7 @@ fn startup_channels(
 
 struct EventLoop {
     app: App,
-    session: Session,
+    session: ChatSession,
     screen: Screen,
     signals: Receiver<()>,
     history: History,
@@ -372,16 +372,16 @@ impl EventLoop {
         Ok(())
     }
 
-    fn handle_incoming(&mut self, incoming: Incoming) {
+    fn handle_incoming(&mut self, incoming: InboxItem) {
         self.app.set_now(now());
         // The identity changes only together with a connection event.
-        if matches!(incoming, Incoming::Event(_)) {
+        if matches!(incoming, InboxItem::Event(_)) {
             self.app.set_identity(identity(&self.session));
         }
         // A notice can announce that a subscription was revoked.
         let may_have_unsubscribed = matches!(
             incoming,
-            Incoming::Unsubscribed(_) | Incoming::Event(ClientEvent::Notice(_))
+            InboxItem::Unsubscribed(_) | InboxItem::Event(ClientEvent::Notice(_))
         );
         self.app.handle_incoming(incoming);
         if may_have_unsubscribed {

@@ -1,6 +1,6 @@
 //! Logging in, and the session's subscriptions to its account's channels.
 
-use super::{Change, Outcome, Session, catch_errors, ok_line, rejected};
+use super::{Change, ChatSession, Outcome, catch_errors, ok_line, rejected};
 use crate::account;
 use crate::parser::{HubCommand, InputMode};
 use futures::FutureExt;
@@ -15,7 +15,7 @@ use hubbub_shared::protocol::command::Op;
 /// Maximum number of sent direct messages whose echo from the hub is awaited.
 const MAX_PENDING_ECHOES: usize = 16;
 
-impl Session {
+impl ChatSession {
     /// Logs in, then retries the subscriptions that were denied.
     pub(super) fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
         // If a password is given, the `token` argument holds the account name.

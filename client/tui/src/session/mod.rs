@@ -9,7 +9,7 @@ mod help;
 use self::help::{push_full_screen_help, push_help};
 use crate::account::{AccountFeeds, resolve_channel_argument};
 use crate::format::push_incoming;
-use crate::inbox::{Inbox, Incoming};
+use crate::inbox::{Inbox, InboxItem};
 use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use crate::parser::{
     Action, HubCommand, InputMode, ParseContext, Target, last_channel, parse_line, send_action,
@@ -70,7 +70,7 @@ pub(crate) async fn connect_interactive(globals: &Globals) -> Result<Client, Fai
 
 /// A connection to the hub, with its subscriptions and its target (the channel or user that
 /// receives typed text).
-pub(crate) struct Session {
+pub(crate) struct ChatSession {
     client: Client,
     globals: Globals,
     mode: InputMode,
@@ -116,7 +116,7 @@ pub(crate) struct Outcome {
     changes: Vec<Change>,
 }
 
-/// A state change that [`Session::apply`] performs once a command has completed.
+/// A state change that [`ChatSession::apply`] performs once a command has completed.
 enum Change {
     Denied(Pattern),
     Joined {
@@ -138,10 +138,10 @@ pub(crate) enum Execution {
     Quit,
 }
 
-impl Session {
+impl ChatSession {
     pub(crate) fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
         let format = globals.output_format(false);
-        Session {
+        ChatSession {
             inbox: Inbox::new(&client),
             client,
             globals: globals.clone(),
@@ -159,8 +159,8 @@ impl Session {
 
     /// Creates a session for the full-screen interface.
     pub(crate) fn new_full_screen(client: Client, globals: &Globals) -> Self {
-        let session = Session::new(client, globals, InputMode::Interactive, Style::PLAIN);
-        Session {
+        let session = ChatSession::new(client, globals, InputMode::Interactive, Style::PLAIN);
+        ChatSession {
             full_screen: true,
             format: OutputFormat::Human,
             ..session
@@ -597,16 +597,16 @@ impl Session {
             let Poll::Ready(incoming) = self.inbox.poll(cx) else {
                 break;
             };
-            closed = closed || matches!(incoming, Incoming::Closed);
+            closed = closed || matches!(incoming, InboxItem::Closed);
             if matches!(
                 incoming,
-                Incoming::Unsubscribed(_) | Incoming::Event(Event::Notice(_))
+                InboxItem::Unsubscribed(_) | InboxItem::Event(Event::Notice(_))
             ) {
                 // The target channel may have been unsubscribed.
                 self.ensure_target();
             }
             match (&incoming, &identity) {
-                (Incoming::Message(m), Some(_)) if is_direct_channel(&m.channel) => {
+                (InboxItem::Message(m), Some(_)) if is_direct_channel(&m.channel) => {
                     if !self.take_echo(m) {
                         push_incoming(&incoming, self.format, self.style, &mut out);
                     }
@@ -614,7 +614,7 @@ impl Session {
                 // Do not print the user's own messages. The hub must still send them, because the
                 // library needs every sequence number to detect gaps. `origin` identifies the
                 // server that a message was published on.
-                (Incoming::Message(m), Some(identity))
+                (InboxItem::Message(m), Some(identity))
                     if m.from == identity.name && m.origin == identity.origin => {}
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
             }

@@ -33,7 +33,7 @@ Examples:
   hubbub account add deploy --no-password --can 'publish=builds.>'
 
 Prompts for a password. If standard input is not a terminal, the password is read from its first line.")]
-    Add(AddArgs),
+    Add(AddAccountArgs),
     /// Change an account's role, password or permissions
     #[command(after_help = "\
 Examples:
@@ -60,7 +60,7 @@ Examples:
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct AddArgs {
+pub(crate) struct AddAccountArgs {
     /// Account name
     #[arg(value_name = "NAME")]
     account: String,
@@ -128,7 +128,7 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
     }
 }
 
-async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
+async fn add(globals: &Globals, args: AddAccountArgs) -> Result<(), Failure> {
     let hub = Runner::connect(globals, Role::Admin).await?;
 
     // Check for predictable errors before prompting for a password.

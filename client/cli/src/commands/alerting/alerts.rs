@@ -39,11 +39,11 @@ pub(crate) struct AlertsArgs {
     #[arg(long)]
     resolved: bool,
     #[command(subcommand)]
-    action: Option<Action>,
+    action: Option<AlertsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum AlertsCommand {
     /// Show an alert and the notifications that were sent about it
     #[command(after_help = "\
 Example:
@@ -89,13 +89,13 @@ pub(crate) async fn run(globals: &Globals, args: AlertsArgs) -> Result<(), Failu
     let client = Runner::connect(globals, Role::Author).await?.client;
     match &args.action {
         None => list(globals, &client, &args).await?,
-        Some(Action::Show(alert)) => show(globals, &client, alert).await?,
-        Some(Action::Ack { alert, duration }) => {
+        Some(AlertsCommand::Show(alert)) => show(globals, &client, alert).await?,
+        Some(AlertsCommand::Ack { alert, duration }) => {
             let key = alert.alert_key.as_deref();
             let reply = client.ack_alert(&alert.channel, key, *duration).await?;
             print_change(globals, &reply)?;
         }
-        Some(Action::Resolve(alert)) => {
+        Some(AlertsCommand::Resolve(alert)) => {
             let key = alert.alert_key.as_deref();
             print_change(globals, &client.resolve_alert(&alert.channel, key).await?)?;
         }

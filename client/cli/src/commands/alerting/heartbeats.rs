@@ -22,7 +22,7 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub(crate) enum HeartbeatCommand {
     /// Add a monitor and print its ping URL, or replace the schedule of an existing one
-    Add(AddArgs),
+    Add(AddMonitorArgs),
     /// Delete a monitor
     #[command(after_help = "Example:\n  hubbub heartbeat delete backups.db")]
     Delete {
@@ -41,7 +41,7 @@ Examples:
 
 Any message in the channel counts as a sign of life, as does a request to the ping URL. A missed \
 deadline or a reported failure opens an alert in the channel, and the next success resolves it.")]
-pub(crate) struct AddArgs {
+pub(crate) struct AddMonitorArgs {
     /// Channel name
     channel: String,
     /// Expect a message at this interval
@@ -105,7 +105,7 @@ fn print_monitors(list: &HeartbeatsReply, out: &mut Output) -> Result<(), Failur
     print_list(out, &table, "no heartbeat monitors", list.truncated, &[])
 }
 
-async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
+async fn add(globals: &Globals, args: AddMonitorArgs) -> Result<(), Failure> {
     let params = json!({
         "action": "add",
         "channel": args.channel,

@@ -22,12 +22,12 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub(crate) enum RouteCommand {
     /// Add a route, or replace the conditions of an existing one
-    Add(Box<AddArgs>),
+    Add(Box<AddRouteArgs>),
     /// Delete a route and the notifications that wait for it
     #[command(
         after_help = "Examples:\n  hubbub route delete 3\n  hubbub route delete ops person:ann"
     )]
-    Delete(DeleteArgs),
+    Delete(DeleteRouteArgs),
     /// Send a test notification and print the response of each target
     #[command(after_help = "\
 Example:
@@ -41,7 +41,7 @@ Exits with 1 unless every target accepted the notification.")]
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
+pub(crate) struct DeleteRouteArgs {
     /// Route ID, as shown by hubbub routes, or the route's source
     #[arg(value_name = "ID|SOURCE")]
     route: String,
@@ -73,7 +73,7 @@ Examples:
   hubbub route add person:ann mailto:ann@example.org    (how she is reached)
   hubbub route add ops person:ann --repeat 5m
   hubbub route add ops person:bob --after 15m       (escalation)")]
-pub(crate) struct AddArgs {
+pub(crate) struct AddRouteArgs {
     /// Channel, pattern or person:NAME
     source: String,
     /// Where to send the messages, or `-` to read it from standard input, which keeps a secret URL
@@ -119,7 +119,7 @@ pub(crate) async fn route(globals: &Globals, command: RouteCommand) -> Result<()
     let (params, confirmation) = match command {
         RouteCommand::Add(args) => return add(globals, *args).await,
         RouteCommand::Test(RouteId { id }) => return test(globals, id).await,
-        RouteCommand::Delete(DeleteArgs { route, target }) => {
+        RouteCommand::Delete(DeleteRouteArgs { route, target }) => {
             // The target may contain a secret, so it is not printed.
             let confirmation = match target {
                 Some(_) => format!("deleted the route from {route}"),
@@ -144,7 +144,7 @@ pub(crate) async fn routes(globals: &Globals, args: RoutesArgs) -> Result<(), Fa
     hub.print(Op::Routes, params, print_routes).await
 }
 
-async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
+async fn add(globals: &Globals, args: AddRouteArgs) -> Result<(), Failure> {
     let target = if args.target == "-" {
         prompt::read_secret("Target")?.trim().to_owned()
     } else {

@@ -36,9 +36,9 @@ pub(crate) struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 enum BenchCommand {
-    Pub(publish::PubArgs),
-    Sub(subscribe::SubArgs),
-    Request(request::RequestArgs),
+    Pub(publish::BenchPubArgs),
+    Sub(subscribe::BenchSubArgs),
+    Request(request::BenchRequestArgs),
 }
 
 /// Runs `hubbub bench`.

@@ -3,8 +3,8 @@
 use super::common::{
     DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
 };
-use super::receiver::{Item, Receiver};
-use super::report::{Latencies, Report, RoleTotals};
+use super::receiver::{Arrival, BenchSubscriber};
+use super::report::{BenchReport, Latencies, RoleTotals};
 use super::schedule::{Schedule, client_share};
 use super::stamp::{self, Stamp};
 use super::tally::Tally;
@@ -40,7 +40,7 @@ Examples:
   hubbub bench pub test --pubs 4 --subs 50 --msgs 20k --size 1024
   hubbub bench pub test --subs 4 --rate 10k   latency at this rate
   hubbub bench pub test --ack --json | jq .acknowledged_us.p99")]
-pub(super) struct PubArgs {
+pub(super) struct BenchPubArgs {
     /// Channel name
     channel: String,
     /// Total number of messages across all publishers
@@ -70,8 +70,8 @@ pub(super) struct PubArgs {
 }
 
 /// The state shared by all benchmark tasks.
-struct Benchmark {
-    args: PubArgs,
+struct PubBenchmark {
+    args: BenchPubArgs,
     start: Instant,
     schedule: Schedule,
     /// Flow control for the publishers. Present only with subscribers and without `--rate`.
@@ -84,7 +84,7 @@ struct Benchmark {
 }
 
 /// Runs `hubbub bench pub`.
-pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: BenchPubArgs) -> Result<(), Failure> {
     let mut publishers = Vec::new();
     let mut publisher_totals = Vec::new();
 
@@ -96,11 +96,11 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
 
     let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let channels = std::slice::from_ref(&args.channel);
-    let subscribers = Receiver::connect_all(globals, channels, args.subs).await?;
+    let subscribers = BenchSubscriber::connect_all(globals, channels, args.subs).await?;
 
     let needs_window = args.subs > 0 && args.rate.is_none();
     let start = clock::now();
-    let bench = Arc::new(Benchmark {
+    let bench = Arc::new(PubBenchmark {
         start,
         schedule: Schedule::new(start, args.rate),
         window: needs_window
@@ -146,7 +146,7 @@ struct PublisherStats {
 
 /// Sends one publisher's share of the messages and waits until the hub has accepted them.
 async fn publish(
-    bench: Arc<Benchmark>,
+    bench: Arc<PubBenchmark>,
     index: u64,
     client: Client,
 ) -> Result<PublisherStats, Failure> {
@@ -195,7 +195,7 @@ async fn publish(
 }
 
 /// Returns the maximum number of messages in flight to a subscriber.
-fn window_size(args: &PubArgs) -> u64 {
+fn window_size(args: &BenchPubArgs) -> u64 {
     /// Enough messages to keep both the publishers and the subscribers busy.
     const MAX_MESSAGES: u64 = 1_000;
     /// Half of the hub's default queue limit per client.
@@ -212,7 +212,7 @@ fn window_size(args: &PubArgs) -> u64 {
 /// `limit` is the result of the previous call. Fails if the hub reports an error or a subscriber
 /// stalls.
 async fn wait_for_window(
-    bench: &Benchmark,
+    bench: &PubBenchmark,
     index: u64,
     number: u64,
     limit: u64,
@@ -267,7 +267,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
 }
 
 /// The results of one subscriber.
-struct SubscriberStats {
+struct DeliveryStats {
     tally: Tally,
     /// The total number of messages that gap notices reported as missed.
     gaps: u64,
@@ -278,18 +278,18 @@ struct SubscriberStats {
 
 /// Receives until all messages have arrived, the subscription goes idle or the connection closes.
 async fn receive(
-    bench: Arc<Benchmark>,
+    bench: Arc<PubBenchmark>,
     index: usize,
-    mut receiver: Receiver,
+    mut receiver: BenchSubscriber,
     mut tally: Tally,
-) -> SubscriberStats {
+) -> DeliveryStats {
     let mut gaps = 0;
     let mut last_arrival = Duration::ZERO;
     let mut latencies = Latencies::new();
     let mut idle_periods = 0;
     while !tally.is_complete() {
         match receiver.next().await {
-            Item::Message(message) => {
+            Arrival::Message(message) => {
                 let stamp = Stamp::read(message.data.get());
                 let Some((publisher, position)) = tally.record(&message.from, stamp) else {
                     continue;
@@ -303,18 +303,18 @@ async fn receive(
                     window.advance(index, publisher, position);
                 }
             }
-            Item::Gap(missed) => gaps += missed,
+            Arrival::Gap(missed) => gaps += missed,
             // Give up only at the second idle timeout, because the first idle period may have begun
             // before the publishers finished.
-            Item::Idle if bench.is_publishing_done.load(Ordering::Relaxed) => {
+            Arrival::Idle if bench.is_publishing_done.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {
                     receiver.report("timed out");
                     break;
                 }
             }
-            Item::Idle => {}
-            Item::Closed => break,
+            Arrival::Idle => {}
+            Arrival::Closed => break,
         }
     }
 
@@ -322,7 +322,7 @@ async fn receive(
         window.remove_subscriber(index);
     }
     receiver.close().await;
-    SubscriberStats {
+    DeliveryStats {
         tally,
         gaps,
         last_arrival,
@@ -331,10 +331,10 @@ async fn receive(
 }
 
 fn build_report(
-    bench: &Benchmark,
+    bench: &PubBenchmark,
     publishers: &[PublisherStats],
-    subscribers: &[SubscriberStats],
-) -> Report {
+    subscribers: &[DeliveryStats],
+) -> BenchReport {
     let args = &bench.args;
     let role = |name, clients, messages, time: Option<Duration>| {
         let bytes = messages * args.size as u64;
@@ -360,7 +360,7 @@ fn build_report(
     }
     let mut error = String::new();
     if args.subs > 0 {
-        let total = |count: fn(&SubscriberStats) -> u64| subscribers.iter().map(count).sum::<u64>();
+        let total = |count: fn(&DeliveryStats) -> u64| subscribers.iter().map(count).sum::<u64>();
         let messages = total(|r| r.tally.received);
         roles.push(role(
             "subscribers",
@@ -388,7 +388,7 @@ fn build_report(
     }
 
     let target = args.channel.clone();
-    Report {
+    BenchReport {
         kind: "pub",
         target,
         roles,

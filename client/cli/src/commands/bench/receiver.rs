@@ -11,7 +11,7 @@ use hubbub_console::render;
 use std::time::Duration;
 
 /// A subscriber on a connection of its own.
-pub(super) struct Receiver {
+pub(super) struct BenchSubscriber {
     /// The number of the subscriber, from 1.
     number: u64,
     client: Client,
@@ -20,10 +20,10 @@ pub(super) struct Receiver {
     idle_timeout: Duration,
 }
 
-/// The result of [`Receiver::next`].
+/// The result of [`BenchSubscriber::next`].
 // Nearly all items are messages, so boxing them would not help.
 #[allow(clippy::large_enum_variant)]
-pub(super) enum Item {
+pub(super) enum Arrival {
     Message(Message),
     /// This many messages were missed.
     Gap(u64),
@@ -33,17 +33,17 @@ pub(super) enum Item {
     Closed,
 }
 
-impl Receiver {
+impl BenchSubscriber {
     /// Connects `count` subscribers to `patterns`.
     pub(super) async fn connect_all(
         globals: &Globals,
         patterns: &[String],
         count: u64,
-    ) -> Result<Vec<Receiver>, Failure> {
+    ) -> Result<Vec<BenchSubscriber>, Failure> {
         let mut all = Vec::new();
         for number in 1..=count {
             let client = connect(globals, "sub", number).await?;
-            all.push(Receiver {
+            all.push(BenchSubscriber {
                 number,
                 events: client.events(),
                 subscription: client.subscribe(patterns).await?,
@@ -54,24 +54,24 @@ impl Receiver {
         Ok(all)
     }
 
-    pub(super) async fn next(&mut self) -> Item {
+    pub(super) async fn next(&mut self) -> Arrival {
         // Avoid creating a timer if a message is ready.
         let delivery = match self.subscription.next().now_or_never() {
             Some(delivery) => delivery,
             None => select_biased! {
                 delivery = self.subscription.next().fuse() => delivery,
-                _ = FutureExt::fuse(Timer::after(self.idle_timeout)) => return Item::Idle,
+                _ = FutureExt::fuse(Timer::after(self.idle_timeout)) => return Arrival::Idle,
             },
         };
         match delivery {
-            Some(Delivery::Message(message)) => Item::Message(message),
-            Some(Delivery::Gap(gap)) => Item::Gap(gap.missed),
+            Some(Delivery::Message(message)) => Arrival::Message(message),
+            Some(Delivery::Gap(gap)) => Arrival::Gap(gap.missed),
             // Stop at a disconnect. Messages missed while disconnected could not be distinguished
             // from messages that the hub lost.
             Some(Delivery::Disconnected | Delivery::Reconnected) | None => {
                 let reason = self.close_reason();
                 self.report(&format!("lost its connection: {reason}"));
-                Item::Closed
+                Arrival::Closed
             }
         }
     }

@@ -105,7 +105,7 @@ pub(crate) struct RoleTotals {
 
 /// The results of a benchmark.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct BenchReport {
     /// The name of the subcommand, such as `pub`.
     pub kind: &'static str,
     /// The channel names or the service name.
@@ -123,7 +123,7 @@ pub(crate) struct Report {
     pub error: String,
 }
 
-impl Report {
+impl BenchReport {
     /// Prints the report, then fails if it has an error.
     pub(crate) fn finish(&self, json: bool) -> Result<(), Failure> {
         print_result(json, &self.json(), |out| out.text(&self.text(out.style)))?;
@@ -261,13 +261,13 @@ pub(crate) fn round(value: f64, digits: i32) -> f64 {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
+    fn report() -> BenchReport {
         let mut latencies = Latencies::new();
         for us in 1..=1000u64 {
             latencies.record(Duration::from_micros(us));
         }
         let time = Duration::from_millis(500);
-        Report {
+        BenchReport {
             kind: "pub",
             target: "ops".into(),
             roles: vec![RoleTotals {
@@ -320,7 +320,7 @@ mod tests {
             bytes: 9,
             time: Duration::ZERO,
         }];
-        let report = Report {
+        let report = BenchReport {
             roles,
             rate: None,
             latencies: Vec::new(),

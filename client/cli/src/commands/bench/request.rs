@@ -4,7 +4,7 @@
 use super::common::{
     DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
 };
-use super::report::{Latencies, Report, RoleTotals};
+use super::report::{BenchReport, Latencies, RoleTotals};
 use super::schedule::Schedule;
 use super::stamp::{self, Stamp};
 use clap::Args;
@@ -39,7 +39,7 @@ Examples:
   hubbub bench request parrot --serve --callers 4 --in-flight 16
   hubbub bench request upper --msgs 1k --rate 200
   hubbub bench request echo --json | jq .answered_us.p99")]
-pub(super) struct RequestArgs {
+pub(super) struct BenchRequestArgs {
     /// Service name
     service: String,
     /// Total number of requests across all callers
@@ -65,8 +65,8 @@ pub(super) struct RequestArgs {
 }
 
 /// The state shared by all benchmark tasks.
-struct Benchmark {
-    args: RequestArgs,
+struct RequestBenchmark {
+    args: BenchRequestArgs,
     schedule: Schedule,
     timeout: Duration,
     /// The number of the next request to send.
@@ -77,7 +77,7 @@ struct Benchmark {
 }
 
 /// Runs `hubbub bench request`.
-pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: BenchRequestArgs) -> Result<(), Failure> {
     if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVE_IN_FLIGHT {
         let message = format!(
             "--serve supports at most {MAX_SERVE_IN_FLIGHT} concurrent requests; reduce --callers \
@@ -111,7 +111,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
     }
 
     let start = clock::now();
-    let bench = Arc::new(Benchmark {
+    let bench = Arc::new(RequestBenchmark {
         schedule: Schedule::new(start, args.rate),
         timeout,
         next_number: AtomicU64::new(0),
@@ -146,7 +146,7 @@ async fn echo(requests: Requests) {
 }
 
 /// Sends requests sequentially until none remain or too many have failed.
-async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencies, Failure> {
+async fn send_requests(bench: Arc<RequestBenchmark>, client: Client) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::new();
     let mut text = stamp::blank_payload(bench.args.size);
     loop {
@@ -188,7 +188,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
     }
 }
 
-fn build_report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report {
+fn build_report(bench: &RequestBenchmark, latencies: &[Latencies], time: Duration) -> BenchReport {
     let args = &bench.args;
     let messages = bench.succeeded.load(Ordering::Relaxed);
 
@@ -206,7 +206,7 @@ fn build_report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> R
             )
         }
     };
-    Report {
+    BenchReport {
         kind: "request",
         target: args.service.clone(),
         roles: vec![RoleTotals {

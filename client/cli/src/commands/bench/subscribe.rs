@@ -1,8 +1,8 @@
 //! `hubbub bench sub`: runs subscribers that count the messages published by other processes.
 
 use super::common::{MAX_CLIENTS, spawn, with_progress};
-use super::receiver::{Item, Receiver};
-use super::report::{Report, RoleTotals};
+use super::receiver::{Arrival, BenchSubscriber};
+use super::report::{BenchReport, RoleTotals};
 use clap::Args;
 use futures::future::join_all;
 use hubbub_console::connect::Globals;
@@ -25,7 +25,7 @@ Examples:
   hubbub bench sub test                     while hubbub bench pub test runs
   hubbub bench sub 'ops.>' --msgs 1M --subs 4
   hubbub bench sub test --msgs 1k --timeout 1m --json | jq .subscribers")]
-pub(super) struct SubArgs {
+pub(super) struct BenchSubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
@@ -50,8 +50,8 @@ struct SubscriberStats {
 }
 
 /// Runs `hubbub bench sub`.
-pub(super) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
-    let subscribers = Receiver::connect_all(globals, &args.channels, args.subs).await?;
+pub(super) async fn run(globals: &Globals, args: BenchSubArgs) -> Result<(), Failure> {
+    let subscribers = BenchSubscriber::connect_all(globals, &args.channels, args.subs).await?;
     print_notice(&format!("subscribed to {}", args.channels.join(" ")));
 
     let received = Arc::new(AtomicU64::new(0));
@@ -65,14 +65,14 @@ pub(super) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
 }
 
 async fn receive(
-    mut receiver: Receiver,
+    mut receiver: BenchSubscriber,
     expected: u64,
     received: Arc<AtomicU64>,
 ) -> SubscriberStats {
     let mut stats = SubscriberStats::default();
     while stats.messages + stats.gaps < expected {
         match receiver.next().await {
-            Item::Message(message) => {
+            Arrival::Message(message) => {
                 let now = clock::now();
                 stats.first_arrival.get_or_insert(now);
                 stats.last_arrival = Some(now);
@@ -80,13 +80,13 @@ async fn receive(
                 stats.bytes += payload_bytes(message.data.get());
                 received.fetch_add(1, Ordering::Relaxed);
             }
-            Item::Gap(missed) => stats.gaps += missed,
-            Item::Idle if stats.first_arrival.is_none() => {}
-            Item::Idle => {
+            Arrival::Gap(missed) => stats.gaps += missed,
+            Arrival::Idle if stats.first_arrival.is_none() => {}
+            Arrival::Idle => {
                 receiver.report("timed out");
                 break;
             }
-            Item::Closed => break,
+            Arrival::Closed => break,
         }
     }
     receiver.close().await;
@@ -98,7 +98,7 @@ fn payload_bytes(json: &str) -> u64 {
     json.len() as u64 - if json.starts_with('"') { 2 } else { 0 }
 }
 
-fn build_report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
+fn build_report(args: &BenchSubArgs, results: &[SubscriberStats]) -> BenchReport {
     let total = |count: fn(&SubscriberStats) -> u64| results.iter().map(count).sum::<u64>();
     let messages = total(|r| r.messages);
     let gaps = total(|r| r.gaps);
@@ -124,7 +124,7 @@ fn build_report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
             format_count(lost)
         ),
     };
-    Report {
+    BenchReport {
         kind: "sub",
         target: args.channels.join(" "),
         roles: vec![role],
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn all_missing_messages_count_as_lost() {
-        let args = SubArgs {
+        let args = BenchSubArgs {
             channels: vec!["a".into(), "b.*".into()],
             msgs: 10,
             subs: 2,

@@ -5,7 +5,7 @@ use super::stamp::Stamp;
 /// One subscriber's counts of the messages from each publisher.
 #[derive(Debug)]
 pub(super) struct Tally {
-    publishers: Vec<Publisher>,
+    publishers: Vec<PublisherTally>,
     /// The index of the publisher that sent the previous message. It likely sent the next one too.
     last_publisher: usize,
     /// The number of messages received in order.
@@ -17,7 +17,7 @@ pub(super) struct Tally {
 }
 
 #[derive(Debug)]
-struct Publisher {
+struct PublisherTally {
     name: String,
     /// The number of messages that the publisher will send.
     total: u64,
@@ -30,7 +30,7 @@ impl Tally {
     pub(super) fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
         let publishers = publishers.into_iter();
         let publishers = publishers
-            .map(|(name, total)| Publisher {
+            .map(|(name, total)| PublisherTally {
                 name,
                 total,
                 next: 0,

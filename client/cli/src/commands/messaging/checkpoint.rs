@@ -31,10 +31,10 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SEEN_ENTRIES: usize = 1000;
 
 /// The last processed message per channel and origin.
-type Seen = HashMap<(String, String), LastSeen>;
+type Seen = HashMap<(String, String), LastProcessed>;
 
 #[derive(Debug, Clone, Copy)]
-struct LastSeen {
+struct LastProcessed {
     seq: u64,
     /// The value of [`Checkpoint::clock`] when the message was processed, for LRU eviction.
     tick: u64,
@@ -143,7 +143,10 @@ impl Checkpoint {
         let mut seen = Seen::new();
         let mut previous_seqs = HashMap::new();
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
-            seen.insert((channel.clone(), origin.clone()), LastSeen { seq, tick: 0 });
+            seen.insert(
+                (channel.clone(), origin.clone()),
+                LastProcessed { seq, tick: 0 },
+            );
             previous_seqs.insert((channel, origin), seq);
         }
         Ok(Checkpoint {
@@ -247,7 +250,7 @@ impl Checkpoint {
         if message.seq != TRANSIENT_SEQ {
             self.seen.insert(
                 (message.channel, message.origin),
-                LastSeen {
+                LastProcessed {
                     seq: message.seq,
                     tick: self.clock,
                 },

@@ -8,7 +8,7 @@ use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::schedules::{self, ScheduleRequest, ScheduleTime};
 use crate::commands::messaging::template::{self, TemplateContext};
 use crate::commands::runner::joined;
-use crate::progress::Progress;
+use crate::progress::MessageCounter;
 use crate::text_args::free_text;
 use async_io::Timer;
 use clap::Args;
@@ -401,7 +401,7 @@ struct Publisher<'a> {
     sent: u64,
     /// The number of sent messages that the hub has acknowledged.
     confirmed: u64,
-    progress: Progress,
+    progress: MessageCounter,
 }
 
 impl<'a> Publisher<'a> {
@@ -412,7 +412,7 @@ impl<'a> Publisher<'a> {
             json: globals.json,
             sent: 0,
             confirmed: 0,
-            progress: Progress::new(true),
+            progress: MessageCounter::new(true),
         }
     }
 

@@ -225,7 +225,7 @@ struct Subscriber {
 /// An item produced by a [`Subscriber`].
 // Nearly all items are messages, so boxing them would not help.
 #[allow(clippy::large_enum_variant)]
-enum Item {
+enum Received {
     Message(Message),
     /// The new form of an earlier message, which is shown only to people.
     Amended(Message),
@@ -235,12 +235,12 @@ enum Item {
 
 impl Subscriber {
     /// Returns the next item if one is ready.
-    fn try_next(&mut self) -> Option<Result<Item, Failure>> {
+    fn try_next(&mut self) -> Option<Result<Received, Failure>> {
         if self.is_expired() {
             return Some(Err(self.timeout_failure()));
         }
         if let Some(message) = self.pending_message.take() {
-            return Some(Ok(Item::Message(message)));
+            return Some(Ok(Received::Message(message)));
         }
         while let Some(delivery) = self.subscription.next().now_or_never() {
             match self.handle_delivery(delivery) {
@@ -253,13 +253,13 @@ impl Subscriber {
     }
 
     /// Waits for the next item, failing at the deadline.
-    async fn next(&mut self) -> Result<Item, Failure> {
+    async fn next(&mut self) -> Result<Received, Failure> {
         loop {
             if self.is_expired() {
                 return Err(self.timeout_failure());
             }
             if let Some(message) = self.pending_message.take() {
-                return Ok(Item::Message(message));
+                return Ok(Received::Message(message));
             }
             let save = match self.checkpoint.as_ref().and_then(Checkpoint::next_save) {
                 Some(due) => Either::Left(Timer::at(due)),
@@ -299,7 +299,7 @@ impl Subscriber {
         }
     }
 
-    fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Item>, Failure> {
+    fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Received>, Failure> {
         match delivery {
             Some(Delivery::Message(message)) => match self
                 .checkpoint
@@ -307,7 +307,7 @@ impl Subscriber {
                 .map_or(Continuity::InOrder, |checkpoint| {
                     checkpoint.check_continuity(&message)
                 }) {
-                Continuity::InOrder => Ok(Some(Item::Message(message))),
+                Continuity::InOrder => Ok(Some(Received::Message(message))),
                 Continuity::Duplicate => Ok(None),
                 Continuity::AfterGap(gap) => {
                     self.pending_message = Some(message);
@@ -321,9 +321,9 @@ impl Subscriber {
         }
     }
 
-    fn handle_event(&self, event: Event) -> Option<Item> {
+    fn handle_event(&self, event: Event) -> Option<Received> {
         match event {
-            Event::Amended(message) => Some(Item::Amended(message)),
+            Event::Amended(message) => Some(Received::Amended(message)),
             // The subscription delivers this message too.
             Event::Direct(Direct {
                 channel: Some(channel),
@@ -346,16 +346,16 @@ impl Subscriber {
     }
 }
 
-fn gap_notice(gap: &Gap) -> Item {
+fn gap_notice(gap: &Gap) -> Received {
     let text = render::gap(gap);
     let mut json_line = Vec::new();
     json::push_notice("gap", &text, &mut json_line);
-    Item::Notice(text, Some(json_line))
+    Received::Notice(text, Some(json_line))
 }
 
 /// Converts an event to a notice. The notice has a JSON form only if the event may indicate lost
 /// messages.
-fn event_notice(event: &Event) -> Option<Item> {
+fn event_notice(event: &Event) -> Option<Received> {
     let mut json_line = None;
     if matches!(
         event,
@@ -364,7 +364,7 @@ fn event_notice(event: &Event) -> Option<Item> {
         let (code, text) = render::event_as_notice(event)?;
         json::push_notice(code, &text, json_line.insert(Vec::new()));
     }
-    Some(Item::Notice(render::event_text(event)?, json_line))
+    Some(Received::Notice(render::event_text(event)?, json_line))
 }
 
 async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<(), Failure> {
@@ -416,7 +416,7 @@ async fn print_to(
             }
         };
         match item {
-            Item::Message(message) => {
+            Received::Message(message) => {
                 if let Some(checkpoint) = &mut subscriber.checkpoint {
                     checkpoint.begin(&message);
                     is_save_due = checkpoint.is_save_overdue();
@@ -427,13 +427,13 @@ async fn print_to(
                 }
                 remaining -= u64::from(!is_tombstone);
             }
-            Item::Amended(message) if is_for_people => print_message(out, &message)?,
-            Item::Amended(_) => {}
-            Item::Notice(_, Some(mut json_line)) if subscriber.format == OutputFormat::Json => {
+            Received::Amended(message) if is_for_people => print_message(out, &message)?,
+            Received::Amended(_) => {}
+            Received::Notice(_, Some(mut json_line)) if subscriber.format == OutputFormat::Json => {
                 json_line.push(b'\n');
                 out.bytes(&json_line)?;
             }
-            Item::Notice(text, _) => {
+            Received::Notice(text, _) => {
                 out.flush()?;
                 print_notice(&text);
             }
@@ -483,7 +483,7 @@ async fn execute(
             }
         };
         match item {
-            Ok(Item::Message(message)) => {
+            Ok(Received::Message(message)) => {
                 remaining -= u64::from(message.deleted_by().is_none());
                 let ticket = subscriber
                     .checkpoint
@@ -494,8 +494,8 @@ async fn execute(
                         .map(move |()| ticket),
                 );
             }
-            Ok(Item::Amended(_)) => {}
-            Ok(Item::Notice(text, _)) => print_notice(&text),
+            Ok(Received::Amended(_)) => {}
+            Ok(Received::Notice(text, _)) => print_notice(&text),
             Err(failure) => {
                 // Let the running commands finish before failing.
                 while let Some(ticket) = running.next().await {

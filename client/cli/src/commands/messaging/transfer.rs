@@ -1,7 +1,7 @@
 //! `hubbub history --export` and `hubbub import`, which transfer channel history as JSON Lines.
 
 use crate::commands::target;
-use crate::progress::Progress;
+use crate::progress::MessageCounter;
 use chrono::DateTime;
 use clap::Args;
 use hubbub_client::reply::{HistoryReply, ImportReply};
@@ -47,7 +47,7 @@ pub(crate) async fn export(
     let channel = target::resolve(&client, channel).await?;
     let mut out = Output::lock();
     // Progress output would interleave with the messages on a terminal.
-    let mut progress = Progress::new(!std::io::stdout().is_terminal());
+    let mut progress = MessageCounter::new(!std::io::stdout().is_terminal());
     let mut count = 0;
     let mut first_time = None;
     let mut missing_servers = BTreeSet::new();
@@ -168,7 +168,7 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
         batch: Vec::new(),
         added: 0,
     };
-    let mut progress = Progress::new(true);
+    let mut progress = MessageCounter::new(true);
     let mut line = String::new();
     let mut line_number = 0;
     let mut count = 0;

@@ -29,10 +29,10 @@ The name must be unused, unless you own the channel or are an admin.")]
     },
     /// Add members, who can then read the whole history
     #[command(after_help = "Example:\n  hubbub private add leads carol")]
-    Add(ChangeArgs),
+    Add(ChangeMembersArgs),
     /// Remove members
     #[command(after_help = "Example:\n  hubbub private remove leads bob")]
-    Remove(ChangeArgs),
+    Remove(ChangeMembersArgs),
     /// Make a private channel public, including its history
     #[command(after_help = "Example:\n  hubbub private off leads")]
     Off {
@@ -42,7 +42,7 @@ The name must be unused, unless you own the channel or are an admin.")]
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ChangeArgs {
+pub(crate) struct ChangeMembersArgs {
     /// Channel name
     channel: String,
     /// Account names

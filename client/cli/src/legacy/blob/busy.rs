@@ -89,7 +89,7 @@ struct ClientResult {
 }
 
 /// The aggregated results of all clients.
-struct Report {
+struct BusyReport {
     clients: u64,
     processes: bool,
     elapsed: Duration,
@@ -118,7 +118,7 @@ pub(super) async fn run(
 
     let completed = AtomicU64::new(0);
     let start = clock::now();
-    let mut report = Report {
+    let mut report = BusyReport {
         clients: args.clients,
         processes: args.processes,
         elapsed: Duration::ZERO,
@@ -241,7 +241,7 @@ async fn spawn_and_collect(server: &Endpoint) -> Result<ClientResult, String> {
     serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
 }
 
-impl Report {
+impl BusyReport {
     fn failed(&self) -> u64 {
         (self.clients * REQUESTS_PER_CLIENT).saturating_sub(self.succeeded)
     }
@@ -346,13 +346,13 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn sample_report(succeeded: u64, failures: Vec<(u8, String)>) -> Report {
+    fn sample_report(succeeded: u64, failures: Vec<(u8, String)>) -> BusyReport {
         let mut request_latencies = Latencies::new();
         for ms in 1..=100 {
             request_latencies.record(Duration::from_millis(ms));
         }
         let elapsed = Duration::from_millis(500);
-        Report {
+        BusyReport {
             clients: 100,
             processes: false,
             elapsed,

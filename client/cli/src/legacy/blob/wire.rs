@@ -1,7 +1,7 @@
 //! The client side of the blob protocol.
 //!
 //! Each connection carries one request and one response. The response decoder performs no I/O;
-//! [`Connection`] owns the socket.
+//! [`BlobConnection`] owns the socket.
 
 use crate::legacy::connection::{RequestError, with_timeout};
 use async_io::Async;
@@ -182,15 +182,15 @@ pub(super) struct Endpoint {
 }
 
 /// A connection, which carries one request and its response.
-pub(super) struct Connection {
+pub(super) struct BlobConnection {
     stream: Async<TcpStream>,
     endpoint: Endpoint,
 }
 
 impl Endpoint {
-    pub(super) async fn connect(&self) -> Result<Connection, RequestError> {
+    pub(super) async fn connect(&self) -> Result<BlobConnection, RequestError> {
         let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
-        Ok(Connection {
+        Ok(BlobConnection {
             stream: with_timeout(self.timeout, connect).await?,
             endpoint: *self,
         })
@@ -204,7 +204,7 @@ impl Endpoint {
     }
 }
 
-impl Connection {
+impl BlobConnection {
     /// Frames and sends the request.
     pub(super) async fn send(&mut self, request: &str) -> Result<(), RequestError> {
         let mut bytes = Vec::with_capacity(4 + request.len());
@@ -222,7 +222,7 @@ impl Connection {
 
     /// Reads the response and closes the connection.
     pub(super) async fn receive(self) -> Result<String, RequestError> {
-        let Connection {
+        let BlobConnection {
             mut stream,
             endpoint,
         } = self;

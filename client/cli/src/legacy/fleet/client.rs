@@ -192,7 +192,7 @@ async fn run_test(
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let coordinator = interruptible(signals, Coordinator::connect(at, timeout)).await??;
 
-    let mut session = Session {
+    let mut session = FleetSession {
         plan,
         quiet: args.quiet,
         coordinator,
@@ -206,7 +206,7 @@ async fn run_test(
 }
 
 /// The state of one test, from requesting a client ID until the coordinator closes the connection.
-struct Session<'a> {
+struct FleetSession<'a> {
     plan: &'a Plan,
     quiet: bool,
     coordinator: Coordinator,
@@ -218,7 +218,7 @@ struct Session<'a> {
     memory_samples: Vec<f64>,
 }
 
-impl Session<'_> {
+impl FleetSession<'_> {
     /// Runs the test. `queue_timeout` limits the wait for a client ID, and `timeout` limits each
     /// later wait for the coordinator.
     async fn run(

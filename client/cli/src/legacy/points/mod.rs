@@ -20,7 +20,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::print_result;
 use hubbub_shared::legacy::POINTS;
 use load::{LoadResult, run_load};
-use report::{Report, ServerResult};
+use report::{LoadReport, ServerResult};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -113,7 +113,7 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
         });
     }
 
-    let report = Report {
+    let report = LoadReport {
         clients,
         concurrency,
         timeout,

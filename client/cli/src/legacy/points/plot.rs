@@ -3,7 +3,7 @@
 //! For each server, the plot shows the fraction of clients that were served within a given time, on
 //! a logarithmic time axis. The SVG is self-contained and supports light and dark color schemes.
 
-use super::report::{Report, ServerResult};
+use super::report::{LoadReport, ServerResult};
 use hubbub_console::units::{format_count, format_latency};
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn y(fraction: f64) -> f64 {
 }
 
 /// Renders the report as an SVG document.
-pub(super) fn draw(report: &Report) -> String {
+pub(super) fn draw(report: &LoadReport) -> String {
     let axis = TimeAxis::covering(&report.servers);
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{HEIGHT}\" \

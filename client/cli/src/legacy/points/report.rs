@@ -19,7 +19,7 @@ pub(super) struct ServerResult {
 
 /// The results for the server under test, followed by those for the blocking server if it was run.
 #[derive(Debug)]
-pub(super) struct Report {
+pub(super) struct LoadReport {
     pub clients: u64,
     pub concurrency: u64,
     pub timeout: Duration,
@@ -30,7 +30,7 @@ pub(super) struct Report {
 /// compatibility with existing scripts.
 const JSON_KEYS: [&str; 2] = ["door", "blocking"];
 
-impl Report {
+impl LoadReport {
     /// Renders the report as text tables.
     pub(super) fn text(&self, style: Style) -> String {
         let mut text = format!(
@@ -129,7 +129,7 @@ pub(super) mod tests {
     use crate::commands::bench::report::Latencies;
 
     /// Returns a report for 1,000 clients, five of which time out on the blocking server.
-    pub(crate) fn example() -> Report {
+    pub(crate) fn example() -> LoadReport {
         let result = |scale: u64, served: u64| {
             let mut latencies = Latencies::new();
             for n in 1..=served {
@@ -151,7 +151,7 @@ pub(super) mod tests {
             name: name.into(),
             result,
         };
-        Report {
+        LoadReport {
             clients: 1000,
             concurrency: 500,
             timeout: Duration::from_secs(30),

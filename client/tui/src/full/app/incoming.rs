@@ -1,11 +1,11 @@
 //! Routes incoming messages and events to their conversations, and decides when to ring the bell.
 
-use super::{App, Identity, Query};
+use super::{App, Query, SessionIdentity};
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::{ChatMessage, EntryKind, id_before, parse_timestamp, text_payload};
 use crate::full::text::mention;
-use crate::inbox::{Incoming, ServiceRequest};
+use crate::inbox::{InboxItem, ServiceRequest};
 use crate::session::SentDirect;
 use hubbub_client::conversation::NotifyLevel;
 use hubbub_client::direct::is_direct_channel;
@@ -32,15 +32,15 @@ enum Urgency {
 
 impl App {
     /// Handles an item from the session's inbox.
-    pub(crate) fn handle_incoming(&mut self, incoming: Incoming) {
+    pub(crate) fn handle_incoming(&mut self, incoming: InboxItem) {
         match incoming {
-            Incoming::Message(message) => self.handle_message(message),
-            Incoming::Gap(gap) => self.handle_gap(&gap),
-            Incoming::Event(event) => self.handle_event(event),
-            Incoming::Change(change) => self.handle_change(change),
-            Incoming::Replayed(serial, result) => self.handle_replayed(serial, result),
-            Incoming::Request(request) => self.handle_request(&request),
-            Incoming::Unsubscribed(pattern) => {
+            InboxItem::Message(message) => self.handle_message(message),
+            InboxItem::Gap(gap) => self.handle_gap(&gap),
+            InboxItem::Event(event) => self.handle_event(event),
+            InboxItem::Change(change) => self.handle_change(change),
+            InboxItem::Replayed(serial, result) => self.handle_replayed(serial, result),
+            InboxItem::Request(request) => self.handle_request(&request),
+            InboxItem::Unsubscribed(pattern) => {
                 let text = format!(
                     "unsubscribed from {pattern}: the hub rejected the subscription; use /join to \
                      retry"
@@ -51,7 +51,7 @@ impl App {
                         .push(now, EntryKind::Error(text.as_str().into()));
                 });
             }
-            Incoming::Closed => self.closed = true,
+            InboxItem::Closed => self.closed = true,
         }
     }
 
@@ -333,7 +333,7 @@ impl App {
     }
 
     /// Updates the client's identity.
-    pub(crate) fn set_identity(&mut self, identity: Identity) {
+    pub(crate) fn set_identity(&mut self, identity: SessionIdentity) {
         let previous = std::mem::replace(&mut self.identity, identity);
         if previous.account != self.identity.account {
             self.switch_account();

@@ -88,7 +88,7 @@ pub(super) enum Effect {
 
 /// The identity of this client on the hub.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Identity {
+pub(super) struct SessionIdentity {
     pub name: String,
     /// The account, if logged in.
     pub account: Option<String>,
@@ -214,7 +214,7 @@ pub(super) struct App {
     pub config: Config,
     pub theme: Theme,
     pub keymap: Keymap,
-    pub identity: Identity,
+    pub identity: SessionIdentity,
     pub connection: ConnectionStatus,
     /// All conversations in list order. Index 0 is always the hub conversation, which displays the
     /// hub's notices.
@@ -283,7 +283,7 @@ pub(super) struct Away {
 }
 
 impl App {
-    pub(super) fn new(config: Config, theme: Theme, identity: Identity, now: i64) -> Self {
+    pub(super) fn new(config: Config, theme: Theme, identity: SessionIdentity, now: i64) -> Self {
         let hub = Conversation::new(ConversationKind::Hub, config.scrollback);
         let live_servers = vec![identity.server.clone()];
         App {

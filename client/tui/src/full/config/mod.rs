@@ -100,9 +100,9 @@ impl Default for Config {
 }
 
 /// A TOML value with its position in the file.
-type Value<'a> = &'a Spanned<DeValue<'a>>;
+type ConfigValue<'a> = &'a Spanned<DeValue<'a>>;
 /// Validates a value and stores it in the configuration.
-type Setter = fn(&mut Config, Value<'_>) -> Result<(), ConfigError>;
+type Setter = fn(&mut Config, ConfigValue<'_>) -> Result<(), ConfigError>;
 
 /// All top-level keys, including the `[keys]` table. The `people` key controls the member list.
 const OPTIONS: &[(&str, Setter)] = &[

@@ -1,7 +1,7 @@
 //! Parsers for the individual configuration values. The caller adds the key and position to their
 //! errors.
 
-use super::{ConfigError, Value};
+use super::{ConfigError, ConfigValue};
 use crate::full::input::keys::Keymap;
 use chrono::NaiveDate;
 use chrono::format::{Item, StrftimeItems};
@@ -32,7 +32,7 @@ const AWAY_AFTER_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(7 * 86_400);
 
 /// Describes a value in an error message.
-fn describe(value: Value<'_>) -> String {
+fn describe(value: ConfigValue<'_>) -> String {
     match value.get_ref() {
         DeValue::String(text) => quote(text),
         DeValue::Integer(number) => number.to_string(),
@@ -45,7 +45,7 @@ fn describe(value: Value<'_>) -> String {
 }
 
 /// Returns an "expected …, found …" error for `value`.
-fn mismatch(value: Value<'_>, expected: impl AsRef<str>) -> ConfigError {
+fn mismatch(value: ConfigValue<'_>, expected: impl AsRef<str>) -> ConfigError {
     ConfigError::new(
         value.span(),
         format!("expected {}, found {}", expected.as_ref(), describe(value)),
@@ -59,7 +59,7 @@ fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str
         .ok_or_else(|| mismatch(value, expected))
 }
 
-pub(super) fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
+pub(super) fn boolean(value: ConfigValue<'_>) -> Result<bool, ConfigError> {
     value
         .get_ref()
         .as_bool()
@@ -67,7 +67,10 @@ pub(super) fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
 }
 
 /// Parses an integer within `bounds`.
-pub(super) fn integer<T>(value: Value<'_>, bounds: RangeInclusive<T>) -> Result<T, ConfigError>
+pub(super) fn integer<T>(
+    value: ConfigValue<'_>,
+    bounds: RangeInclusive<T>,
+) -> Result<T, ConfigError>
 where
     T: TryFrom<i64> + PartialOrd + std::fmt::Display,
 {
@@ -88,7 +91,7 @@ where
 
 /// Parses one of the keywords in `words`, ignoring ASCII case.
 pub(super) fn one_of<T: Copy>(
-    value: Value<'_>,
+    value: ConfigValue<'_>,
     words: &[(&'static str, T)],
 ) -> Result<T, ConfigError> {
     let all = words
@@ -110,7 +113,7 @@ pub(super) fn one_of<T: Copy>(
 }
 
 /// Parses a client name.
-pub(super) fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
+pub(super) fn name(value: ConfigValue<'_>) -> Result<Option<String>, ConfigError> {
     let name = string(value, "a quoted name")?;
     let name =
         ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
@@ -119,7 +122,7 @@ pub(super) fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
 
 /// Parses a list of up to `max_len` strings, converting each with `convert`.
 fn list<T>(
-    value: Value<'_>,
+    value: ConfigValue<'_>,
     max_len: usize,
     expected: &str,
     convert: impl Fn(&str) -> Result<T, String>,
@@ -145,7 +148,7 @@ fn list<T>(
 }
 
 /// Parses a list of channels and patterns.
-pub(super) fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
+pub(super) fn patterns(value: ConfigValue<'_>) -> Result<Vec<Pattern>, ConfigError> {
     let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
     list(
         value,
@@ -156,7 +159,7 @@ pub(super) fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
 }
 
 /// Parses a list of highlight words.
-pub(super) fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
+pub(super) fn words(value: ConfigValue<'_>) -> Result<Vec<String>, ConfigError> {
     let check = |text: &str| match text {
         text if text.trim().is_empty() => Err("a highlight word must not be empty".to_owned()),
         text if text.chars().any(needs_escape) => {
@@ -177,7 +180,7 @@ pub(super) fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Parses an idle duration, or `"never"`.
-pub(super) fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
+pub(super) fn away_after(value: ConfigValue<'_>) -> Result<Option<Duration>, ConfigError> {
     let expected = "a duration from 10s to 7days, such as \"15m\" or \"1h 30m\", or \"never\"";
     let given = string(value, expected)?.trim();
     if given.eq_ignore_ascii_case("never") {
@@ -190,7 +193,7 @@ pub(super) fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigErr
 }
 
 /// Parses a `strftime` format and checks its maximum width.
-pub(super) fn time(value: Value<'_>) -> Result<String, ConfigError> {
+pub(super) fn time(value: ConfigValue<'_>) -> Result<String, ConfigError> {
     let format = string(value, "a time format such as \"%H:%M\"")?;
     match max_time_width(format) {
         Ok(columns) if columns <= MAX_TIME_COLUMNS => Ok(format.to_owned()),
@@ -245,7 +248,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
 }
 
 /// Parses the `[keys]` table, which maps each action to a key or a list of keys.
-pub(super) fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
+pub(super) fn keys(value: ConfigValue<'_>) -> Result<Keymap, ConfigError> {
     let DeValue::Table(table) = value.get_ref() else {
         return Err(mismatch(
             value,

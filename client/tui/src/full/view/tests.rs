@@ -6,7 +6,7 @@ use super::draw;
 use crate::full::app::tests::{join, new_app, press, receive, receive_notification, type_text};
 use crate::full::app::{App, QueryResult};
 use crate::full::model::conversation::Member;
-use crate::inbox::Incoming;
+use crate::inbox::InboxItem;
 use hubbub_client::{Event, Gap};
 use proptest::prelude::*;
 use ratatui::Terminal;
@@ -131,7 +131,7 @@ fn message_style_reflects_priority() {
 #[test]
 fn narrow_screen_hides_sidebars() {
     let mut app = sample_app();
-    app.handle_incoming(Incoming::Event(Event::Disconnected {
+    app.handle_incoming(InboxItem::Event(Event::Disconnected {
         reason: "gone".into(),
     }));
     assert_eq!(
@@ -292,15 +292,15 @@ proptest! {
                     receive(&mut app, "ops", "eve", json!({ text.clone(): [text, 1, null] }))
                 }
                 Step::Disconnect => {
-                    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "x".into() }))
+                    app.handle_incoming(InboxItem::Event(Event::Disconnected { reason: "x".into() }))
                 }
-                Step::Reconnect => app.handle_incoming(Incoming::Event(Event::Reconnected {
+                Step::Reconnect => app.handle_incoming(InboxItem::Event(Event::Reconnected {
                     name: "bob".into(),
                     server: "beta".into(),
                     addr: "b:1".into(),
                     previous_server: "alpha".into(),
                 })),
-                Step::Gap(missed) => app.handle_incoming(Incoming::Gap(Gap {
+                Step::Gap(missed) => app.handle_incoming(InboxItem::Gap(Gap {
                     channel: "ops".into(), origin: "a-1".into(), missed,
                 })),
                 Step::Resize(columns, rows) => size = (columns, rows),

@@ -8,13 +8,13 @@ mod patterns;
 mod sync;
 mod typing;
 
-use super::{App, Effect, Identity, LineResult, Mode, Query, QueryResult};
+use super::{App, Effect, LineResult, Mode, Query, QueryResult, SessionIdentity};
 use crate::full::config::theme::Theme;
 use crate::full::config::{Config, parse};
 use crate::full::input::keys::parse_key;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
-use crate::inbox::Incoming;
+use crate::inbox::InboxItem;
 use crate::parser::Target;
 use chrono::DateTime;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -30,7 +30,7 @@ pub(crate) const NOON: i64 = 1_777_550_400_000;
 pub(crate) fn new_app(config: &str) -> App {
     let config: Config = parse(config).unwrap();
     let theme = Theme::new(crate::full::config::theme::ThemeChoice::None, |_| None);
-    let identity = Identity {
+    let identity = SessionIdentity {
         name: "bob".into(),
         server: "alpha".into(),
         account: None,
@@ -101,7 +101,7 @@ fn receive_with_seq(
         "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp,
         "data": data,
     });
-    app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
+    app.handle_incoming(InboxItem::Message(serde_json::from_value(message).unwrap()));
 }
 
 /// Delivers a message with these headers to `dev`.
@@ -110,7 +110,7 @@ pub(crate) fn receive_notification(app: &mut App, headers: serde_json::Value) {
         "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "",
         "data": "disk full", "headers": headers,
     });
-    app.handle_incoming(Incoming::Message(serde_json::from_value(message).unwrap()));
+    app.handle_incoming(InboxItem::Message(serde_json::from_value(message).unwrap()));
 }
 
 fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
@@ -118,7 +118,7 @@ fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
         .unwrap()
         .to_rfc3339();
     let direct = json!({ "from": from, "origin": origin, "at": timestamp, "data": text });
-    app.handle_incoming(Incoming::Event(Event::Direct(
+    app.handle_incoming(InboxItem::Event(Event::Direct(
         serde_json::from_value(direct).unwrap(),
     )));
 }
@@ -383,7 +383,7 @@ fn disconnect_and_missed_messages_are_reported() {
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 1, json!("one"));
     type_text(&mut app, "half");
-    app.handle_incoming(Incoming::Event(Event::Disconnected {
+    app.handle_incoming(InboxItem::Event(Event::Disconnected {
         reason: "connection reset".into(),
     }));
     app.take_effects();
@@ -393,13 +393,13 @@ fn disconnect_and_missed_messages_are_reported() {
         (Some(NOON), vec![]),
         "no queries while disconnected"
     );
-    app.handle_incoming(Incoming::Gap(Gap {
+    app.handle_incoming(InboxItem::Gap(Gap {
         channel: "ops".into(),
         origin: "beta-0000bb".into(),
         missed: 2,
     }));
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 4, json!("four"));
-    app.handle_incoming(Incoming::Event(Event::Reconnected {
+    app.handle_incoming(InboxItem::Event(Event::Reconnected {
         name: "bob".into(),
         server: "gamma".into(),
         addr: "127.0.0.1:7413".into(),

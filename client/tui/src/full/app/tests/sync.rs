@@ -83,7 +83,7 @@ fn app_with_account() -> App {
 fn counts_stay_exact_while_messages_race_with_replies() {
     let mut app = app_with_account();
     let live =
-        |app: &mut App, seq, text| app.handle_incoming(Incoming::Message(message(seq, text)));
+        |app: &mut App, seq, text| app.handle_incoming(InboxItem::Message(message(seq, text)));
     answer_counts(&mut app, ops(2, 100, 0), |app| {
         live(app, 99, "counted by the hub");
         live(app, 101, "@bob too late for the hub's count");
@@ -117,7 +117,10 @@ fn counts_stay_exact_while_messages_race_with_replies() {
 
     let channel = "ops".into();
     let read = id(102);
-    app.handle_incoming(Incoming::Change(ConversationChange::Read { channel, read }));
+    app.handle_incoming(InboxItem::Change(ConversationChange::Read {
+        channel,
+        read,
+    }));
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
 }
 
@@ -126,7 +129,7 @@ fn messages_watched_before_the_first_count_are_not_a_backlog() {
     let mut app = app_with_account();
     app.activate(1);
     answer_counts(&mut app, ops(2, 3, 0), |app| {
-        app.handle_incoming(Incoming::Message(message(3, "@bob")));
+        app.handle_incoming(InboxItem::Message(message(3, "@bob")));
     });
     assert_eq!(page_request(&mut app).page, Page::Latest);
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
@@ -138,7 +141,7 @@ fn deleted_text_survives_neither_in_a_late_page_nor_a_reconnect() {
     answer_counts(&mut app, ops(2, 2, 0), |_| {});
     app.activate(1);
     let outdated = page_request(&mut app);
-    app.handle_incoming(Incoming::Event(Event::Amended(message(2, ""))));
+    app.handle_incoming(InboxItem::Event(Event::Amended(message(2, ""))));
     answer_page(&mut app, outdated, 1..3, false);
     assert_eq!(entry_texts(&app), [""; 0]);
     let request = page_request(&mut app);
@@ -193,7 +196,7 @@ fn deleted_text_survives_neither_in_search_results_nor_in_command_output() {
         channel: "dev".into(),
         ..message(2, "")
     };
-    app.handle_incoming(Incoming::Event(Event::Amended(elsewhere)));
+    app.handle_incoming(InboxItem::Event(Event::Amended(elsewhere)));
     assert!(!answer(&mut app, outdated));
     let current = take_search(&mut app);
     assert!(answer(&mut app, current));
