@@ -384,7 +384,7 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
         }
     }
     if peer.role == Role::Hub {
-        return build_hub(peer).map_err(|e| format!("{e:#}"));
+        return Ok(hubbub_tests::process::binaries::fresh_hubbubd());
     }
     // Daemons are often in `sbin` directories, which only root's `PATH` includes.
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/local/sbin:/usr/sbin:/sbin";
@@ -398,43 +398,6 @@ pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
             }
             _ => Ok(program),
         })
-}
-
-/// Builds the hub from this checkout and returns its path, unless `HUBBUB_TESTS_HUBBUBD` selects
-/// another build.
-fn build_hub(peer: &Peer) -> Result<PathBuf> {
-    if let Some(path) = std::env::var_os("HUBBUB_TESTS_HUBBUBD") {
-        return Ok(path.into());
-    }
-
-    let exe = std::env::current_exe()?;
-    let release = exe
-        .ancestors()
-        .nth(2)
-        .context("benchmark is not in target/release/deps")?;
-    let target = release
-        .parent()
-        .context("benchmark is not in target/release/deps")?;
-
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
-        .args([
-            "build",
-            "--release",
-            "-p",
-            "hubbub-server",
-            "--manifest-path",
-        ])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
-        .arg("--target-dir")
-        .arg(target)
-        .status()?;
-    ensure!(
-        status.success(),
-        "failed to build hubbubd: {}",
-        peer.install
-    );
-    Ok(target.join("release").join(peer.program))
 }
 
 /// Returns a program's version number, such as `2.15.1`.

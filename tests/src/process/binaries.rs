@@ -13,6 +13,14 @@ pub fn hubbubd() -> PathBuf {
     custom.unwrap_or_else(|| find("hubbubd", &["--package", "hubbub-server"]))
 }
 
+/// Like [`hubbubd`], but also rebuilds a stale binary.
+pub fn fresh_hubbubd() -> PathBuf {
+    if std::env::var_os("HUBBUB_TESTS_HUBBUBD").is_none() {
+        build(&["--package", "hubbub-server"], &profile_dir());
+    }
+    hubbubd()
+}
+
 /// Returns the path of `hubbub`.
 pub fn hubbub() -> PathBuf {
     find("hubbub", &["--package", "hubbub-cli"])
@@ -26,14 +34,17 @@ pub fn example(name: &str) -> PathBuf {
     )
 }
 
-fn find(name: &str, build_args: &[&str]) -> PathBuf {
+fn profile_dir() -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
     // target/<profile>/deps/<test>
-    let profile_dir = test
-        .ancestors()
+    test.ancestors()
         .nth(2)
         .expect("test executable is not in target/<profile>/deps")
-        .to_owned();
+        .to_owned()
+}
+
+fn find(name: &str, build_args: &[&str]) -> PathBuf {
+    let profile_dir = profile_dir();
     let path = profile_dir.join(name);
 
     let _guard = BUILD_LOCK
@@ -56,8 +67,10 @@ fn build(args: &[&str], profile_dir: &Path) {
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .args(["build", "--quiet"])
         .args(args);
-    if profile_dir.ends_with("release") {
-        cargo.arg("--release");
+    if let Some(profile) = profile_dir.file_name()
+        && profile != "debug"
+    {
+        cargo.arg("--profile").arg(profile);
     }
     if let Some(target) = profile_dir.parent() {
         cargo.arg("--target-dir").arg(target);
