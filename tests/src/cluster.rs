@@ -198,6 +198,35 @@ impl Cluster {
     }
 }
 
+/// Waits until `hubs` are connected to each other, have flushed their history, and have the same
+/// accounts, tokens, rules and bans in their caches.
+///
+/// A flush may not save the whole backlog of a flood. If the database is unavailable, use
+/// [`wait_converged`].
+#[track_caller]
+pub fn settle<'a>(hubs: impl IntoIterator<Item = &'a Hub>) {
+    let hubs = Vec::from_iter(hubs);
+    wait_converged(&hubs, wait::current_timeout());
+
+    let mut operators: Vec<Client> = hubs.iter().map(|hub| hub.operator()).collect();
+    // A search of all channels first makes every server flush.
+    operators[0].call("search settle").ok();
+
+    wait::until("the access caches to agree", || {
+        let caches: Vec<Value> = operators.iter_mut().map(cached_access).collect();
+        caches.iter().all(|cache| *cache == caches[0]).then_some(())
+    });
+}
+
+fn cached_access(operator: &mut Client) -> Value {
+    let mut access = operator.call("access").json().clone();
+    // Compare tokens by id, because servers share the time of last use lazily.
+    for token in access["tokens"].as_array_mut().into_iter().flatten() {
+        *token = token["id"].take();
+    }
+    access
+}
+
 /// Waits until every server lists exactly `hubs` as alive, and gets a response from each of them to
 /// a cluster-wide query. Returns the elapsed time.
 #[track_caller]

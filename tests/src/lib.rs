@@ -24,7 +24,7 @@ pub mod workloads;
 pub use canary::Canary;
 pub use client::socket::Socket;
 pub use client::{Client, Event, Reply};
-pub use cluster::Cluster;
+pub use cluster::{Cluster, settle};
 pub use environment::clock::Clock;
 pub use environment::closed_port::ClosedPort;
 pub use environment::network::Network;

@@ -3,7 +3,7 @@
 
 use crate::EXIT_USAGE;
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, wait};
+use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, settle, wait};
 use std::collections::HashMap;
 use std::io::Write;
 use std::path::Path;
@@ -97,15 +97,7 @@ fn resume_continues_after_client_and_server_crashes() {
     // Dropping the program kills it.
     drop(first);
     publish(&hub, 7..=9);
-    wait::until("the last message to be flushed", || {
-        let database = rusqlite::Connection::open(data.path().join("hubbub.db")).ok()?;
-        let query = "SELECT count(*) FROM history WHERE channel = 'ops'";
-        (database
-            .query_row(query, [], |row| row.get::<_, i64>(0))
-            .ok()?
-            == 9)
-            .then_some(())
-    });
+    settle([&hub]);
     hub.kill();
 
     let hub = hub::builder().name("alpha").data_dir(data.path()).start();

@@ -1,6 +1,6 @@
 //! Account and ACL changes apply on every server, including servers that were down at the time.
 
-use hubbub_tests::{Client, Cluster, Encoding, wait};
+use hubbub_tests::{Client, Cluster, Encoding, settle};
 
 /// Creates a token for `account` and logs in with it on server `index`. Returns the client and the
 /// token's ID.
@@ -11,11 +11,9 @@ fn login_with_new_token(cluster: &Cluster, index: usize, account: &str) -> (Clie
         .call(&format!("token create {account}"));
     let field = |key: &str| created.json()[key].as_str().unwrap().to_owned();
     let login = format!("login {}", field("token"));
-    let client = wait::until("the token to be accepted", || {
-        let mut client = cluster.client(index, Encoding::Json);
-        let is_accepted = client.call(&login).lines()[0].starts_with("ok");
-        is_accepted.then_some(client)
-    });
+    settle(cluster.hubs());
+    let mut client = cluster.client(index, Encoding::Json);
+    client.call(&login).ok();
     (client, field("id"))
 }
 

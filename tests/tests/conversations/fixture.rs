@@ -1,7 +1,7 @@
 //! A hub of one or two servers with accounts.
 
 use hubbub_tests::hub::Builder;
-use hubbub_tests::{Client, Encoding, Hub, Storage, wait};
+use hubbub_tests::{Client, Encoding, Hub, Storage, settle};
 use serde_json::{Value, json};
 
 /// The servers of a hub, which has an admin named `root`.
@@ -25,11 +25,7 @@ impl Team {
     ) -> Team {
         let start = |name: &&str| configure(server(storage, name)).start();
         let servers: Vec<_> = ["alpha", "beta"][..count].iter().map(start).collect();
-        for hub in &servers {
-            wait::until("the servers to connect", || {
-                (hub.stat("peers") as usize == count - 1).then_some(())
-            });
-        }
+        settle(&servers);
 
         let operator = servers[0].operator();
         let mut team = Team { servers, operator };

@@ -4,7 +4,7 @@ use crate::fixture::{PASSWORD, add_admin, create_token, login};
 use hubbub_shared::message::headers::RESERVED;
 use hubbub_shared::protocol::limits::MAX_HEADERS;
 use hubbub_tests::client::brokers::Nats;
-use hubbub_tests::{Encoding, Hub, Storage, on_every_store, wait};
+use hubbub_tests::{Encoding, Hub, Storage, on_every_store, settle};
 use serde_json::json;
 
 on_every_store!(hub_publishes_under_a_name_that_no_client_can_take);
@@ -75,8 +75,8 @@ fn hub_publishes_under_a_name_that_no_client_can_take(storage: &Storage) {
     let alpha = storage.hub_named("alpha").run_dir(&run_dir).start();
     let beta = storage.hub_named("beta").run_dir(&run_dir);
     let beta = beta.data_dir(&storage.path().join("beta")).start();
+    settle([&alpha, &beta]);
     let mut readers = [&alpha, &beta].map(|hub| {
-        wait::until("the link", || (hub.stat("peers") == 1).then_some(()));
         let mut reader = hub.operator();
         reader.call("subscribe backup").ok();
         reader

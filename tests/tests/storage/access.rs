@@ -1,7 +1,7 @@
 //! Accounts, tokens, ACLs, the server's welcome message and offline messages in the shared
 //! database.
 
-use hubbub_tests::{Client, Encoding, Hub, Storage, cluster, hub, on_every_store, wait};
+use hubbub_tests::{Client, Encoding, Hub, Storage, hub, on_every_store, settle, wait};
 use serde_json::json;
 
 on_every_store!(
@@ -19,7 +19,7 @@ fn start_peer(storage: &Storage, first: &Hub) -> Hub {
     let second = storage
         .with_store(hub::builder().name("beta").run_dir(first.run_dir()))
         .start();
-    cluster::wait_converged(&[first, &second], wait::DEFAULT_TIMEOUT);
+    settle([first, &second]);
     second
 }
 

@@ -14,7 +14,7 @@ use crate::env_number;
 use checker::{DurabilityChecker, KINDS, Observation};
 use fastrand::Rng;
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::wait;
+use hubbub_tests::{settle, wait};
 use rig::{Plan, Rig};
 use std::fmt::Arguments;
 use std::fs::File;
@@ -91,16 +91,7 @@ fn run(store: Backend, has_skew: bool) {
         .as_str()
         .unwrap()
         .to_owned();
-    for slot in 0..checker::SERVERS {
-        let login = || {
-            rig.hub(slot)
-                .client(hubbub_tests::Encoding::Json)
-                .call(&format!("login {token}"))
-        };
-        wait::until("the token to be accepted", || {
-            login().raw_json().get("ok").map(drop)
-        });
-    }
+    settle((0..checker::SERVERS).map(|slot| rig.hub(slot)));
     let workload = Workload::new(&recorder, rig.addrs, token);
 
     let mut failures = String::new();

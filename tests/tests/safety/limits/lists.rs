@@ -1,7 +1,7 @@
 //! Tests that truncating a long list reply never hides rows that the caller needs, whether those
 //! rows come from the local server or from a peer.
 
-use hubbub_tests::{Cluster, Encoding, wait};
+use hubbub_tests::{Cluster, Encoding, settle, wait};
 use serde_json::json;
 
 #[test]
@@ -28,14 +28,7 @@ fn lists_are_filtered_before_they_are_truncated() {
             .unwrap()
             .to_owned()
     });
-    let mut remote_admin = cluster.hub(1).operator();
-    wait::until("the tokens to replicate", || {
-        (remote_admin.call("access").json()["tokens"]
-            .as_array()?
-            .len()
-            == tokens.len())
-        .then_some(())
-    });
+    settle(cluster.hubs());
 
     // The rows named `hidden`, which the tokens cannot read, sort first and are enough to truncate
     // every list.

@@ -2,7 +2,7 @@
 
 use crate::fixture::{add_account, add_admin, history, login, pipeline};
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{Client, Cluster, Hub, Storage, cluster, hub, on_every_store, wait};
+use hubbub_tests::{Client, Cluster, Hub, Storage, hub, on_every_store, settle, wait};
 
 on_every_store!(
     restart_without_keep_option_preserves_durable_channel,
@@ -281,7 +281,7 @@ fn only_keep_none_removes_stored_retention_through_peer() {
     );
     let mut alpha = storage.hub().start();
     let beta = hub::builder().name("beta").run_dir(alpha.run_dir()).start();
-    cluster::wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
+    settle([&alpha, &beta]);
 
     pipeline(
         &mut beta.operator(),

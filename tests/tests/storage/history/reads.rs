@@ -2,7 +2,7 @@
 
 use crate::history::restart::history_texts;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{Encoding, Hub, Storage, hub, on_every_store, wait};
+use hubbub_tests::{Encoding, Hub, Storage, hub, on_every_store, settle};
 use serde_json::{Value, json};
 
 on_every_store!(
@@ -286,11 +286,7 @@ fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
     let mut hub = start();
     let mut client = hub.client(Encoding::Json);
     client.call("publish ops short").ok();
-    wait::until("the flush", || {
-        storage
-            .sql("SELECT seq FROM history WHERE channel = 'ops'")
-            .pop()
-    });
+    settle([&hub]);
 
     // `short` and the last message would fit within the limit together. However, the message
     // between them is evicted, so `short` must be evicted too, or the history would have a gap.
