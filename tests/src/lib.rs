@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod environment;
 pub mod exit;
 pub mod hub;
+pub mod load;
 mod noise;
 pub mod prerequisite;
 pub mod process;

@@ -20,8 +20,9 @@ pub fn current_timeout() -> Duration {
 }
 
 /// Raises [`current_timeout`] on this thread, for a test that needs many seconds of the hub's CPU
-/// time.
+/// time, and [reserves a core](crate::load::reserve_core).
 pub fn allow_long_operations() {
+    crate::load::reserve_core();
     THREAD_TIMEOUT.set(7 * DEFAULT_TIMEOUT);
 }
 

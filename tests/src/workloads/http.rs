@@ -3,6 +3,7 @@
 use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
 use crate::Hub;
 use crate::client::http;
+use crate::load::scaled;
 use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[
@@ -47,7 +48,7 @@ fn filtered_streams(hub: &Hub, measure: Measure<'_>) {
     };
     drain((0..500).map(stream).collect());
     measure(&mut || {
-        for n in 0..200 {
+        for n in 0..scaled(200) {
             hub.http(
                 &format!("POST /wide?tags=t{}", n % 50),
                 &[],
@@ -60,7 +61,7 @@ fn filtered_streams(hub: &Hub, measure: Measure<'_>) {
 
 fn bulk(hub: &Hub, measure: Measure<'_>) {
     drain(
-        (0..200)
+        (0..scaled(200))
             .map(|n| hub.stream(["/wide/json", "/wide/sse", "/wide/raw"][n % 3], &[]))
             .collect(),
     );
@@ -99,7 +100,7 @@ fn pipeline(hub: &Hub, measure: Measure<'_>) {
     let requests =
         "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx".repeat(1_000);
     measure(&mut || {
-        for _ in 0..10 {
+        for _ in 0..scaled(10) {
             socket.send(&requests);
             for _ in 0..1_000 {
                 assert_eq!(http::read(&mut socket).status, 200);

@@ -2,7 +2,7 @@
 //!
 //! While a workload runs, uninvolved *bystander* clients ping the hub, to measure how much the
 //! workload delays other clients. The `latency` benchmark and the `hostile` suite use these
-//! workloads.
+//! workloads. Their names give the sizes in an optimized build; see [`crate::load::scaled`].
 
 mod http;
 mod mqtt;

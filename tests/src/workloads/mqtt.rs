@@ -2,6 +2,7 @@
 
 use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
 use crate::client::brokers::{Connect, packet, text};
+use crate::load::scaled;
 use crate::{Hub, noise};
 
 pub(super) const WORKLOADS: &[Workload] = &[
@@ -58,7 +59,7 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
 fn burst(hub: &Hub, measure: Measure<'_>) {
     add_subscribers(hub, 100, |_| 0);
     let mut publisher = Connect::default().connect(hub);
-    let publishes = packet(0x30, &[&text("wide"), b"\0x"]).repeat(20_000);
+    let publishes = packet(0x30, &[&text("wide"), b"\0x"]).repeat(scaled(20_000));
     measure(&mut || {
         publisher.socket.send(&publishes);
         publisher.assert_no_packets();

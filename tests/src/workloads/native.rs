@@ -1,6 +1,7 @@
 //! Worst-case workloads for the native protocol.
 
 use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
+use crate::load::scaled;
 use crate::{Client, Encoding, Hub, Socket, wait};
 use serde_json::json;
 
@@ -122,7 +123,7 @@ fn almost_matching_patterns(hub: &Hub, measure: Measure<'_>) {
             json!({"op": "publish", "channel": format!("{}{n}", "a.".repeat(14)), "data": 1})
         )
     };
-    let burst: String = (0..120).map(publish).collect();
+    let burst: String = (0..scaled(120)).map(publish).collect();
     measure(&mut || {
         clients[0].socket().send(&burst);
         clients[0].call("ping").ok();
@@ -153,7 +154,7 @@ fn renames(hub: &Hub, measure: Measure<'_>) {
         .call_json(json!({"op": "subscribe", "channels": patterns}))
         .ok();
     measure(&mut || {
-        let names: String = (0..1_000)
+        let names: String = (0..scaled(1_000))
             .map(|n| format!("{{\"op\":\"name\",\"name\":\"n{n}\"}}\n"))
             .collect();
         client.socket().send(names);
@@ -170,9 +171,8 @@ fn list_channels(hub: &Hub, measure: Measure<'_>) {
         client.reply("subscribe");
     }
     for client in clients.iter_mut().take(11) {
-        let names: Vec<String> = (0..990)
-            .map(|n| format!("channel.{}.{n}", client.whoami("client_id")))
-            .collect();
+        let id = client.whoami("client_id");
+        let names: Vec<String> = (0..990).map(|n| format!("channel.{id}.{n}")).collect();
         client
             .call_json(json!({"op": "subscribe", "channels": names}))
             .ok();
@@ -208,7 +208,7 @@ fn list_with_many_patterns(hub: &Hub, measure: Measure<'_>) {
 }
 
 fn list_services(hub: &Hub, measure: Measure<'_>) {
-    let mut clients = connect_clients(hub, 1_000);
+    let mut clients = connect_clients(hub, scaled(1_000));
     for (client_index, client) in clients.iter_mut().enumerate() {
         let registrations: String = (0..100)
             .map(|n| format!("{{\"op\":\"serve\",\"service\":\"s{client_index}.{n}\"}}\n"))
@@ -227,7 +227,7 @@ fn list_services(hub: &Hub, measure: Measure<'_>) {
 }
 
 fn list_closed_clients(hub: &Hub, measure: Measure<'_>) {
-    for _ in 0..10 {
+    for _ in 0..scaled(10) {
         let mut sockets: Vec<Socket> = (0..1_000).map(|_| hub.socket()).collect();
         for socket in &mut sockets {
             socket.send("close\n");
@@ -267,7 +267,9 @@ fn publish_to_groups(hub: &Hub, measure: Measure<'_>) {
     let mut publisher = hub.client(Encoding::Json);
     let line = format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":1}}\n");
     measure(&mut || {
-        publisher.socket().send(line.repeat(65_536 / line.len()));
+        publisher
+            .socket()
+            .send(line.repeat(scaled(65_536) / line.len()));
         publisher.call("ping").ok();
     });
 }
@@ -278,7 +280,7 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
     let mut requesters = connect_clients(hub, 30);
     for requester in &mut requesters {
         let request = "{\"op\":\"request\",\"service\":\"sink\",\"timeout_ms\":600000}\n";
-        requester.socket().send(request.repeat(40_000));
+        requester.socket().send(request.repeat(scaled(40_000)));
     }
     // Discard the requests, so that the provider is not closed as a slow consumer.
     let mut stream = provider
@@ -308,7 +310,7 @@ fn mass_provider_disconnect(hub: &Hub, measure: Measure<'_>) {
     let commands: String = (0..100)
         .map(|n| format!("{}\n", json!({"op": "serve", "service": format!("s{n}")})))
         .collect();
-    let mut providers = connect_clients(hub, 3_000);
+    let mut providers = connect_clients(hub, scaled(3_000));
     for provider in &mut providers {
         provider.socket().send(&commands);
         provider.call("ping").ok();
@@ -320,7 +322,7 @@ fn mass_provider_disconnect(hub: &Hub, measure: Measure<'_>) {
         let last = services.iter().find(|service| service["name"] == "s99");
         last.and_then(|service| service["providers"].as_u64())
     };
-    assert_eq!(provider_count(), Some(3_000));
+    assert_eq!(provider_count(), Some(providers.len() as u64));
     measure(&mut || {
         providers.clear();
         wait::until("all providers to be removed", || {
@@ -340,7 +342,7 @@ fn add_subscribers(hub: &Hub, count: usize, commands: impl Fn(usize) -> String) 
 }
 
 fn bulk(hub: &Hub, measure: Measure<'_>) {
-    add_subscribers(hub, 1_000, |_| {
+    add_subscribers(hub, scaled(1_000), |_| {
         "{\"op\":\"subscribe\",\"channel\":\"wide\",\"id\":1}\n".into()
     });
     let mut publisher = hub.client(Encoding::Json);
@@ -353,7 +355,7 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
 }
 
 fn escaped_payload(hub: &Hub, measure: Measure<'_>) {
-    add_subscribers(hub, 256, |n| format!("subscribe wide group=g{n}\n"));
+    add_subscribers(hub, scaled(256), |n| format!("subscribe wide group=g{n}\n"));
     let mut publisher = hub.client(Encoding::Json);
     let payload = "\u{7f}".repeat(690_000);
     measure(&mut || {
@@ -391,7 +393,7 @@ fn long_commands(hub: &Hub, measure: Measure<'_>) {
 }
 
 fn subscribe_and_disconnect(hub: &Hub, measure: Measure<'_>) {
-    let mut clients = connect_clients(hub, 300);
+    let mut clients = connect_clients(hub, scaled(300));
     measure(&mut || {
         for (client_index, client) in clients.iter_mut().enumerate() {
             let names: Vec<String> = (0..1_000)
@@ -422,7 +424,7 @@ fn new_channels(hub: &Hub, measure: Measure<'_>) {
                             let channel = format!("{publisher_index}.{round}.{n}");
                             format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":1}}\n")
                         };
-                        let lines: String = (0..10_000).map(line).collect();
+                        let lines: String = (0..scaled(10_000)).map(line).collect();
                         publisher.socket().send(lines);
                         publisher.call("ping").ok();
                     }

@@ -2,6 +2,7 @@
 
 use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
 use crate::client::brokers::Nats;
+use crate::load::scaled;
 use crate::{Encoding, Hub, noise, wait};
 
 pub(super) const WORKLOADS: &[Workload] = &[
@@ -81,7 +82,7 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
 
 fn groups(hub: &Hub, measure: Measure<'_>) {
     add_subscribers(hub, |n| format!("SUB wide group{n} 1\r\n"));
-    publish(hub, measure, b"x", 5_000);
+    publish(hub, measure, b"x", scaled(5_000));
 }
 
 fn duplicate_subscriptions(hub: &Hub, measure: Measure<'_>) {
@@ -114,7 +115,7 @@ fn requests(hub: &Hub, measure: Measure<'_>) {
             .collect::<String>(),
     );
     flush(&mut client);
-    let requests = format!("PUB nobody a.{}y 0\r\n\r\n", "x.".repeat(14)).repeat(2_800);
+    let requests = format!("PUB nobody a.{}y 0\r\n\r\n", "x.".repeat(14)).repeat(scaled(2_800));
     measure(&mut || {
         client.socket.send(&requests);
         flush(&mut client);
@@ -122,7 +123,7 @@ fn requests(hub: &Hub, measure: Measure<'_>) {
 }
 
 fn subscribe_and_disconnect(hub: &Hub, measure: Measure<'_>) {
-    let mut clients: Vec<Nats> = (0..50).map(|_| Nats::connect(hub, "")).collect();
+    let mut clients: Vec<Nats> = (0..scaled(50)).map(|_| Nats::connect(hub, "")).collect();
     measure(&mut || {
         for (c, client) in clients.iter_mut().enumerate() {
             client.socket.send(

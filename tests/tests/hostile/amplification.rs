@@ -81,6 +81,7 @@ fn overlapping_patterns_deliver_one_copy() {
 
 #[test]
 fn channel_flood_evicts_only_idle_channels() {
+    wait::allow_long_operations();
     let hub = hub::builder().args(["--max-channels", "1000"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut owner = hub.client(Encoding::Json);

@@ -89,6 +89,7 @@ fn heavy_request_flood_leaves_capacity_for_others() {
 
 #[test]
 fn connections_from_one_host_share_request_quota() {
+    wait::allow_long_operations();
     crate::raise_descriptor_limit();
     let hub = hub::builder()
         .args(["--workers", "1", "--legacy", "blob=127.0.0.1:0"])

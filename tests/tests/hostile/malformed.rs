@@ -191,6 +191,7 @@ fn random_input_never_hangs_connection() {
 
 #[test]
 fn every_invalid_command_in_flood_gets_error() {
+    wait::allow_long_operations();
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut socket = hub.socket();

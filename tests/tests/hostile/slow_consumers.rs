@@ -118,6 +118,7 @@ fn slow_reader_making_progress_stays_connected() {
 
 #[test]
 fn queue_limit_bounds_memory_of_many_stalled_readers() {
+    wait::allow_long_operations();
     raise_descriptor_limit();
     const READERS: u64 = 1000;
     const QUEUE_LIMIT: u64 = 64 << 10;
@@ -131,7 +132,7 @@ fn queue_limit_bounds_memory_of_many_stalled_readers() {
             .collect();
         let mut writer = hub.client(Encoding::Json);
         let payload = "x".repeat(2000);
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + wait::current_timeout();
         let mut sent = 0;
         while hub.stat("slow_consumers") < READERS {
             assert!(

@@ -13,6 +13,7 @@ fn assert_no_stall(workloads: &[Workload]) {
     for workload in workloads {
         println!("{}", workload.name);
         let stalls = workload.measure(Clock::HubCpu);
+        println!("{stalls:?}");
         let limit = workload.limit * DEBUG_FACTOR;
         assert!(
             stalls.iter().all(|stall| *stall < limit),

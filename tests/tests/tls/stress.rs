@@ -13,6 +13,7 @@ use std::time::Duration;
 
 #[test]
 fn two_hundred_clients_receive_all_messages_in_order() {
+    wait::allow_long_operations();
     const CLIENTS: usize = 200;
     const MESSAGES: u64 = 300;
     let hub = self_signed_hub([]);

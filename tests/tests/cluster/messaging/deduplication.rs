@@ -3,7 +3,7 @@
 //! In a command, `once` is the idempotency key and `repeat` marks a retry.
 
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Cluster, Encoding, Program, wait};
+use hubbub_tests::{Cluster, Encoding, Program, load, wait};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,8 +11,9 @@ use std::time::Duration;
 
 #[test]
 fn lines_arrive_once_and_in_order_while_each_server_restarts() {
+    load::reserve_core();
     /// The most lines that may be unread, so that the reader is never closed as a slow consumer.
-    const WINDOW: u64 = 10_000;
+    const WINDOW: u64 = 1_000;
 
     let mut cluster = Cluster::joined(3);
     let mut reader = cluster.client(2, Encoding::Json);

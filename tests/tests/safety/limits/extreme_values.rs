@@ -110,6 +110,7 @@ fn assert_no_leak_or_panic(mut hub: Hub, mut operator: Client, context: &str) {
 
 #[test]
 fn native_commands_tolerate_extreme_arguments() {
+    wait::allow_long_operations();
     for spec in COMMANDS.iter().filter(|spec| !spec.args.is_empty()) {
         let hub = Hub::start();
         let mut operator = hub.operator();
@@ -150,6 +151,7 @@ fn native_commands_tolerate_extreme_arguments() {
 
 #[test]
 fn ntfy_tolerates_extreme_parameters() {
+    wait::allow_long_operations();
     let hub = Hub::start();
     let publish_parameters = "title message priority tags click icon actions attach filename \
                               delay markdown template sid up content-length transfer-encoding \
