@@ -359,3 +359,24 @@ fn hub_crate_has_no_io_or_runtime() {
         }
     }
 }
+
+/// Other programs must come from `prerequisite::program`, which only system tests may call.
+#[test]
+fn suites_start_no_third_party_program_directly() {
+    let mut pending = vec![workspace_root().join("tests/tests")];
+    while let Some(path) = pending.pop() {
+        if let Ok(entries) = path.read_dir() {
+            pending.extend(entries.map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        for call in text.split("Command::new(\"").skip(1) {
+            let (program, _) = call.split_once('"').unwrap();
+            assert!(
+                ["sh", "timeout"].contains(&program),
+                "{} starts {program}",
+                path.display()
+            );
+        }
+    }
+}
