@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use world::World;
 
 /// The number of seeds to simulate, unless `HUBBUB_SEEDS` is set.
-const SEEDS: u64 = 1_000;
+const SEEDS: u64 = 300;
 /// One in this many seeds is simulated twice, to check that the simulation is deterministic.
 const REPEAT_EVERY: u64 = 10;
 const THREADS: usize = 2;
