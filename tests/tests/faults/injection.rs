@@ -4,7 +4,7 @@ use crate::clients::FaultLog;
 use crate::history::{Entry, Fault, Time};
 use fastrand::Rng;
 use hubbub_tests::{Cluster, Network};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// One fault in a schedule.
 #[derive(Debug, Clone, PartialEq)]
@@ -82,7 +82,7 @@ pub(crate) fn inject(
     network: Option<&Network>,
     log: &FaultLog,
 ) {
-    let started = Instant::now();
+    let mut previous = Duration::ZERO;
     let mut transitions: Vec<(Time, bool, &Step)> = steps
         .iter()
         .flat_map(|step| [(step.start, true, step), (step.end, false, step)])
@@ -90,7 +90,9 @@ pub(crate) fn inject(
     transitions.sort_by_key(|(at, ..)| *at);
     for (at, is_start, step) in transitions {
         // This sleep paces the schedule; it does not wait for a condition.
-        std::thread::sleep(at.saturating_sub(started.elapsed()));
+        // Keep the intervals, so that a slow restart does not use up the time for recovery.
+        std::thread::sleep(at - previous);
+        previous = at;
         if is_start {
             let fault = step.fault;
             let server = step.server;
