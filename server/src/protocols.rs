@@ -11,10 +11,8 @@ use hubbub_hub::outbox::format;
 use hubbub_hub::{Format, Now, TurnContext};
 use hubbub_legacy::{blob, fleet, persistent, points};
 use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::ProtocolError;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,7 +21,7 @@ pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
     http_context: Arc<HttpContext>,
-    attachments: Option<Arc<Attachments>>,
+    attachments: Arc<Attachments>,
     mqtt: Arc<hubbub_mqtt::Mqtt>,
     nats: Arc<hubbub_nats::Nats>,
 }
@@ -31,22 +29,16 @@ pub struct Protocols {
 impl Protocols {
     /// Creates the protocol state. Protocols that store files put them in `data_dir`.
     pub fn new(server: &Arc<Server>, web: &WebConfig, data_dir: &Path) -> Protocols {
-        let attachments = server.engine().ok().map(|engine| {
+        let mut budget = web.max_attachment_bytes;
+        if server.store.is_in_memory {
             // Attachments must not fill an in-memory database.
-            let limit = if engine.store.is_in_memory {
-                server.hub.limits.max_memory / 8
-            } else {
-                usize::MAX
-            };
-            Arc::new(Attachments::new(
-                engine,
-                web.max_attachment_bytes.min(limit),
-            ))
-        });
-        let files = attachments.clone().filter(|_| web.max_attachment_bytes > 0);
+            budget = budget.min(server.hub.limits.max_memory / 8);
+        }
+        let attachments = Arc::new(Attachments::new(&server.engine, budget));
+        let files = (budget > 0 && server.has_shared_database()).then(|| attachments.clone());
 
         let mqtt = hubbub_mqtt::Mqtt::new(server);
-        let nats = hubbub_nats::Nats::new(server);
+        let nats = hubbub_nats::Nats::start(server);
         let websocket_protocols = vec![
             ("mqtt", hubbub_mqtt::factory(&mqtt, true)),
             ("nats", hubbub_nats::factory(&nats, true)),
@@ -74,20 +66,12 @@ impl Protocols {
 
     /// Loads stored protocol state and starts the background tasks.
     ///
-    /// `nats_addr` is the address that NATS clients connect to, if there is one.
-    ///
     /// # Errors
     /// Returns a `storage` error if the database cannot be read.
-    pub async fn start(
-        &self,
-        writer: &Arc<Writer>,
-        nats_addr: Option<SocketAddr>,
-    ) -> Result<(), ProtocolError> {
-        if let Some(attachments) = self.attachments.clone() {
-            rt::spawn(async move { attachments.run_cleanup().await });
-        }
-        self.nats.start(nats_addr, writer);
-        self.mqtt.start(writer).await
+    pub async fn start(&self) -> Result<(), ProtocolError> {
+        let attachments = self.attachments.clone();
+        rt::spawn(async move { attachments.run_cleanup().await });
+        self.mqtt.start().await
     }
 
     /// Loads the state that changed while the server was joining the cluster. Call this after
@@ -103,17 +87,16 @@ impl Protocols {
 
     /// Returns a future that enters lame duck mode: it asks NATS clients to move to other servers,
     /// and gives them time to do so. Await it before draining the server.
-    pub fn lame_duck(&self, writer: &Arc<Writer>) -> BoxFuture<'static, ()> {
+    pub fn lame_duck(&self) -> BoxFuture<'static, ()> {
         let nats = self.nats.clone();
-        let writer = writer.clone();
-        Box::pin(async move { nats.lame_duck(&writer).await })
+        Box::pin(async move { nats.lame_duck().await })
     }
 
     /// Notifies NATS clients that the server is draining.
-    pub async fn announce_drain(&self, writer: &Writer) {
+    pub async fn announce_drain(&self) {
         let mut turn = TurnContext::new(Now::read());
         self.nats.broadcast_info(&mut turn);
-        writer.finish_turn(turn).await;
+        self.server.writer.finish_turn(turn).await;
     }
 
     /// Returns the main client port, which serves the native protocol unless the first bytes

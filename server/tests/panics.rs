@@ -5,18 +5,14 @@
 // These tests call async-std directly, because the server's wrapper around it is private.
 #![allow(clippy::disallowed_methods)]
 
-use hubbub_auth::AccessControl;
-use hubbub_cluster::ClusterView;
 use hubbub_core::{BlockingTask, Server};
 use hubbub_hub::outbox::format;
-use hubbub_hub::{Client, Hub, Now, TurnContext};
+use hubbub_hub::{Client, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_net::writer::Writer;
 use hubbub_runtime::supervisor;
-use hubbub_services::Services;
 use hubbub_shared::clock;
-use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Command;
@@ -83,19 +79,8 @@ impl Protocol for FaultyProtocol {
 }
 
 fn serve() -> (SocketAddr, Arc<Writer>) {
-    let services = Arc::<Services>::default();
-    services.pool.set_max_threads(1);
-    let access = AccessControl::allow_all().into();
-    let cluster = ClusterView::new(
-        "alpha",
-        uuid::Uuid::now_v7(),
-        Now::read(),
-        services.clone(),
-        access,
-    );
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
-    let writer = Writer::start(hub.clone());
-    let server = Arc::new(Server::new(hub, services, Arc::new(cluster), None));
+    let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
+    let writer = server.writer.clone();
     let port = Port {
         format: &format::TEXT,
         detectors: Vec::new(),

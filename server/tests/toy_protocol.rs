@@ -11,20 +11,15 @@ mod stored_formats;
 #[path = "engine/toy_consumer.rs"]
 mod toy_consumer;
 
-use hubbub_auth::AccessControl;
-use hubbub_cluster::ClusterView;
 use hubbub_core::{Caller, Messages, Server};
 use hubbub_http::WebConfig;
-use hubbub_hub::{Client, CloseReason, Format, Hub, Item, Now, Subscription, TurnContext};
+use hubbub_hub::{Client, CloseReason, Format, Item, Subscription, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
-use hubbub_net::writer::Writer;
 use hubbub_server::protocols::Protocols;
-use hubbub_services::Services;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -141,18 +136,8 @@ impl Protocol for ToyProtocol {
 
 /// Starts a server and returns the addresses of its toy and native listeners.
 fn serve() -> [SocketAddr; 2] {
-    let services = Arc::<Services>::default();
-    let cluster = Arc::new(ClusterView::new(
-        "alpha",
-        uuid::Uuid::now_v7(),
-        Now::read(),
-        services.clone(),
-        AccessControl::allow_all().into(),
-    ));
-    let observers: Vec<Arc<dyn hubbub_hub::Observer>> = vec![services.clone(), cluster.clone()];
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), observers));
-    let writer = Writer::start(hub.clone());
-    let server = Arc::new(Server::new(hub, services, cluster, None));
+    let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
+    let writer = server.writer.clone();
     let native = Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port();
     let toy = Port {
         format: &NETSTRINGS,

@@ -5,7 +5,6 @@ use hubbub_core::{Result, Server, TimerMessage};
 use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_store::repository::queue::{ClaimLimits, Job};
@@ -28,7 +27,8 @@ const JOINT_START_S: f64 = 10.0;
 const OUTAGE_POLLS: u32 = 3;
 
 /// Starts the tasks. Call this after the server has connected to its peers.
-pub(super) async fn start(server: &Arc<Server>, engine: &Engine, writer: &Arc<Writer>) {
+pub(super) async fn start(server: &Arc<Server>) {
+    let engine = &server.engine;
     let now = Now::read();
     let servers = server.cluster.list(&server.hub, now);
     let was_running = servers
@@ -42,26 +42,16 @@ pub(super) async fn start(server: &Arc<Server>, engine: &Engine, writer: &Arc<Wr
     rt::spawn(watch_outages(engine.clone(), outage_ms.clone()));
 
     let handler = server.clone();
-    rt::spawn(run(
-        server.clone(),
-        writer.clone(),
-        alerts::TIMER_QUEUE,
-        move |timers| {
-            let server = handler.clone();
-            async move { server.handle_alert_timers(timers).await }
-        },
-    ));
+    rt::spawn(run(server.clone(), alerts::TIMER_QUEUE, move |timers| {
+        let server = handler.clone();
+        async move { server.handle_alert_timers(timers).await }
+    }));
     let handler = server.clone();
-    rt::spawn(run(
-        server.clone(),
-        writer.clone(),
-        monitors::TIMER_QUEUE,
-        move |timers| {
-            let server = handler.clone();
-            let outage_ms = outage_ms.load(Ordering::Relaxed);
-            async move { server.handle_monitor_timers(timers, outage_ms).await }
-        },
-    ));
+    rt::spawn(run(server.clone(), monitors::TIMER_QUEUE, move |timers| {
+        let server = handler.clone();
+        let outage_ms = outage_ms.load(Ordering::Relaxed);
+        async move { server.handle_monitor_timers(timers, outage_ms).await }
+    }));
 }
 
 /// Passes the due timers of a queue to `handle`, and publishes the messages that it returns, until
@@ -70,16 +60,10 @@ pub(super) async fn start(server: &Arc<Server>, engine: &Engine, writer: &Arc<Wr
 /// Errors are ignored, because the timers fire again when their leases expire.
 async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
     server: Arc<Server>,
-    writer: Arc<Writer>,
     queue: &'static str,
     handle: impl Fn(Vec<Job>) -> F,
 ) {
-    let Ok(consumer) = server
-        .engine()
-        .map(|engine| engine.queue(queue).consumer().with_hub_lock())
-    else {
-        return;
-    };
+    let consumer = server.engine.queue(queue).consumer().with_hub_lock();
     while !server.hub.is_draining() {
         let messages = handle(consumer.claim(CLAIM).await)
             .await
@@ -90,7 +74,7 @@ async fn run<F: Future<Output = Result<Vec<TimerMessage>>>>(
         for message in messages {
             receipts.extend(server.publish_timer_message(message, &mut turn));
         }
-        writer.finish_turn(turn).await;
+        server.writer.finish_turn(turn).await;
         join_all(receipts).await;
     }
 }

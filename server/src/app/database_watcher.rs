@@ -1,9 +1,8 @@
 //! A thread that watches PostgreSQL for two things: messages that applications publish through SQL,
 //! which wait in the `incoming` table, and changes in the status of database replication.
 
-use hubbub_core::{EffectContext, PublishIncoming};
-use hubbub_hub::{Hub, Now};
-use hubbub_persistence::Store;
+use hubbub_core::{PublishIncoming, Server};
+use hubbub_hub::Now;
 use hubbub_shared::clock;
 use hubbub_store::{Error, Replication, Watch};
 use std::sync::Arc;
@@ -16,17 +15,10 @@ const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Spawns the watcher thread, which exits when the server starts draining.
-pub(crate) fn start(
-    watch: Box<dyn Watch>,
-    store: &Arc<Store>,
-    hub: &Arc<Hub>,
-    effects: Arc<EffectContext>,
-) -> std::io::Result<()> {
+pub(crate) fn start(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Result<()> {
     let mut watcher = Watcher {
         watch,
-        store: store.clone(),
-        hub: hub.clone(),
-        effects,
+        server,
         in_flight: None,
     };
     // Check once up front, so that the replication status is known before the first client
@@ -40,9 +32,7 @@ pub(crate) fn start(
 
 struct Watcher {
     watch: Box<dyn Watch>,
-    store: Arc<Store>,
-    hub: Arc<Hub>,
-    effects: Arc<EffectContext>,
+    server: Arc<Server>,
     /// Receives the result of the [`PublishIncoming`] job in flight: `true` on success. `None` if
     /// no job is in flight.
     in_flight: Option<Receiver<bool>>,
@@ -51,12 +41,12 @@ struct Watcher {
 impl Watcher {
     fn run(mut self) {
         let mut next_check = clock::now() + REPLICATION_CHECK_INTERVAL;
-        while !self.hub.is_draining() {
+        while !self.server.hub.is_draining() {
             if let Err(error) =
                 self.poll_incoming(next_check.saturating_duration_since(clock::now()))
             {
                 log::debug!("cannot watch the database: {error}");
-                self.store.set_replication(Replication::Unavailable);
+                self.server.store.set_replication(Replication::Unavailable);
                 thread::sleep(RETRY_DELAY);
                 next_check = clock::now();
             }
@@ -86,15 +76,15 @@ impl Watcher {
             .channels_with_sql_messages(PublishIncoming::MAX_MESSAGES)?;
         // A channel cannot be opened while the server is at capacity. Its messages then stay queued
         // in the database.
-        let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();
+        let open = |name: &String| self.server.hub.channels.open(name, Now::read()).ok();
         let channels: Vec<_> = channel_names.iter().filter_map(open).collect();
         if channels.is_empty() {
             return self.watch.wait(timeout);
         }
 
         let (done, in_flight) = mpsc::channel();
-        self.store.write(Box::new(PublishIncoming::new(
-            self.effects.clone(),
+        self.server.store.write(Box::new(PublishIncoming::new(
+            self.server.effects.clone(),
             channels,
             done,
         )));
@@ -104,7 +94,8 @@ impl Watcher {
 
     /// Updates the store's replication status.
     fn check_replication(&mut self) {
-        self.store
+        self.server
+            .store
             .set_replication(self.watch.replication().unwrap_or(Replication::Unavailable));
     }
 }

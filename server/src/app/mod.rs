@@ -82,7 +82,7 @@ async fn serve(
         server.clone(),
         config.drain_deadline,
         reloader,
-        instance.protocols.lame_duck(&instance.writer),
+        instance.protocols.lame_duck(),
     ));
     if config.until_stdin_ends {
         signals::watch_stdin(server.clone(), config.drain_deadline)
@@ -96,7 +96,7 @@ async fn serve(
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
     let discovery = if has_shared_state {
-        Discovery::Database(instance.store.clone())
+        Discovery::Database(server.store.clone())
     } else {
         Discovery::RuntimeDir(bound.runtime_dir)
     };
@@ -105,8 +105,7 @@ async fn serve(
         &config.cluster,
         bound.peer_port,
         discovery,
-        &instance.writer,
-        server.cluster.started,
+        &server.writer,
     )
     .await?;
 
@@ -116,13 +115,10 @@ async fn serve(
         if let Some(watch) = watch {
             // Start the watcher only after connecting to the peers, so that messages published
             // through SQL also reach queue groups on those peers.
-            let store = instance.store.clone();
             let server = server.clone();
-            rt::unblock(move || {
-                database_watcher::start(watch, &store, &server.hub, server.effects.clone())
-            })
-            .await
-            .context("cannot start the database watcher")?;
+            rt::unblock(move || database_watcher::start(watch, server))
+                .await
+                .context("cannot start the database watcher")?;
         }
         announce_ready(
             &config,
@@ -168,7 +164,8 @@ async fn accept(instance: &Instance, main: Listener, extra: Vec<(&'static str, L
     if let Some(tls) = &main.tls {
         rt::spawn(tls.clone().reload_on_change());
     }
-    let run = |listener: Listener, port| listener.run(Arc::new(port), instance.writer.clone());
+    let run =
+        |listener: Listener, port| listener.run(Arc::new(port), instance.server.writer.clone());
     let mut listeners = vec![run(main, instance.protocols.client_port())];
     for (name, listener) in extra {
         listeners.extend(
@@ -187,7 +184,7 @@ async fn until_stopped(
     server: &Server,
     server_manager: &ServerManager,
 ) -> anyhow::Result<()> {
-    let drain_requested = pin!(wait_for_drain_request(server));
+    let drain_requested = pin!(server.drain_requested());
     let name_conflict = pin!(server_manager.wait_for_conflict());
     match select(pin!(work), select(drain_requested, name_conflict)).await {
         Either::Left((result, _)) => result,
@@ -259,16 +256,6 @@ fn announce_ready(
         }
     }
     Ok(())
-}
-
-async fn wait_for_drain_request(server: &Server) -> Duration {
-    loop {
-        let requested = server.drain_requested.listen();
-        if let Some(timeout) = server.drain_timeout() {
-            return timeout;
-        }
-        requested.await;
-    }
 }
 
 /// Removes a file when dropped.

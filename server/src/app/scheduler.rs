@@ -12,11 +12,9 @@ use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext, escaped_len};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, ClaimLimits, Job};
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,11 +35,9 @@ const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
 /// The retry delay after a database error.
 const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// Publishes messages when they are due, until `stop` completes.
-pub(crate) async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
-    let Ok(schedules) = server.schedules() else {
-        return;
-    };
+/// Publishes messages when they are due, until the server drains.
+pub(crate) async fn publish_due(server: Arc<Server>) {
+    let schedules = &server.schedules;
     let next_due = schedules
         .timers
         .query(Tenant::default().id, queue::next_due)
@@ -51,12 +47,12 @@ pub(crate) async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: 
     }
 
     let consumer = schedules.timers.consumer();
-    let mut stop = pin!(stop);
+    let mut stop = pin!(server.drain_requested());
     while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
         // Refresh the ACL cache first, because a sender's credentials may be newer than the cache.
         // If the refresh fails, the leases expire and the jobs are claimed again.
         if server.refresh_acl().await.is_ok() {
-            publish(&server, &writer, &consumer, due).await;
+            publish(&server, &consumer, due).await;
         }
     }
 }
@@ -76,7 +72,7 @@ pub(crate) async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
 }
 
 /// Publishes the claimed schedules, pausing so that subscribers can drain their outboxes.
-async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec<Job>) {
+async fn publish(server: &Server, consumer: &Consumer, due: Vec<Job>) {
     let decode = |job: Job| {
         let lease = job.lease;
         let schedule =
@@ -85,7 +81,7 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
     };
     let mut due = due.into_iter().filter_map(decode).peekable();
     while due.peek().is_some() {
-        writer.input_gate.wait().await;
+        server.writer.input_gate.wait().await;
         let mut turn = TurnContext::new(Now::read());
         let mut bytes = 0;
         let mut receipts = Vec::new();
@@ -96,9 +92,9 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
             let receipt = server.publish_scheduled(&schedule, lease, &mut turn);
             receipts.push((lease, schedule, receipt));
-            writer.yield_if_needed(&mut turn).await;
+            server.writer.yield_if_needed(&mut turn).await;
         }
-        writer.finish_turn(turn).await;
+        server.writer.finish_turn(turn).await;
 
         let mut rejected = Vec::new();
         let mut over_capacity = Vec::new();

@@ -1,16 +1,109 @@
-//! Small background tasks that run for the lifetime of the server.
+//! The background tasks that run for the lifetime of the server.
 
-use super::{MAX_SLEEP, scheduler};
-use hubbub_core::Server;
-use hubbub_hub::{Now, TurnContext};
-use hubbub_net::writer::Writer;
+use super::{MAX_SLEEP, alert_timers, scheduler};
+use futures::channel::oneshot;
+use hubbub_core::{GroupTasks, Result, Server};
+use hubbub_hub::{Now, SysEvent, TurnContext};
+use hubbub_paging::delivery;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
+use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A handle to a server's background tasks.
+pub(super) struct Tasks {
+    server: Arc<Server>,
+    groups: GroupTasks,
+    /// Completes when the routes' dispatcher has stopped.
+    routes_stopped: oneshot::Receiver<()>,
+}
+
+impl Tasks {
+    /// Loads the caches and spawns the tasks. Call this before the first peer or client connects.
+    /// Fails with `storage` if the database cannot be read.
+    pub(super) async fn start(server: &Arc<Server>) -> Result<Tasks> {
+        let Server {
+            hub,
+            writer,
+            store,
+            engine,
+            ..
+        } = &**server;
+        server.channel_sync.refresh(engine).await?;
+        let mut turn = TurnContext::new(Now::read());
+        let joined = SysEvent::ServerJoined {
+            name: &hub.name,
+            origin: &hub.origin,
+        };
+        hub.publish_sys_event(&joined, &mut turn);
+        writer.finish_turn(turn).await;
+
+        rt::spawn(expire_provisional(server.clone()));
+        rt::spawn(expire_replies(server.clone()));
+        rt::spawn(forward_hints(server.clone()));
+        rt::spawn(deliver_results(server.clone()));
+        rt::spawn(enforce_acls(server.clone()));
+        if server.has_shared_database() {
+            rt::spawn(hubbub_engine::follow_commits(store.clone(), writer.clone()));
+        }
+        server.acl.start(engine, writer);
+        server
+            .channel_sync
+            .start(engine, &server.conversations, writer);
+        server.conversations.start(engine, writer).await?;
+        server.routes.start(engine, writer).await?;
+        rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
+
+        let (guard, routes_stopped) = oneshot::channel();
+        rt::spawn(dispatch_routes(server.clone(), guard));
+        Ok(Tasks {
+            server: server.clone(),
+            groups: GroupTasks::start(server).await?,
+            routes_stopped,
+        })
+    }
+
+    /// Loads the changes that peers made before they were connected to this server. If that fails,
+    /// the periodic refresh catches up.
+    pub(super) async fn refresh_caches(&self) {
+        let server = &self.server;
+        let _ = server.channel_sync.refresh(&server.engine).await;
+        let _ = server.routes.refresh(&server.engine).await;
+    }
+
+    /// Starts the tasks that publish messages. Call this after connecting to the peers.
+    pub(super) async fn start_timers(&self) {
+        self.groups.on_peers_connected().await;
+        alert_timers::start(&self.server).await;
+        rt::spawn(scheduler::publish_due(self.server.clone()));
+    }
+
+    /// Waits for the deliveries to route targets that are in progress.
+    pub(super) async fn stop_routes(&mut self) {
+        // After a failed start, no drain has been requested, and the dispatcher keeps running.
+        if self.server.drain_timeout().is_some() {
+            let _ = (&mut self.routes_stopped).await;
+        }
+    }
+
+    /// Commits the outcomes of the remaining jobs. Call this after all clients are closed.
+    pub(super) async fn stop_groups(&mut self) {
+        self.groups.stop().await;
+    }
+}
+
+/// Sends the routes' deliveries until the server drains, and then drops `_guard`.
+async fn dispatch_routes(server: Arc<Server>, _guard: oneshot::Sender<()>) {
+    let routes = server.routes.clone();
+    let max_backlog_bytes = MAX_ROUTE_BACKLOG_BYTES.min(server.hub.limits.max_job_bytes);
+    let engine = server.engine.clone();
+    let stop = async move { server.drain_requested().await };
+    delivery::dispatcher::run(routes, engine, max_backlog_bytes, stop).await;
+}
+
 /// Closes provisional connections, which have not logged in yet, when their login timeout expires.
-pub(super) async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
+async fn expire_provisional(server: Arc<Server>) {
     const INTERVAL: Duration = Duration::from_millis(500);
     loop {
         let added = server.hub.provisional.added.listen();
@@ -21,39 +114,39 @@ pub(super) async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>)
         let mut turn = TurnContext::new(Now::read());
         for client in clients {
             server.expire_provisional(&client, &mut turn);
-            writer.yield_if_needed(&mut turn).await;
+            server.writer.yield_if_needed(&mut turn).await;
         }
-        writer.finish_turn(turn).await;
+        server.writer.finish_turn(turn).await;
         rt::sleep(INTERVAL).await;
     }
 }
 
 /// Delivers the results of the worker pool to the requesting clients.
-pub(super) async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
+async fn deliver_results(server: Arc<Server>) {
     while let Some(outcome) = server.services.pool.next_outcome().await {
         let mut turn = TurnContext::new(Now::read());
         server
             .services
             .on_pool_outcome(&outcome, &server.hub, &mut turn);
-        writer.finish_turn(turn).await;
+        server.writer.finish_turn(turn).await;
     }
 }
 
 /// Forwards this server's invalidation hints to its peers. A hint notifies a peer that data in its
 /// cache has changed in the database.
-pub(super) async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
+async fn forward_hints(server: Arc<Server>) {
     let peers = &server.cluster.peers;
     let outgoing = peers.hints.outgoing();
     loop {
         let hints = outgoing.next().await.into_iter().collect();
         let mut turn = TurnContext::new(Now::read());
         peers.send_hints(hints, &mut turn);
-        writer.finish_turn(turn).await;
+        server.writer.finish_turn(turn).await;
     }
 }
 
 /// Re-authorizes connected clients after ACL changes and token expiry.
-pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
+async fn enforce_acls(server: Arc<Server>) {
     // The first iteration always runs, in case the server crashed between a revocation and its
     // cleanup.
     let mut acl_version = None;
@@ -70,13 +163,13 @@ pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
             rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
             for client in server.hub.clients.all() {
                 server.enforce_acl(&client, &mut turn);
-                writer.yield_if_needed(&mut turn).await;
+                server.writer.yield_if_needed(&mut turn).await;
             }
         }
         // ACL changes that wait for enforcement complete when both this task and `delete_revoked`
         // have dropped `waiters`.
         drop(waiters);
-        writer.finish_turn(turn).await;
+        server.writer.finish_turn(turn).await;
         let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
             Duration::from_millis(u64::try_from(at_ms - clock::unix_ms()).unwrap_or_default())
         });
@@ -85,7 +178,7 @@ pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
 }
 
 /// Times out pending requests at their deadlines.
-pub(super) async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
+async fn expire_replies(server: Arc<Server>) {
     let services = &server.services;
     loop {
         let deadline_changed = services.deadline_changed.listen();
@@ -95,7 +188,7 @@ pub(super) async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
                 if rt::timeout_at(deadline, deadline_changed).await.is_none() {
                     let mut turn = TurnContext::new(Now::read());
                     services.expire(&server.hub, &mut turn);
-                    writer.finish_turn(turn).await;
+                    server.writer.finish_turn(turn).await;
                     rt::acquire_time_slice().await;
                 }
             }

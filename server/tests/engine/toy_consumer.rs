@@ -4,19 +4,14 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
-use hubbub_auth::AccessControl;
-use hubbub_cluster::ClusterView;
 use hubbub_core::{Caller, Server};
 use hubbub_engine::Engine;
 use hubbub_engine::history::{ForwardRead, read_before};
-use hubbub_hub::{Hub, Now, Principal, Retention, TurnContext};
-use hubbub_net::writer::Writer;
-use hubbub_persistence::{RetentionPolicy, Store};
-use hubbub_services::Services;
+use hubbub_hub::{Now, Principal, Retention, TurnContext};
+use hubbub_persistence::RetentionPolicy;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{ClientName, Pattern};
-use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::{Code, clock};
 use hubbub_store::repository::history;
 use hubbub_store::repository::queue::{ClaimLimits, NewJob, enqueue};
@@ -25,32 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Starts a server that has no listener and on which every channel is durable.
-fn start() -> (Server, Arc<Writer>) {
-    let services = Arc::<Services>::default();
-    let access = AccessControl::allow_all().into();
-    let cluster = ClusterView::new(
-        "alpha",
-        uuid::Uuid::now_v7(),
-        Now::read(),
-        services.clone(),
-        access,
-    );
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
-    hub.channels
-        .history
-        .set_rules(vec![(Pattern::parse(">").unwrap(), Retention::default())]);
-
-    let mut database = Sqlite::in_memory(1 << 24).unwrap();
-    let policy = RetentionPolicy::load(&database, &[]).unwrap();
-    hubbub_persistence::restore(&mut database, &policy, &hub).unwrap();
-    let store = Arc::new(Store::start(Box::new(database), None, &hub).unwrap());
-    let writer = Writer::start(hub.clone());
-    let completions = hubbub_engine::run_store_callbacks(store.clone(), writer.clone());
-    std::thread::spawn(|| block_on(completions));
-    (
-        Server::new(hub, services, cluster.into(), Some(store)),
-        writer,
-    )
+fn start() -> Arc<Server> {
+    let database = Sqlite::in_memory(1 << 24).unwrap();
+    let rules = [(Pattern::parse(">").unwrap(), Retention::default())];
+    let mut config = hubbub_test_core::config("alpha");
+    config.has_shared_database = true;
+    config.retention = RetentionPolicy::load(&database, &rules).unwrap();
+    Arc::new(Server::new(config, Box::new(database)).unwrap())
 }
 
 /// An ID that follows those of all messages.
@@ -88,14 +64,14 @@ fn ids_before(
 
 #[test]
 fn task_publishes_and_reads_history_in_both_directions() {
-    let (server, writer) = start();
+    let server = start();
     let name = ClientName::parse("task").unwrap();
     let login = server.access.login(Principal::Anonymous);
     let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
     let publish = |channel: &str, message: &Message<'_>| {
         let mut turn = TurnContext::new(Now::read());
         let receipt = server.publish_message(&caller, channel, message, None, &mut turn);
-        block_on(writer.finish_turn(turn));
+        block_on(server.writer.finish_turn(turn));
         block_on(receipt?).map(|published| published.unwrap().first_id)
     };
 
@@ -113,7 +89,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
         Code::NotAllowed
     );
 
-    let engine = server.engine().unwrap();
+    let engine = &server.engine;
     assert_eq!(read_after(engine, "photos.*", 0), sent);
     assert_eq!(read_after(engine, "photos.new", sent[0].0.hlc), sent[1..]);
     let ids: Vec<_> = sent.iter().map(|(id, _)| *id).collect();
@@ -123,7 +99,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
 
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
-    let engine = start().0.engine().unwrap().clone();
+    let engine = start().engine.clone();
     let at_ms = clock::unix_ms();
     let first_hlc = MessageId::hlc_at(clock::unix_ms());
     // Three of these IDs have the same hybrid logical clock (HLC) value and differ only in
@@ -163,7 +139,7 @@ fn paging_includes_messages_with_equal_hlc() {
 
 #[test]
 fn task_consumes_queue_and_retries_failed_job() {
-    let engine = start().0.engine().unwrap().clone();
+    let engine = start().engine.clone();
     let attempts = block_on(async {
         let queue = engine.queue("thumbnails");
         let consumer = queue.consumer();

@@ -4,18 +4,15 @@
 //! steps in the same order on simulated sockets.
 
 use crate::world::{Event, MS, SEC, Time, World, trace};
-use hubbub_auth::AccessControl;
 use hubbub_cluster::link::frame;
 use hubbub_cluster::membership::{Settings, State};
 use hubbub_cluster::node::{Effect, Node};
 use hubbub_cluster::peers::enqueue;
-use hubbub_cluster::view::{ClusterView, MemberStatus};
+use hubbub_cluster::view::MemberStatus;
 use hubbub_cluster::{Load, Member, Peer};
 use hubbub_core::Server;
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
-use hubbub_hub::{Hub, Now, Remote, SysEvent, TurnContext};
-use hubbub_services::Services;
-use hubbub_shared::protocol::limits::Limits;
+use hubbub_hub::{Now, Remote, SysEvent, TurnContext};
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -124,21 +121,11 @@ impl World {
             version: "0.1.0".into(),
         };
 
-        let services = Arc::<Services>::default();
-        let cluster = Arc::new(ClusterView::new(
-            &name,
-            id,
-            now,
-            services.clone(),
-            AccessControl::allow_all().into(),
-        ));
-        cluster.set_addrs(client_addr, Some(addr));
-        let hub = Hub::new(
-            &name,
-            &cluster.origin,
-            Limits::default(),
-            vec![services.clone(), cluster.clone()],
-        );
+        let mut config = hubbub_test_core::config(&name);
+        config.local.id = id;
+        config.local.started = now;
+        let server = hubbub_test_core::inert_server(config);
+        server.cluster.set_addrs(client_addr, Some(addr));
         let settings = Settings {
             seed: Some(self.rng.u64(..)),
             keys: crate::network::cluster::keys(),
@@ -146,7 +133,7 @@ impl World {
         };
         let process = Process {
             incarnation,
-            server: Arc::new(Server::new(Arc::new(hub), services, cluster, None)),
+            server,
             node: Node::new(me, settings, now),
             links: BTreeMap::new(),
             clients: HashMap::new(),

@@ -1,34 +1,18 @@
 //! The MQTT and NATS fuzz harness. It passes a connection's input directly to an in-process server,
 //! without using sockets.
 
-use hubbub_auth::AccessControl;
-use hubbub_cluster::ClusterView;
-use hubbub_core::Server;
-use hubbub_hub::{CloseReason, Hub, Now, TurnContext};
+use hubbub_hub::{CloseReason, Now, TurnContext};
 use hubbub_net::connection_handler::Input;
 use hubbub_server::protocols::Protocols;
-use hubbub_services::Services;
-use std::sync::Arc;
 
 /// Feeds `data` to the server on two connections: first whole, then in small chunks.
 ///
 /// The second client sees the session and retained messages left by the first.
 pub fn fuzz_session(protocol: &str, data: &[u8]) {
-    let services = Arc::<Services>::default();
-    let cluster = ClusterView::new(
-        "alpha",
-        Default::default(),
-        Now::read(),
-        services.clone(),
-        AccessControl::allow_all().into(),
-    );
-    let hub = Arc::new(Hub::new(
-        "alpha",
-        "alpha-1",
-        crate::limits(),
-        vec![services.clone()],
-    ));
-    let server = Arc::new(Server::new(hub.clone(), services, cluster.into(), None));
+    let mut config = hubbub_test_core::config("alpha");
+    config.limits = crate::limits();
+    let server = hubbub_test_core::inert_server(config);
+    let hub = &server.hub;
     let port = Protocols::new(&server, &Default::default(), "".as_ref())
         .port(protocol)
         .expect("unknown protocol");

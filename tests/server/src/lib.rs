@@ -7,11 +7,11 @@ use async_std::net::{TcpListener, TcpStream};
 use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_auth::records::{Account, Changes, Role, Token, Version};
-use hubbub_auth::{AccessControl, new_token, token_id_and_hash};
+use hubbub_auth::{new_token, token_id_and_hash};
 use hubbub_client::Client;
 use hubbub_cluster::membership::State;
 use hubbub_cluster::view::MemberStatus;
-use hubbub_cluster::{ClusterView, Load, Member};
+use hubbub_cluster::{Load, Member};
 use hubbub_core::Server;
 use hubbub_http::WebConfig;
 use hubbub_hub::{
@@ -19,9 +19,7 @@ use hubbub_hub::{
     Principal, Publisher, TurnContext,
 };
 use hubbub_net::listener::Listener;
-use hubbub_net::writer::Writer;
 use hubbub_server::protocols;
-use hubbub_services::Services;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::limits::Limits;
@@ -47,12 +45,11 @@ pub fn run(test: impl Future<Output = ()>) {
         .expect("the test timed out");
 }
 
-/// An in-process server on a free port, without a database, signal handlers or connections to other
-/// servers.
+/// An in-process server on a free port, without a shared database, signal handlers or connections
+/// to other servers.
 pub struct Hub {
     addr: String,
     pub server: Arc<Server>,
-    writer: Arc<Writer>,
     accept_task: Option<JoinHandle<()>>,
 }
 
@@ -62,33 +59,19 @@ impl Hub {
     }
 
     pub fn with_limits(name: &str, limits: Limits) -> Hub {
-        let services = Arc::<Services>::default();
-        let cluster = Arc::new(ClusterView::new(
-            name,
-            Uuid::now_v7(),
-            Now::read(),
-            services.clone(),
-            AccessControl::allow_all().into(),
-        ));
-        let hub = hubbub_hub::Hub::new(
-            name,
-            &cluster.origin,
-            limits,
-            vec![services.clone(), cluster.clone()],
-        );
-        let writer = Writer::start(Arc::new(hub));
-        let server = Arc::new(Server::new(writer.hub.clone(), services, cluster, None));
         let listener = Listener::bind(hubbub_testkit::port::reserve()).unwrap();
         let addr = listener.local_addr().unwrap();
-        server.cluster.set_addrs(addr, None);
+        let mut config = hubbub_test_core::config(name);
+        config.limits = limits;
+        config.local.client_addr = addr;
+        let server = hubbub_test_core::server(config);
         let port = Arc::new(
             protocols::Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port(),
         );
-        let accept_task = Some(task::spawn(listener.run(port, writer.clone())));
+        let accept_task = Some(task::spawn(listener.run(port, server.writer.clone())));
         Hub {
             addr: addr.to_string(),
             server,
-            writer,
             accept_task,
         }
     }
@@ -102,7 +85,7 @@ impl Hub {
     fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
         let mut turn = TurnContext::new(Now::read());
         let result = f(&self.server.hub, &mut turn);
-        let _ = self.writer.submit(turn);
+        let _ = self.server.writer.submit(turn);
         result
     }
 

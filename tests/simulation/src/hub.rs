@@ -79,11 +79,10 @@ impl Builder<'_> {
         let instance = process
             .block_on(async move { Instance::start(&config, resources).await })
             .expect("failed to start the server");
-        let engine = instance
+        instance
             .server
-            .engine()
-            .expect("the server has no shared state");
-        engine.store.set_replication(Replication::LocalFile);
+            .store
+            .set_replication(Replication::LocalFile);
 
         let host = Rc::new(Host {
             process,
@@ -97,7 +96,7 @@ impl Builder<'_> {
                 version: String::new(),
             },
             view: instance.server.cluster.clone(),
-            writer: instance.writer.clone(),
+            writer: instance.server.writer.clone(),
             connections: Default::default(),
         });
         world.mesh.join(&host);

@@ -26,4 +26,4 @@ pub mod view;
 
 pub use membership::member::{Load, Member};
 pub use peers::peer::Peer;
-pub use view::ClusterView;
+pub use view::{ClusterView, LocalServer};

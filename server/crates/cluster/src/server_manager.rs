@@ -8,7 +8,6 @@ use crate::driver::{Driver, DriverConfig};
 use crate::peer_port::{PeerPort, advertised_addr};
 use crate::{ClusterView, Member};
 use anyhow::Context;
-use hubbub_hub::Now;
 use hubbub_net::writer::Writer;
 use hubbub_persistence::Store;
 use hubbub_runtime::rt;
@@ -56,7 +55,6 @@ impl ServerManager {
         peer_port: PeerPort,
         discovery: Discovery,
         writer: &Arc<Writer>,
-        now: Now,
     ) -> anyhow::Result<ServerManager> {
         let me = advertise(view, config, peer_port.addr);
         let start_driver = |me, keys| {
@@ -67,7 +65,7 @@ impl ServerManager {
                 tcp: peer_port.tcp,
                 udp: peer_port.udp,
             };
-            let driver = Driver::start(writer, view, driver_config, now)
+            let driver = Driver::start(writer, view, driver_config, view.started)
                 .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
             discovery::start(&driver, config).context("cannot start multicast discovery")?;
             anyhow::Ok(driver)
@@ -163,9 +161,7 @@ impl ServerManager {
 /// Replaces the bound addresses with addresses that other hosts can reach, and returns the
 /// identity to gossip.
 fn advertise(view: &ClusterView, config: &ClusterConfig, bound_peer_addr: SocketAddr) -> Member {
-    let client_addr = view
-        .client_addr()
-        .map_or(bound_peer_addr, |bound| advertised_addr(config, bound));
+    let client_addr = advertised_addr(config, view.client_addr());
     let peer_addr = advertised_addr(config, bound_peer_addr);
     view.set_addrs(client_addr, Some(peer_addr));
 

@@ -6,7 +6,6 @@ use super::balancer::{Balancer, PeerLoad, Placement};
 use super::membership::member::{Load, Member, origin};
 use super::membership::{State, Traffic};
 use super::peers::Peers;
-use crate::config::DEFAULT_PEER_TIMEOUT;
 use hubbub_auth::AccessControl;
 use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_net::tls::TlsAcceptor;
@@ -15,8 +14,8 @@ use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -32,6 +31,17 @@ pub struct MemberStatus {
     pub load: Load,
     /// When this entry was copied from the membership.
     pub updated: Now,
+}
+
+/// What a [`ClusterView`] knows about its own server. See there for the fields.
+pub struct LocalServer {
+    pub name: String,
+    pub id: Uuid,
+    pub started: Now,
+    pub client_addr: SocketAddr,
+    pub nats_addr: Option<SocketAddr>,
+    pub tls: Option<Arc<TlsAcceptor>>,
+    pub peer_timeout: Duration,
 }
 
 /// The servers of the cluster, as far as this server knows them.
@@ -52,8 +62,8 @@ pub struct ClusterView {
     pub peers: Peers,
     /// How long a command waits for responses from peers (`--peer-timeout`).
     pub peer_timeout: Duration,
-    /// The TLS configuration for client connections. Unset if TLS is disabled.
-    pub tls: OnceLock<Arc<TlsAcceptor>>,
+    /// The TLS configuration for client connections. `None` if TLS is disabled.
+    pub tls: Option<Arc<TlsAcceptor>>,
     addrs: Mutex<Addrs>,
     members: Mutex<Vec<MemberStatus>>,
     balancer: Mutex<Balancer>,
@@ -67,33 +77,30 @@ pub struct ClusterView {
     pub(super) started_without_all_links: AtomicBool,
 }
 
-#[derive(Default, Clone, Copy)]
+#[derive(Clone, Copy)]
 struct Addrs {
-    client: Option<SocketAddr>,
+    client: SocketAddr,
     peer: Option<SocketAddr>,
 }
 
 impl ClusterView {
-    /// Creates a view with no addresses and no known members.
-    pub fn new(
-        name: &str,
-        id: Uuid,
-        started: Now,
-        services: Arc<Services>,
-        access: Arc<AccessControl>,
-    ) -> Self {
+    /// Creates a view with no known members.
+    pub fn new(local: LocalServer, services: Arc<Services>, access: Arc<AccessControl>) -> Self {
         ClusterView {
-            name: name.to_owned(),
-            id,
-            origin: origin(name, id),
-            started,
-            peers: Peers::new(services, access.clone(), started),
+            peers: Peers::new(services, access.clone(), &local),
+            origin: origin(&local.name, local.id),
+            name: local.name,
+            id: local.id,
+            started: local.started,
             access,
-            peer_timeout: DEFAULT_PEER_TIMEOUT,
-            tls: OnceLock::new(),
-            addrs: Mutex::default(),
+            peer_timeout: local.peer_timeout,
+            tls: local.tls,
+            addrs: Mutex::new(Addrs {
+                client: local.client_addr,
+                peer: None,
+            }),
             members: Mutex::default(),
-            balancer: Mutex::new(Balancer::new(id)),
+            balancer: Mutex::new(Balancer::new(local.id)),
             load: Mutex::default(),
             gossip_bytes: Default::default(),
             is_leaving: AtomicBool::new(false),
@@ -103,14 +110,11 @@ impl ClusterView {
 
     /// Sets the addresses that this server listens on.
     pub fn set_addrs(&self, client: SocketAddr, peer: Option<SocketAddr>) {
-        *self.addrs.lock() = Addrs {
-            client: Some(client),
-            peer,
-        };
+        *self.addrs.lock() = Addrs { client, peer };
     }
 
     /// Returns the address that clients connect to.
-    pub fn client_addr(&self) -> Option<SocketAddr> {
+    pub fn client_addr(&self) -> SocketAddr {
         self.addrs.lock().client
     }
 
@@ -206,8 +210,7 @@ impl ClusterView {
             .into_iter()
             .filter(|s| !s.load.draining)
             .map(|s| s.addr);
-        self.client_addr()
-            .into_iter()
+        std::iter::once(self.client_addr())
             .chain(others)
             .map(|addr| addr.to_string())
             .collect()
@@ -215,7 +218,7 @@ impl ClusterView {
 
     /// Returns the fingerprint of this server's certificate.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
-        self.tls.get().map(|tls| tls.fingerprint())
+        self.tls.as_ref().map(|tls| tls.fingerprint())
     }
 
     /// Returns the certificate fingerprints that the linked peers presented when their links were
@@ -343,7 +346,7 @@ impl ClusterView {
             id: self.id.to_string(),
             name: self.name.clone(),
             pid: std::process::id(),
-            client_addr: addrs.client.map(|a| a.to_string()).unwrap_or_default(),
+            client_addr: addrs.client.to_string(),
             peer_addr: addrs.peer.map(|a| a.to_string()),
             state: if hub.is_draining() {
                 State::Left

@@ -32,7 +32,7 @@ pub use context::suspended::CommandSlot;
 pub use context::task::{BlockingTask, ClientTask};
 pub use context::{
     Call, Caller, Continuation, InvitationDefaults, Outcome, RequestContext, Result, Server,
-    reply_done, run_bulk_read, spawn_then, validate_short_text,
+    ServerConfig, reply_done, run_bulk_read, spawn_then, validate_short_text,
 };
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
@@ -70,6 +70,9 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
     let spec = call.command.spec;
     check_permissions(&call)?;
     check_quotas(&call)?;
+    if needs_shared_database(spec.op) {
+        call.server.require_shared_database()?;
+    }
 
     let operation: fn(Call<'_>) -> Result<Outcome> = match spec.op {
         Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
@@ -167,6 +170,17 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         _ => operation(reborrowed)?,
     };
     Ok(redact(outcome, call.server, call.caller))
+}
+
+/// Returns `true` if every form of a command depends on state that all servers share.
+fn needs_shared_database(op: Op) -> bool {
+    match op {
+        Op::Create | Op::Delete | Op::Import | Op::Group | Op::Private | Op::Members => true,
+        Op::Conversations | Op::Edit | Op::Redact | Op::Search => true,
+        Op::Schedule | Op::Schedules | Op::Cancel => true,
+        Op::Route | Op::PushKey | Op::Alert | Op::Silence | Op::Heartbeat => true,
+        _ => false,
+    }
 }
 
 /// Copies a command out of the input buffer, and passes it to [`run_bulk_read`].

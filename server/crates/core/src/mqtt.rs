@@ -5,7 +5,6 @@ use futures::TryFutureExt;
 use hubbub_auth::Visibility;
 use hubbub_engine::Hint;
 use hubbub_hub::Timestamp;
-use hubbub_persistence::Store;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::{Pattern, quote, validate_channel_name};
@@ -25,9 +24,8 @@ const PAGE_ROWS: usize = 1_000;
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
     let pattern = Pattern::parse(call.command.text("match")?.as_deref().unwrap_or(">"))?;
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let store = store(call.server)?;
+    let store = call.server.store.clone();
     let tenant = call.server.tenant_of(call.caller).id;
-    let store = store.clone();
     let limit = max_rows(&call)?;
     let index = index(call.server)?;
 
@@ -96,7 +94,7 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let not_found = ProtocolError::bad_argument(format!(
         "{channel} has no retained message; use retained to list them"
     ));
-    let store = store(call.server)?.clone();
+    let store = call.server.store.clone();
     let index = index(call.server)?;
     let audit = audit_deletion(&call, format!("retained/{channel}"));
     let deleted = async move {
@@ -120,7 +118,7 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.text("name")?.map(|name| name.into_owned());
     let limit = max_rows(&call)?;
     let tenant = call.server.tenant_of(call.caller).id;
-    let rows = store(call.server)?.query(tenant, move |sql| {
+    let rows = call.server.store.query(tenant, move |sql| {
         let info = |row: sessions::Session| SessionInfo {
             id: row.fence.session.to_string(),
             // Truncate the client id, which may be up to 65,535 bytes long.
@@ -155,7 +153,9 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     let Ok(id) = text.parse() else {
         return Err(not_found);
     };
-    let deleted = store(call.server)?
+    let deleted = call
+        .server
+        .store
         .transact(move |sql| sessions::delete(sql, id))
         .inspect_ok(audit_deletion(&call, format!("session/{id}")));
     spawn_then(call.into_context(), deleted, move |ctx, existed| {
@@ -177,19 +177,9 @@ fn audit_deletion(call: &Call<'_>, object: String) -> impl FnOnce(&bool) + use<>
     }
 }
 
-/// Returns this server's database. If it is not shared with the cluster, it holds only this
-/// server's MQTT state.
-fn store(server: &Server) -> Result<&Arc<Store>> {
-    server.store.as_ref().ok_or_else(no_database)
-}
-
 fn index(server: &Server) -> Result<Arc<dyn RetainedChannels>> {
     let index = server.retained_channels.get().cloned();
-    index.ok_or_else(no_database)
-}
-
-fn no_database() -> ProtocolError {
-    ProtocolError::new(Code::Storage, "this server has no database")
+    index.ok_or_else(|| ProtocolError::new(Code::Internal, "MQTT has not been started"))
 }
 
 /// Returns how many rows fit into the caller's outbox.

@@ -46,6 +46,7 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
 pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
     super::check_permissions(&call)?;
     super::check_quotas(&call)?;
+    call.server.require_shared_database()?;
     store_schedule(call, due, true)
 }
 
@@ -109,7 +110,7 @@ fn store_schedule(
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
-    let schedules = server.schedules()?.clone();
+    let schedules = server.schedules.clone();
     let access = server.access.clone();
     let tenant = client.tenant();
     let commit = async move {
@@ -133,7 +134,7 @@ fn store_schedule(
         |ctx, stored| {
             let (id, at_ms) = stored?;
             let at = Timestamp::from_unix_ms(at_ms).to_string();
-            let in_memory = ctx.server.engine()?.store.is_in_memory;
+            let in_memory = ctx.server.store.is_in_memory;
             Ok(Outcome::Reply(Reply::Schedule(ScheduleReply {
                 id,
                 at,
@@ -238,7 +239,7 @@ pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
     };
     let client = caller.client()?;
     let list = list(
-        server.schedules()?.clone(),
+        server.schedules.clone(),
         filter,
         client.outbox.reply_capacity(),
         client.tenant(),
@@ -259,10 +260,6 @@ pub async fn list_scheduled(
     caller: &Caller,
     patterns: Vec<Pattern>,
 ) -> Result<SchedulesReply> {
-    // A server without a database has no schedules.
-    let Ok(schedules) = server.schedules() else {
-        return Ok(SchedulesReply::default());
-    };
     let client = caller.client()?;
     let access = server.access.clone();
     let login = caller.login.clone();
@@ -280,7 +277,7 @@ pub async fn list_scheduled(
                 .is_ok()
     };
     list(
-        schedules.clone(),
+        server.schedules.clone(),
         filter,
         client.outbox.reply_capacity() / 2,
         client.tenant(),
@@ -428,9 +425,6 @@ pub fn cancel_notification(
         channel,
         &server.access,
     )?;
-    if server.schedules().is_err() {
-        return finish(ctx, false);
-    }
 
     let key = scoped_key(&server.key_scope(caller), channel, sequence);
     let id = sequence.parse().ok();
@@ -459,7 +453,7 @@ impl CancelRequest {
     fn new(server: &Server, caller: &Caller) -> Result<CancelRequest> {
         let client = caller.client()?;
         Ok(CancelRequest {
-            schedules: server.schedules()?.clone(),
+            schedules: server.schedules.clone(),
             access: server.access.clone(),
             name: caller.name.to_string(),
             ip: client.ip(),
@@ -585,9 +579,7 @@ impl Server {
     /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with
     /// `storage`.
     pub async fn delete_revoked_schedules(&self) -> Result<()> {
-        let Ok(schedules) = self.schedules() else {
-            return Ok(());
-        };
+        let schedules = &self.schedules;
         let is_revoked = |sender: &Sender| check_not_revoked(sender, &self.access).is_err();
         let mut senders = schedules.senders().await?;
         senders.retain(is_revoked);
@@ -608,7 +600,7 @@ impl Server {
 
     /// Updates the ACL cache from the database. Fails with `storage`.
     pub async fn refresh_acl(&self) -> Result<()> {
-        self.acl.refresh(self.engine()?).await
+        self.acl.refresh(&self.engine).await
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn search(call: Call<'_>) -> Result<Outcome> {
         )?;
     }
 
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let conversations = server.conversations.clone();
     let channel = request.channel().map(String::from);
     let flush = async move {
@@ -60,7 +60,7 @@ fn fill_page(
     request: Request,
     mut messages: Vec<Message>,
 ) -> Result<Outcome> {
-    let store = &ctx.server.engine()?.store;
+    let store = &ctx.server.store;
     // The reply must fit into the client's outbox.
     let max_bytes = ctx.server.hub.limits.max_queue / 4;
     let scope = Scope {

@@ -50,7 +50,7 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
     let servers = call.server.cluster.list(&call.server.hub, call.turn.now);
-    let store = call.server.store.as_ref().and_then(|store| store.health());
+    let store = call.server.store.health();
     Ok(Outcome::Reply(Reply::Servers(ServersReply {
         servers,
         store,

@@ -1,13 +1,9 @@
 //! Checks that batching and the fast path do not change the effect of a publish.
 
 use super::*;
-use hubbub_auth::AccessControl;
-use hubbub_cluster::ClusterView;
+use hubbub_hub::Subscription;
 use hubbub_hub::outbox::NextWrite;
-use hubbub_hub::{Hub, Subscription};
-use hubbub_services::Services;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::limits::Limits;
 use proptest::prelude::*;
 use std::net::SocketAddr;
 
@@ -22,21 +18,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
-        let services = Arc::<Services>::default();
-        let cluster = Arc::new(ClusterView::new(
-            "alpha",
-            uuid::Uuid::nil(),
-            now,
-            services.clone(),
-            AccessControl::allow_all().into(),
-        ));
-        let hub = Hub::new(
-            "alpha",
-            "alpha-1",
-            Limits::default(),
-            vec![services.clone(), cluster.clone()],
-        );
-        let server = Arc::new(Server::new(Arc::new(hub), services, cluster, None));
+        let mut config = hubbub_test_core::config("alpha");
+        config.local.id = uuid::Uuid::nil();
+        let server = hubbub_test_core::inert_server(config);
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
         let open = |format| server.hub.clients.open(addr, None, format, now);
         let subscriber = open(&format::TEXT);

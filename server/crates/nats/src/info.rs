@@ -4,7 +4,6 @@ use super::subscription::{is_websocket, send};
 use event_listener::Event;
 use hubbub_core::Server;
 use hubbub_hub::{Client, Now, TurnContext};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use parking_lot::Mutex;
@@ -59,27 +58,24 @@ struct Info<'a> {
 }
 
 impl Nats {
-    pub fn new(server: &Arc<Server>) -> Arc<Nats> {
-        Arc::new(Nats {
+    /// Creates the state. If the server has a NATS port, starts tracking those of its peers.
+    pub fn start(server: &Arc<Server>) -> Arc<Nats> {
+        let addr = server.cluster.peers.nats_addr;
+        let nats = Arc::new(Nats {
             server: server.clone(),
             info_clients: Mutex::default(),
             disconnected: Event::new(),
             is_lame_duck: AtomicBool::new(false),
-            addrs: Mutex::default(),
-        })
-    }
-
-    /// Advertises this server's NATS address to its peers and starts tracking theirs.
-    pub fn start(self: &Arc<Self>, addr: Option<SocketAddr>, writer: &Arc<Writer>) {
+            addrs: Mutex::new(Vec::from_iter(addr)),
+        });
         if let Some(addr) = addr {
-            let _ = self.server.cluster.peers.nats_addr.set(addr);
-            *self.addrs.lock() = vec![addr];
-            rt::spawn(self.clone().watch_peers(addr, writer.clone()));
+            rt::spawn(nats.clone().watch_peers(addr));
         }
+        nats
     }
 
     /// Broadcasts `INFO` whenever the set of NATS addresses changes.
-    async fn watch_peers(self: Arc<Self>, own_addr: SocketAddr, writer: Arc<Writer>) {
+    async fn watch_peers(self: Arc<Self>, own_addr: SocketAddr) {
         let cluster = &self.server.cluster;
         loop {
             let changed = cluster.peers.changed.listen();
@@ -95,7 +91,7 @@ impl Nats {
             if std::mem::replace(&mut *self.addrs.lock(), addrs.clone()) != addrs {
                 let mut turn = TurnContext::new(Now::read());
                 self.broadcast_info(&mut turn);
-                writer.finish_turn(turn).await;
+                self.server.writer.finish_turn(turn).await;
             }
             changed.await;
         }
@@ -103,11 +99,11 @@ impl Nats {
 
     /// Announces lame duck mode and rejects new clients. Returns when the notified clients have
     /// disconnected or the grace period ends.
-    pub async fn lame_duck(&self, writer: &Writer) {
+    pub async fn lame_duck(&self) {
         self.is_lame_duck.store(true, Ordering::Relaxed);
         let mut turn = TurnContext::new(Now::read());
         self.broadcast_info(&mut turn);
-        writer.finish_turn(turn).await;
+        self.server.writer.finish_turn(turn).await;
 
         let deadline = clock::now() + GRACE_PERIOD;
         loop {
@@ -167,7 +163,7 @@ impl Nats {
         } else {
             self.addrs.lock().clone()
         };
-        let tls = cluster.tls.get().filter(|_| !is_websocket(client));
+        let tls = cluster.tls.as_ref().filter(|_| !is_websocket(client));
         let client_ip = client.addr.ip().to_canonical();
         let is_advertised = |addr: &SocketAddr| {
             addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback())

@@ -62,7 +62,7 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
                 .server
                 .cluster
                 .tls
-                .get()
+                .as_ref()
                 .is_some_and(|tls| tls.nats_handshake_first);
         if !awaits_tls {
             nats.send_info(client, turn);

@@ -48,7 +48,7 @@ pub(super) struct Dispatcher {
     pub departed: VecDeque<Arc<str>>,
     /// The services offered by each client, by client key.
     pub offered: HashMap<u64, Vec<Arc<str>>>,
-    pub authorizer: Option<Authorizer>,
+    pub authorizer: Authorizer,
 }
 
 impl Dispatcher {
@@ -60,9 +60,9 @@ impl Dispatcher {
         pending: &Pending,
         turn: &TurnContext,
     ) -> Result<(), ProtocolError> {
-        match (&self.authorizer, &pending.kind) {
-            (Some(authorize), PendingKind::Request(request)) => {
-                authorize(client, permission, &request.service, turn.now.unix_ms)
+        match &pending.kind {
+            PendingKind::Request(request) => {
+                (self.authorizer)(client, permission, &request.service, turn.now.unix_ms)
             }
             _ => Ok(()),
         }

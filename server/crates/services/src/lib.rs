@@ -97,10 +97,13 @@ pub struct Services {
     pub pool: Arc<WorkerPool>,
 }
 
-impl Default for Services {
-    /// Creates a registry with only the built-in services.
-    fn default() -> Self {
-        let pool = Arc::<WorkerPool>::default();
+impl Services {
+    /// Creates a registry with only the built-in services, which run on up to `workers` threads.
+    ///
+    /// `authorizer` runs before a request is redelivered to another provider, and before a
+    /// provider's response is accepted.
+    pub fn new(workers: usize, authorizer: Authorizer) -> Self {
+        let pool = Arc::new(WorkerPool::new(pool::Priority::Low, workers));
         let dispatcher = Dispatcher {
             services: builtins()
                 .map(|builtin| (builtin.name.into(), Service::new(builtin.about)))
@@ -112,7 +115,7 @@ impl Default for Services {
             lost_responders: Vec::new(),
             departed: VecDeque::new(),
             offered: HashMap::new(),
-            authorizer: None,
+            authorizer,
         };
         Services {
             dispatcher: Mutex::new(dispatcher),
@@ -122,9 +125,7 @@ impl Default for Services {
             pool,
         }
     }
-}
 
-impl Services {
     /// Registers a client as a provider of a service. If `alias` is set, the requests that this
     /// client receives carry the alias in place of the service name.
     pub fn offer(
@@ -375,12 +376,6 @@ impl Services {
             .fetch_add(charged_bytes, Ordering::Relaxed);
         self.start_request(&mut dispatcher, pending, hub, turn);
         Ok(())
-    }
-
-    /// Sets the permission check. It runs before a request is redelivered to another provider, and
-    /// before a provider's response is accepted.
-    pub fn set_authorizer(&self, authorizer: Authorizer) {
-        self.dispatcher.lock().authorizer = Some(authorizer);
     }
 
     /// Runs a built-in service on the current thread and updates its statistics.

@@ -90,19 +90,12 @@ struct Queue {
     closed: bool,
 }
 
-impl Default for WorkerPool {
-    /// Creates a pool with one low-priority thread.
-    fn default() -> Self {
-        WorkerPool::new(Priority::Low)
-    }
-}
-
 impl WorkerPool {
     /// Creates a pool with one thread.
-    pub fn new(priority: Priority) -> Self {
+    pub fn new(priority: Priority, max_threads: usize) -> Self {
         let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
         let queue = Queue {
-            max_threads: 1,
+            max_threads: max_threads.max(1),
             ..Queue::default()
         };
         let shared = Shared {
@@ -115,11 +108,6 @@ impl WorkerPool {
             shared: Arc::new(shared),
             outcomes,
         }
-    }
-
-    /// Sets the maximum number of threads. A value of 0 is treated as 1.
-    pub fn set_max_threads(&self, threads: usize) {
-        self.shared.queue.lock().max_threads = threads.max(1);
     }
 
     /// Queues a job for a request. Fails with `too-many` if the caller's share of the queue is
@@ -248,7 +236,7 @@ mod tests {
 
     #[test]
     fn cancelled_work_is_not_started() {
-        let pool = WorkerPool::default();
+        let pool = WorkerPool::new(Priority::Low, 1);
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
         let first = pool.submit(flow(1), 1, move |_| {
             receiver
@@ -273,8 +261,7 @@ mod tests {
 
     #[test]
     fn dropping_pool_stops_threads() {
-        let pool = WorkerPool::default();
-        pool.set_max_threads(3);
+        let pool = WorkerPool::new(Priority::Low, 3);
         let tickets: Vec<_> = (0..9)
             .map(|n| pool.submit(flow(n), n, |_| Ok(String::new())))
             .collect();

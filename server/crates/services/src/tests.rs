@@ -48,7 +48,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
-        let services = Arc::<Services>::default();
+        let services = Arc::new(Services::new(1, Box::new(|_, _, _, _| Ok(()))));
         let hub = Hub::new(
             "alpha",
             "alpha-1",

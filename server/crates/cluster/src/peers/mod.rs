@@ -21,6 +21,7 @@ use self::tables::{ClientRow, ClosedRow, Table};
 use super::link::frame::{self, Control, Frame, MAX_ROWS, Row};
 use super::rpc::procedure::CallHandler;
 use super::rpc::responses;
+use crate::LocalServer;
 use event_listener::Event;
 use hubbub_auth::AccessControl;
 use hubbub_hub::dedup::PublishReceipt;
@@ -39,8 +40,8 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -73,9 +74,8 @@ pub struct Peers {
     /// Distributes notices that cached data has changed in the database, from this server and its
     /// peers.
     pub hints: Arc<Hints>,
-    /// The address of this server's NATS listener. Must be set before the first link is
-    /// established.
-    pub nats_addr: OnceLock<SocketAddr>,
+    /// The address of this server's NATS listener.
+    pub nats_addr: Option<SocketAddr>,
     pub(crate) procedures: RwLock<HashMap<&'static str, CallHandler>>,
 }
 
@@ -89,11 +89,11 @@ struct LocalTables {
 }
 
 impl Peers {
-    pub fn new(services: Arc<Services>, access: Arc<AccessControl>, started: Now) -> Peers {
+    pub fn new(services: Arc<Services>, access: Arc<AccessControl>, local: &LocalServer) -> Peers {
         Peers {
             services,
             access,
-            started,
+            started: local.started,
             has_links: AtomicBool::new(false),
             list: RwLock::default(),
             local_tables: Mutex::default(),
@@ -101,7 +101,7 @@ impl Peers {
             interrupted: Mutex::default(),
             changed: Event::new(),
             hints: Arc::default(),
-            nats_addr: OnceLock::new(),
+            nats_addr: local.nats_addr,
             procedures: RwLock::default(),
         }
     }
@@ -172,8 +172,8 @@ impl Peers {
         *peer.unconfirmed.lock() = local_subscribers(hub)
             .map(|client| (client.key, (client, now_us)))
             .collect();
-        if let Some(addr) = self.nats_addr.get() {
-            send(peer, &Control::NatsAddr(*addr), turn);
+        if let Some(addr) = self.nats_addr {
+            send(peer, &Control::NatsAddr(addr), turn);
         }
         self.begin_snapshot(hub, peer, turn);
     }

@@ -75,7 +75,8 @@ pub(crate) fn commit_future(
     ctx: &RequestContext<'_>,
     plan: Plan,
 ) -> Result<impl Future<Output = Result<Option<String>>> + Send + use<>> {
-    let engine = ctx.server.engine()?.clone();
+    ctx.server.require_shared_database()?;
+    let engine = ctx.server.engine.clone();
     let client = ctx.caller.client()?.clone();
     let acl = ctx.server.acl.clone();
     let access = ctx.server.access.clone();

@@ -666,19 +666,16 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
 /// `None`.
 fn list_access(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let server = call.server;
-    let engine = server.engine().ok().cloned();
+    let engine = server.engine.clone();
     let acl = server.acl.clone();
     let access = server.access.clone();
     let tenant = server.tenant_of(call.caller).id;
     let is_admin = access.is_admin(call.caller.login.as_deref());
     let listing = async move {
-        let (last_used, authors) = match engine {
-            Some(engine) => futures::join!(
-                acl.token_last_used(&engine, tenant, account.clone()),
-                OptionFuture::from(is_admin.then(|| acl.authors(&engine, tenant))),
-            ),
-            None => Default::default(),
-        };
+        let (last_used, authors) = futures::join!(
+            acl.token_last_used(&engine, tenant, account.clone()),
+            OptionFuture::from(is_admin.then(|| acl.authors(&engine, tenant))),
+        );
         rt::unblock(move || build_list(&access, account.as_deref(), &last_used, authors.as_ref()))
             .await
     };

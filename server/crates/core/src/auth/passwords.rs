@@ -35,24 +35,18 @@ pub struct PasswordVerifier {
     tarpit: WorkerPool,
 }
 
-impl Default for PasswordVerifier {
-    fn default() -> Self {
+impl PasswordVerifier {
+    /// Creates a verifier that hashes on `workers` threads, up to [`MAX_THREADS`].
+    pub(crate) fn new(workers: usize) -> Self {
         // Use normal priority, because at low priority logins would time out on a busy machine. The
         // CPU time is already limited by `--workers` and the throttle.
-        let pool = WorkerPool::new(Priority::Normal);
+        let pool = WorkerPool::new(Priority::Normal, workers.min(MAX_THREADS));
         PasswordVerifier {
             throttle: Arc::default(),
             url_throttle: Mutex::default(),
             pool,
-            tarpit: WorkerPool::new(Priority::Low),
+            tarpit: WorkerPool::new(Priority::Low, 1),
         }
-    }
-}
-
-impl PasswordVerifier {
-    /// Sets how many passwords are hashed concurrently, up to four.
-    pub fn set_max_threads(&self, threads: usize) {
-        self.pool.set_max_threads(threads.min(MAX_THREADS));
     }
 
     /// Throttles the use of invitations like password logins, and logs any failure. `checked` is the

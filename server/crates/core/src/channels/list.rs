@@ -69,14 +69,9 @@ fn gather_channels(
             }
         })
     };
-    let Some(store) = ctx
-        .server
-        .store
-        .clone()
-        .filter(|_| ctx.caller.client.is_some())
-    else {
+    if ctx.caller.client.is_none() || !ctx.server.has_shared_database() {
         return finish(ctx, Some(StoredChannels::default()));
-    };
+    }
 
     let limits = &ctx.server.hub.limits;
     let query = Arc::new(StoredChannelsQuery {
@@ -86,6 +81,7 @@ fn gather_channels(
         max_bytes: limits.max_queue / 4,
     });
     let tenant = ctx.server.tenant_of(ctx.caller).id;
+    let store = ctx.server.store.clone();
     let filter = query.clone();
     let followers = store.query(tenant, move |sql| {
         conversations::follower_counts(sql, MAX_LIST_ROWS, |name| filter.accepts(name))

@@ -64,8 +64,6 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             retention::parse(time).map_err(ProtocolError::bad_argument)?,
         )),
     };
-    // Fail early if there is no shared database.
-    call.server.engine()?;
     call.server.check_private_owner(call.caller, &name)?;
 
     check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
@@ -182,7 +180,7 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
         }
         Ok(Ok(ChannelChange::Delete))
     };
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let cascade = Cascade {
         channel: name.clone(),
         source: Source::Channel,
@@ -229,7 +227,8 @@ impl Server {
         update: ChannelUpdate,
         now: Now,
     ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
-        let engine = self.engine()?.clone();
+        self.require_shared_database()?;
+        let engine = self.engine.clone();
         let channels = &self.hub.channels;
         let tenant = caller
             .map(|caller| self.tenant_of(caller))

@@ -37,7 +37,7 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
         ))
     })?;
 
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let hub = server.hub.clone();
     turn.consume_budget(raw.len());
     let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(turn.now.unix_ms) + 1);

@@ -87,10 +87,7 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         .cache()
         .account(direct.account())
         .map(|to| to.id());
-    let is_writable = server.engine().is_ok_and(|engine| {
-        let health = engine.store.health();
-        health.is_none_or(|health| health.writable)
-    });
+    let is_writable = server.store.health().is_none_or(|health| health.writable);
     let (Some(from), Some(to), true) = (call.caller.principal().account(), recipient, is_writable)
     else {
         return deliver(call.into_context(), direct);
@@ -177,13 +174,12 @@ fn deliver(ctx: RequestContext<'_>, direct: Direct) -> Result<Outcome> {
     }
 
     let connections = resolve_name(server, &direct.to)?;
-    let engine = server.engine().ok();
-    let engine = engine.filter(|engine| engine.store.has_capacity(direct.payload.get().len()));
-    let Some((routed, engine)) = routed.zip(engine) else {
-        return send_to_connections(ctx, connections, direct);
+    let routed = match routed {
+        Some(routed) if server.store.has_capacity(direct.payload.get().len()) => routed,
+        _ => return send_to_connections(ctx, connections, direct),
     };
     let routes = server.routes.clone();
-    let enqueue = engine.store.transact(move |sql| {
+    let enqueue = server.store.transact(move |sql| {
         let mut wakeups = Wakeups::default();
         enqueue_direct(sql, &routes.table(), &routed, None, &mut wakeups).map(|()| wakeups)
     });

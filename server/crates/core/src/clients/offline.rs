@@ -42,7 +42,7 @@ pub(super) fn store(
     routed: Option<DirectMessage>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let hub = server.hub.clone();
     let now = ctx.turn.now;
     let to = direct.account();

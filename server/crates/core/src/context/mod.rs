@@ -13,22 +13,25 @@ use super::publish::effects::EffectContext;
 use event_listener::Event;
 use futures::future::BoxFuture;
 use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
-use hubbub_cluster::ClusterView;
 use hubbub_cluster::rpc::PeerRequest;
 use hubbub_cluster::rpc::lists::{self, Listing, Merge};
+use hubbub_cluster::{ClusterView, LocalServer};
 use hubbub_engine::channel_sync::ChannelSync;
 use hubbub_engine::conversations::Conversations;
 use hubbub_engine::schedules::Schedules;
-use hubbub_engine::{AclSync, Engine, Inboxes};
+use hubbub_engine::{AclSync, Engine, Inboxes, run_store_callbacks};
 use hubbub_hub::outbox::format;
 use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota, memory};
 use hubbub_hub::{
     Client, CloseReason, CommitReceipt, Hub, Login, Now, PendingCommand, Principal, TurnContext,
     random_name,
 };
+use hubbub_net::writer::Writer;
 use hubbub_paging::delivery::Routes;
-use hubbub_persistence::Store;
+use hubbub_persistence::{RetentionPolicy, Store};
+use hubbub_runtime::files::data_dir::Marker;
 use hubbub_runtime::logging::audit::Actor;
+use hubbub_runtime::rt;
 use hubbub_services::pool::{Priority, WorkerPool};
 use hubbub_services::{GatherRequest, GatherTargets, GatheredResponses, ReplyTo, Services};
 use hubbub_shared::duration;
@@ -43,6 +46,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ROUTE_TESTS_PER_HOUR, MAX_TOKENS_PER_DAY,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::Database;
 use parking_lot::Mutex;
 use read_queue::{ReadQueue, Ticket};
 use std::future::Future;
@@ -79,10 +83,28 @@ pub struct InvitationDefaults {
     pub channels: Vec<String>,
 }
 
+/// The identity and options of a [`Server`].
+pub struct ServerConfig {
+    pub local: LocalServer,
+    pub access: AccessControl,
+    pub limits: Limits,
+    pub retention: RetentionPolicy,
+    /// See [`Server::has_shared_database`].
+    pub has_shared_database: bool,
+    /// The database's marker file, or `None` for an in-memory database.
+    pub marker: Option<Marker>,
+    /// The maximum number of threads for CPU-intensive requests.
+    pub workers: usize,
+    pub invitation_defaults: InvitationDefaults,
+    pub delivery: hubbub_notify::Settings,
+}
+
 /// The components of a server that protocols and commands operate on.
 pub struct Server {
     /// Clients, channels and subscriptions.
     pub hub: Arc<Hub>,
+    /// Sends the queued output of clients and peers.
+    pub writer: Arc<Writer>,
     /// Registered services and pending requests.
     pub services: Arc<Services>,
     /// Cluster membership and the connections to other servers.
@@ -123,45 +145,66 @@ pub struct Server {
     /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
     /// behind other work.
     pub template_pool: WorkerPool,
-    /// The database, or `None` if the server keeps everything in memory.
-    pub store: Option<Arc<Store>>,
-    /// The index of MQTT's retained messages. Set at startup if the server has a database.
+    /// Runs transactions and queries.
+    pub store: Arc<Store>,
+    /// The queues and the history in [`Server::store`].
+    pub engine: Engine,
+    pub schedules: Schedules,
+    /// The index of MQTT's retained messages, which registers itself when that protocol starts.
     pub retained_channels: OnceLock<Arc<dyn RetainedChannels>>,
-    engine: Option<Engine>,
-    schedules: OnceLock<Schedules>,
     /// Notified when a drain (a graceful shutdown) is requested.
-    pub drain_requested: Event,
+    drain_requested: Event,
     drain_timeout: Mutex<Option<Duration>>,
     /// The reduced limits for clients that must log in before they can do anything else.
     pre_login_limits: Limits,
 }
 
 impl Server {
+    /// Restores a server from its database, and starts the store and the writer. Fails if the
+    /// database cannot be read.
     pub fn new(
-        hub: Arc<Hub>,
-        services: Arc<Services>,
-        cluster: Arc<ClusterView>,
-        store: Option<Arc<Store>>,
-    ) -> Server {
-        let Limits {
-            max_line,
-            max_frame,
-            ..
-        } = hub.limits;
-        let max_line = max_line.min(MAX_PRE_LOGIN_BYTES);
-        let max_frame = max_frame.min(MAX_PRE_LOGIN_BYTES);
-        services.set_authorizer(super::services::authorizer(cluster.access.clone()));
-        hub.channels.matcher.exclude(cluster.access.private.clone());
+        config: ServerConfig,
+        mut database: Box<dyn Database>,
+    ) -> std::result::Result<Server, hubbub_store::Error> {
+        let access = Arc::new(config.access);
+        let authorizer = super::services::authorizer(access.clone());
+        let services = Arc::new(Services::new(config.workers, authorizer));
+        let cluster = Arc::new(ClusterView::new(
+            config.local,
+            services.clone(),
+            access.clone(),
+        ));
+        let hub = Arc::new(Hub::new(
+            &cluster.name,
+            &cluster.origin,
+            config.limits,
+            vec![services.clone(), cluster.clone()],
+        ));
+        hub.channels.matcher.exclude(access.private.clone());
+        if config.has_shared_database {
+            hubbub_persistence::restore(&mut *database, &config.retention, &hub)?;
+            hubbub_persistence::acl::restore(&mut *database.reader()?, &access)?;
+        }
+
+        let writer = Writer::start(hub.clone());
+        let store = Arc::new(Store::start(database, config.marker, &hub)?);
+        rt::spawn(run_store_callbacks(store.clone(), writer.clone()));
+        let engine = Engine {
+            store: store.clone(),
+            hints: cluster.peers.hints.clone(),
+        };
+
+        let max_frame = hub.limits.max_frame.min(MAX_PRE_LOGIN_BYTES);
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
         let channel_sync = Arc::new(ChannelSync::new(
             hub.clone(),
             cluster.clone(),
             quotas.clone(),
         ));
-        let routes = Arc::new(Routes::new(hub.clone(), cluster.clone()));
-        Server {
+        let routes = Arc::new(Routes::new(hub.clone(), cluster.clone(), config.delivery));
+        Ok(Server {
             pre_login_limits: Limits {
-                max_line,
+                max_line: hub.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
                 max_frame,
                 max_packet: max_frame,
                 ..hub.limits.clone()
@@ -182,7 +225,7 @@ impl Server {
             is_history_failing: Arc::default(),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
             people_quota: WindowQuota::new(MAX_PEOPLE_CHANGES_PER_DAY, Duration::from_secs(86_400)),
-            invitation_defaults: InvitationDefaults::default(),
+            invitation_defaults: config.invitation_defaults,
             direct_quota: WindowQuota::new(MAX_DIRECT_BYTES_PER_DAY, Duration::from_secs(86_400)),
             snooze_quota: WindowQuota::new(
                 MAX_READER_SNOOZE_BYTES_PER_DAY,
@@ -191,49 +234,37 @@ impl Server {
             acl: AclSync::new(cluster.clone()).into(),
             conversations: Conversations::new(hub.clone(), cluster.clone()).into(),
             inboxes: Arc::default(),
-            passwords: PasswordVerifier::default(),
-            template_pool: WorkerPool::new(Priority::Normal),
+            passwords: PasswordVerifier::new(config.workers),
+            template_pool: WorkerPool::new(Priority::Normal, 1),
             retained_channels: OnceLock::new(),
-            schedules: OnceLock::new(),
-            engine: store.clone().map(|store| Engine {
-                store,
-                hints: cluster.peers.hints.clone(),
-            }),
+            schedules: Schedules::new(&engine),
+            engine,
+            writer,
             hub,
             services,
-            access: cluster.access.clone(),
+            access,
             cluster,
             store,
             drain_requested: Event::new(),
             drain_timeout: Mutex::default(),
-        }
+        })
     }
 
-    /// Marks the store as private to this server. Commands that need shared state are then
-    /// rejected.
-    pub fn without_shared_state(self) -> Server {
-        Server {
-            engine: None,
-            ..self
-        }
+    /// Returns `false` in a cluster with `--store memory`. Each of its servers has a database of its
+    /// own, which holds only that server's MQTT sessions and retained messages.
+    pub fn has_shared_database(&self) -> bool {
+        self.hub.channels.tail.origin().is_some()
     }
 
-    /// Returns the interface to the state that all servers share.
-    ///
-    /// # Errors
-    /// `storage` if the servers share no database.
-    pub fn engine(&self) -> Result<&Engine> {
+    /// Guards state that must be the same on all servers. Fails with `storage` unless they
+    /// [share a database](Server::has_shared_database).
+    pub fn require_shared_database(&self) -> Result<()> {
+        if self.has_shared_database() {
+            return Ok(());
+        }
         let message = "this operation requires a shared database, but the cluster runs with \
                        --store memory; use --store postgres://…";
-        self.engine
-            .as_ref()
-            .ok_or_else(|| ProtocolError::new(Code::Storage, message))
-    }
-
-    /// Returns the scheduled messages of the hub. Fails like [`Server::engine`].
-    pub fn schedules(&self) -> Result<&Schedules> {
-        self.engine()
-            .map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
+        Err(ProtocolError::new(Code::Storage, message))
     }
 
     /// Returns the limits that apply to a caller. Clients that must still log in get smaller
@@ -255,6 +286,14 @@ impl Server {
         self.drain_timeout.lock().get_or_insert(timeout);
         self.cluster.set_leaving();
         self.drain_requested.notify(usize::MAX);
+    }
+
+    /// Waits until a drain has been requested.
+    pub async fn drain_requested(&self) {
+        let requested = self.drain_requested.listen();
+        if self.drain_timeout().is_none() {
+            requested.await;
+        }
     }
 
     /// Returns the time within which the server must stop, if a drain was requested.

@@ -86,7 +86,7 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
         return Err(exceeded("stored direct messages"));
     }
 
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let sync = server.conversations.clone();
     let amendment = Arc::new(Amendment {
         channel: channel.clone(),

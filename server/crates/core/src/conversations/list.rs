@@ -70,7 +70,7 @@ pub(super) fn reply(
     markers: Vec<Conversation>,
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let sync = server.conversations.clone();
     let account = server.access.personal_account(caller.login.as_deref());
     let mut reply = ConversationsReply::default();

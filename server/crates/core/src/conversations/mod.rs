@@ -31,7 +31,7 @@ pub(super) fn conversation(call: Call<'_>) -> Result<Outcome> {
 
     let key = account.clone();
     let channel = pattern.to_string();
-    let store = &call.server.engine()?.store;
+    let store = &call.server.store;
     let removed = store.transact(move |sql| conversations::remove(sql, &key, pattern.as_str()));
     spawn_then(call.into_context(), removed, move |ctx, removed| {
         removed?;
@@ -55,7 +55,7 @@ fn add(call: Call<'_>, account: Box<str>, pattern: Pattern) -> Result<Outcome> {
     let notify = notify.and_then(NotifyLevel::parse);
     let read = parse_marker(&call, "read")?;
 
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let sync = server.conversations.clone();
     let key = account.clone();
     let name = channel.clone();
@@ -103,7 +103,9 @@ pub(super) fn read(call: Call<'_>) -> Result<Outcome> {
     let key = account.clone();
     let name = channel.clone();
     // A power failure can only make a few read messages unread again.
-    let marked = (call.server.engine()?.store)
+    let marked = call
+        .server
+        .store
         .transact_without_fsync(move |sql| conversations::mark_read(sql, &key, &name, read));
     spawn_then(call.into_context(), marked, move |ctx, has_advanced| {
         let summary = format!("marked {channel} as read");

@@ -88,7 +88,8 @@ impl PendingJoin {
         let caller = ctx.caller;
         let access = &server.access;
         let login = caller.login.as_deref();
-        let engine = server.engine()?.clone();
+        server.require_shared_database()?;
+        let engine = server.engine.clone();
         let has_accounts = access.has_accounts();
 
         let mut to_write = Vec::new();

@@ -184,13 +184,11 @@ pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
 /// Lists the groups and their job counts from the database. Member counts are gathered from all
 /// servers.
 pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
-    let Ok(engine) = call.server.engine() else {
-        return Ok(Outcome::Reply(Reply::Groups(GroupsReply::default())));
-    };
+    let server = call.server;
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let read = engine
+    let read = server
         .store
-        .query(call.server.tenant_of(call.caller).id, move |sql| {
+        .query(server.tenant_of(call.caller).id, move |sql| {
             let mut rows = Vec::new();
             for group in repository::all(sql)?
                 .into_iter()
@@ -245,7 +243,7 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         Pattern::parse(&command.required("channel")?)?,
         command.required("group")?.into(),
     );
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let Some(group) = server.hub.groups.find(&key) else {
         let message = format!(
             "{} has no group {} with ack=on; use groups to list them",

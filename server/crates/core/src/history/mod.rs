@@ -139,7 +139,8 @@ fn page_after(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> 
 fn page_before(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
     let server = call.server;
     let before = parse_before(&call)?;
-    let engine = server.engine()?.clone();
+    server.require_shared_database()?;
+    let engine = server.engine.clone();
     let sync = server.conversations.clone();
     let tenant = server.tenant_of(call.caller).id;
     let name = channel.clone();

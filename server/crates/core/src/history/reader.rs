@@ -51,11 +51,16 @@ where
     let server = ctx.server;
     let client = ctx.caller.client()?.clone();
     let reply = DeferredReply::new(&ctx)?;
-    let stored = stored.zip(server.engine().ok()).map(|(query, engine)| {
-        let number = engine.store.server;
+    let stored = if server.has_shared_database() {
+        stored
+    } else {
+        None
+    };
+    let stored = stored.map(|query| {
+        let number = server.store.server;
         let is_failing = server.is_history_failing.clone();
         let client = client.clone();
-        let page = engine.store.query(client.tenant().id, move |reader| {
+        let page = server.store.query(client.tenant().id, move |reader| {
             if client.is_closed() {
                 return Ok(HistoryPage::default());
             }
@@ -68,7 +73,7 @@ where
             result
         });
         let page = with_deadline(clock::now() + READ_TIMEOUT, page);
-        (page, engine.store.clone())
+        (page, server.store.clone())
     });
 
     let needs_no_peers = |pattern: &Pattern| {
@@ -119,19 +124,17 @@ pub(crate) fn read_after(
     read(ctx, patterns, &request, cached, stored, finish)
 }
 
-/// Checks that the shared database, if there is one, can be read. Fails with `storage` if the read
+/// Checks that the shared database can be read. Fails with `storage` if the read
 /// fails or times out.
 ///
 /// A replay may continue without the database and report the gap in a notice. Some protocols cannot
 /// report an error once they have sent a message, so they call this before the replay.
 pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
-    if let Ok(engine) = server.engine() {
-        let tenant = server.tenant_of(caller).id;
-        let read = engine
-            .store
-            .query(tenant, |sql| history::last_position(sql));
-        with_deadline(clock::now() + READ_TIMEOUT, read).await?;
-    }
+    let tenant = server.tenant_of(caller).id;
+    let read = server
+        .store
+        .query(tenant, |sql| history::last_position(sql));
+    with_deadline(clock::now() + READ_TIMEOUT, read).await?;
     Ok(())
 }
 

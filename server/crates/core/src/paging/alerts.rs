@@ -153,7 +153,6 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
 
 pub(crate) fn alert(call: Call<'_>) -> Result<Outcome> {
     let channel = arguments::channel(call.command)?;
-    call.server.engine()?;
     match call.command.choice("action", &["open", "ack", "resolve"])? {
         Some("open") => open(call, channel),
         Some("ack") => change(call, channel, AlertState::Acked),
@@ -188,13 +187,10 @@ pub(crate) fn alerts(call: Call<'_>) -> Result<Outcome> {
         }
         (None, None, _) => None,
     };
-    let Ok(engine) = server.engine() else {
-        return Ok(Outcome::Reply(Reply::Alerts(AlertsReply::default())));
-    };
 
     let viewer = Viewer::new(server, &caller.login);
     let max_bytes = lists::max_bytes(caller)?;
-    let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
+    let read = server.store.query(server.tenant_of(caller).id, move |sql| {
         let mut alerts = match selector {
             Some(selector) => show(sql, &viewer, &selector)?.into_iter().collect(),
             None => list(sql, &viewer, pattern.as_ref(), states)?,
@@ -314,18 +310,15 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
     };
 
     let viewer = Viewer::new(server, &caller.login);
-    let find = server
-        .engine()?
-        .store
-        .query(server.tenant_of(caller).id, move |sql| {
-            let alert = match find_to_change(sql, &channel, selector.as_ref())? {
-                Ok(alert) => alert,
-                Err(error) => return Ok(Err(error)),
-            };
-            let login = viewer.login.as_deref();
-            let allowed = authorize_ack(sql, viewer.access(), login, &alert.channel, alert.id)?;
-            Ok(allowed.map(|()| alert))
-        });
+    let find = server.store.query(server.tenant_of(caller).id, move |sql| {
+        let alert = match find_to_change(sql, &channel, selector.as_ref())? {
+            Ok(alert) => alert,
+            Err(error) => return Ok(Err(error)),
+        };
+        let login = viewer.login.as_deref();
+        let allowed = authorize_ack(sql, viewer.access(), login, &alert.channel, alert.id)?;
+        Ok(allowed.map(|()| alert))
+    });
     spawn_then(call.into_context(), find, move |ctx, alert| {
         let alert = alert??;
         if may_write.is_err() && ack_for_s.is_some() {
@@ -386,7 +379,7 @@ fn reply_after(
     published: PublishFuture,
     selector: Selector,
 ) -> Result<Outcome> {
-    let store = ctx.server.engine()?.store.clone();
+    let store = ctx.server.store.clone();
     let viewer = Viewer::new(ctx.server, &ctx.caller.login);
     let tenant = ctx.server.tenant_of(ctx.caller).id;
     let reply = async move {

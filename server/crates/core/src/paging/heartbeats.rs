@@ -51,15 +51,10 @@ pub(crate) fn heartbeat(call: Call<'_>) -> Result<Outcome> {
 pub(crate) fn heartbeats(call: Call<'_>) -> Result<Outcome> {
     let Call { server, caller, .. } = &call;
     let pattern = arguments::pattern(call.command)?;
-    let Ok(engine) = server.engine() else {
-        return Ok(Outcome::Reply(
-            Reply::Heartbeats(HeartbeatsReply::default()),
-        ));
-    };
 
     let visibility = Visibility::new(&server.access, caller.login.clone());
     let max_bytes = lists::max_bytes(caller)?;
-    let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
+    let read = server.store.query(server.tenant_of(caller).id, move |sql| {
         let channels: Vec<String> = monitors::channels(sql)?
             .into_iter()
             .filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)))
@@ -155,7 +150,7 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
         ..parse_schedule(call.command)?
     };
 
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let hub = server.hub.clone();
     let channel_sync = server.channel_sync.clone();
     let actor = caller.actor();
@@ -193,7 +188,7 @@ fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
         let is_restricted = server.access.is_restricted(ctx.caller.login.as_deref());
         let ping_url = format!(
             "{}/v1/ping/{}/{}",
-            server.routes.sender().hub_url(),
+            server.routes.sender.hub_url(),
             if is_restricted {
                 "TOKEN"
             } else {
@@ -338,7 +333,6 @@ fn delete(call: Call<'_>, channel: String) -> Result<Outcome> {
     let object = format!("monitor/{channel}");
     let delete = call
         .server
-        .engine()?
         .store
         .transact_channels(vec![channel.clone()], move |sql| {
             lock_hub(sql)?;

@@ -40,8 +40,8 @@ impl Server {
         let access = self.access.clone();
         let ids = LinkKey::unverified_ids(token);
         let token = token.to_owned();
-        let read = ids.zip(self.engine().ok()).map(|((alert, route), engine)| {
-            engine.store.query(tenant, move |sql| {
+        let read = ids.map(|(alert, route)| {
+            self.store.query(tenant, move |sql| {
                 let Some((row, route)) = alerts::get(sql, alert)?.zip(table.get(route)) else {
                     return Ok(None);
                 };

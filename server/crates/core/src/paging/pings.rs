@@ -52,8 +52,8 @@ impl Server {
 
     async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<Monitor>> {
         let channel = channel.to_owned();
-        let store = &self.engine()?.store;
-        store
+        self.require_shared_database()?;
+        self.store
             .query(tenant, move |sql| monitors::get(sql, &channel))
             .await
     }

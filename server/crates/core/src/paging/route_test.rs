@@ -25,7 +25,7 @@ pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
         turn,
         ..
     } = &call;
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let table = server.routes.table();
     let is_admin = server.access.is_admin(caller.login.as_deref());
     if !is_admin && route.person().is_some() && !route.is_for(caller.principal()) {
@@ -108,7 +108,7 @@ async fn send(
 ) -> RouteTestResult {
     rt::unblock(move || {
         let outcome = delivery::send(
-            cache.sender(),
+            &cache.sender,
             &cache.table(),
             &cache.access,
             &route,

@@ -36,7 +36,6 @@ const DEFAULT_UNTIL_S: u64 = 3 * 3_600;
 const MAX_REPEATS: u64 = 1_000;
 
 pub(crate) fn route(call: Call<'_>) -> Result<Outcome> {
-    call.server.engine()?;
     require_manager(call.server, call.caller)?;
     match call
         .command
@@ -58,14 +57,11 @@ pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
     require_manager(server, caller)?;
     let filter = call.command.text("match")?;
     let filter = filter.as_deref().map(Source::parse).transpose()?;
-    let Ok(engine) = server.engine() else {
-        return Ok(Outcome::Reply(Reply::Routes(RoutesReply::default())));
-    };
 
     let cache = server.routes.clone();
     let login = caller.login.clone();
     let max_bytes = lists::max_bytes(caller)?;
-    let read = engine.store.query(server.tenant_of(caller).id, move |sql| {
+    let read = server.store.query(server.tenant_of(caller).id, move |sql| {
         let table = cache.current_table(sql)?;
         let ids: Vec<_> = table
             .routes()
@@ -85,7 +81,7 @@ pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
 
 /// Returns the hub's VAPID public key, and generates it on first use.
 pub(crate) fn push_key(call: Call<'_>) -> Result<Outcome> {
-    let engine = call.server.engine()?.clone();
+    let engine = call.server.engine.clone();
     let cache = call.server.routes.clone();
     let key = async move {
         if cache.table().vapid_key.is_none() {
@@ -259,7 +255,7 @@ fn add(call: Call<'_>) -> Result<Outcome> {
         target,
     };
 
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let cache = server.routes.clone();
     let added = route.commit(engine, cache, server.tenant_of(caller).id, caller.actor());
     spawn_then(call.into_context(), added, |ctx, reply| {
@@ -353,7 +349,7 @@ fn authorize_add(
         } else {
             Network::Public
         };
-        let checked = server.routes.sender().check(target, network);
+        let checked = server.routes.sender.check(target, network);
         checked.map_err(|error| ProtocolError::bad_argument(error.0))?;
     }
     let find_account = |name: &str| {
@@ -670,7 +666,7 @@ fn delete(call: Call<'_>) -> Result<Outcome> {
         .collect::<Vec<_>>()
         .join(", ");
 
-    let engine = call.server.engine()?.clone();
+    let engine = call.server.engine.clone();
     let cache = call.server.routes.clone();
     let actor = call.caller.actor();
     let deleted = async move {
@@ -713,7 +709,7 @@ fn retry(call: Call<'_>) -> Result<Outcome> {
             .require_admin(login, "enabling this route")?;
     }
 
-    let engine = call.server.engine()?.clone();
+    let engine = call.server.engine.clone();
     let cache = call.server.routes.clone();
     let actor = call.caller.actor();
     let retried = async move {

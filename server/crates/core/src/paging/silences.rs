@@ -54,7 +54,7 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
         until_ms: 0,
     };
     let name = template.pattern.clone();
-    let engine = server.engine()?.clone();
+    let engine = server.engine.clone();
     let cache = server.routes.clone();
     let access = server.access.clone();
     let visibility = Visibility::new(&access, caller.login.clone());

@@ -38,7 +38,7 @@ impl Server {
     /// Creates the pages that are due for the alerts of `timers`, and deletes expired alerts.
     /// Returns the messages that reopen alerts whose acknowledgment has expired.
     pub async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
-        let store = &self.engine()?.store;
+        let store = &self.store;
         let routes = self.routes.clone();
         let may_expire = store.may_expire();
         let handle = store.transact_without_fsync(move |sql| {
@@ -89,7 +89,7 @@ impl Server {
         timers: Vec<Job>,
         outage_ms: i64,
     ) -> Result<Vec<TimerMessage>> {
-        let handle = self.engine()?.store.transact_without_fsync(move |sql| {
+        let handle = self.store.transact_without_fsync(move |sql| {
             lock_hub(sql)?;
             monitors::set_resumed_ms(sql, outage_ms)?;
             let resumed_ms = monitors::resumed_ms(sql)?;

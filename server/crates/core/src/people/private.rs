@@ -126,7 +126,7 @@ fn create(ctx: RequestContext<'_>, mut request: Request) -> Result<Outcome> {
         login: ctx.caller.login.as_deref(),
     };
     request.authorize(context)?;
-    let engine = ctx.server.engine()?.clone();
+    let engine = ctx.server.engine.clone();
 
     check_unused_then(ctx, request.channel.clone(), move |ctx, is_unused| {
         let privileges = ChannelPrivileges::of(ctx.server, ctx.caller, &request.channel);
@@ -519,7 +519,7 @@ fn reply_with_members(ctx: RequestContext<'_>, channel: String) -> Result<Outcom
 
     let name = channel.clone();
     let tenant = ctx.server.tenant_of(ctx.caller).id;
-    let store = &ctx.server.engine()?.store;
+    let store = &ctx.server.store;
     let followers = store.query(tenant, move |sql| conversations::followers(sql, &name));
     spawn_then(ctx, followers, |ctx, followers| {
         let followers = BTreeSet::from_iter(followers?);

@@ -536,8 +536,9 @@ impl Server {
         published: Option<PublishOutcome>,
         job: Option<Lease>,
     ) -> PublishFuture {
-        let acked = job.zip(self.store.as_ref()).map(|(lease, store)| {
-            store.transact_without_fsync(move |sql| queue::ack(sql, &[lease]))
+        let acked = job.map(|lease| {
+            self.store
+                .transact_without_fsync(move |sql| queue::ack(sql, &[lease]))
         });
         async move {
             if let Some(acked) = acked {

@@ -235,7 +235,8 @@ impl Submission {
 /// Queues an operation for the database writer. Fails if the servers share no database, or if
 /// memory is exhausted.
 pub(super) fn submit(op: impl WriteOp + 'static, server: &Server) -> Result<(), ProtocolError> {
-    let store = &server.engine()?.store;
+    server.require_shared_database()?;
+    let store = &server.store;
     if !store.has_capacity(op.bytes()) {
         return Err(memory::exhausted_error());
     }

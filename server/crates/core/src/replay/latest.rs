@@ -46,44 +46,37 @@ pub fn replay_latest(
     };
     let mut latest: Vec<Option<Message>> = names.iter().map(in_memory).collect();
 
-    let stored = server.engine().ok().map(|engine| {
-        engine.store.query(client.tenant().id, move |reader| {
-            let mut messages = Vec::new();
-            let mut bytes = 0;
-            for name in &names {
-                let page = history::newest(
-                    reader,
-                    name,
-                    HlcRange {
-                        after: 0,
-                        before: start_id.hlc,
-                    },
-                    1,
-                    max_bytes,
-                )?;
-                bytes += page
-                    .iter()
-                    .map(|(_, record)| record.bytes() as usize)
-                    .sum::<usize>();
-                if bytes > max_bytes {
-                    break;
-                }
-                messages.push(page.iter().next().and_then(|(_, record)| {
-                    hubbub_persistence::to_message(name, &record, start_id.server)
-                }));
+    let stored = server.store.query(client.tenant().id, move |reader| {
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        for name in &names {
+            let page = history::newest(
+                reader,
+                name,
+                HlcRange {
+                    after: 0,
+                    before: start_id.hlc,
+                },
+                1,
+                max_bytes,
+            )?;
+            bytes += page
+                .iter()
+                .map(|(_, record)| record.bytes() as usize)
+                .sum::<usize>();
+            if bytes > max_bytes {
+                break;
             }
-            Ok(messages)
-        })
+            messages.push(page.iter().next().and_then(|(_, record)| {
+                hubbub_persistence::to_message(name, &record, start_id.server)
+            }));
+        }
+        Ok(messages)
     });
-    let stored = async move {
-        futures::future::OptionFuture::from(stored)
-            .await
-            .transpose()
-    };
 
     spawn_then(ctx, stored, move |ctx, stored| {
         ctx.server.authorize_subscribe(&client, &subscriptions)?;
-        for (latest, stored) in latest.iter_mut().zip(stored?.unwrap_or_default()) {
+        for (latest, stored) in latest.iter_mut().zip(stored?) {
             *latest = [latest.take(), stored]
                 .into_iter()
                 .flatten()

@@ -21,7 +21,7 @@ pub(crate) struct Health {
 
 impl Health {
     pub(crate) fn new(server: &Server) -> Health {
-        let store = server.store.as_ref().and_then(|store| store.health());
+        let store = server.store.health();
         Health {
             healthy: store.as_ref().is_none_or(|store| store.writable),
             store,

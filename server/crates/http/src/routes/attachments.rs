@@ -89,8 +89,7 @@ impl Session {
         let shared = self.shared.clone();
         let tenant = self.client.tenant();
         self.authorize_file(kind, subject)?;
-        // Fail early if the server has no database.
-        shared.server.engine()?;
+        shared.server.require_shared_database()?;
         let files = shared
             .files
             .as_ref()

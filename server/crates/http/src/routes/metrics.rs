@@ -242,9 +242,7 @@ impl Metrics {
 }
 
 async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
-    let Some(store) = &server.store else {
-        return;
-    };
+    let store = &server.store;
     let counters = &server.hub.counters;
     let in_flight = server.hub.groups.deliveries.leases().len();
     registry.register(

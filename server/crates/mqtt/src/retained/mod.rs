@@ -314,7 +314,11 @@ impl RetainedStore {
     /// Waits until the peers have saved the updates that they have accepted so far, unless they
     /// have databases of their own. Gives up on a peer that does not respond.
     async fn flush_peers(&self) {
-        if let Some(barrier) = self.barrier.get().filter(|_| self.server.engine().is_ok()) {
+        if let Some(barrier) = self
+            .barrier
+            .get()
+            .filter(|_| self.server.has_shared_database())
+        {
             barrier.wait(self.server.cluster.peer_timeout / 4).await;
         }
     }

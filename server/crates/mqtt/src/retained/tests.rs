@@ -5,36 +5,15 @@
 
 use super::*;
 use futures::executor::block_on;
-use hubbub_auth::AccessControl;
-use hubbub_cluster::ClusterView;
-use hubbub_hub::Hub;
-use hubbub_persistence::Store;
-use hubbub_services::Services;
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
-use hubbub_store::Sqlite;
 
 const CHANNEL: &str = "a";
 
 /// Returns a task that saves only when the test calls it.
 fn task() -> SyncTask {
-    let services = Arc::<Services>::default();
-    let access = AccessControl::allow_all().into();
-    let cluster = ClusterView::new(
-        "alpha",
-        uuid::Uuid::now_v7(),
-        Now::read(),
-        services.clone(),
-        access,
-    );
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
-    let store =
-        Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
-    let completions = hubbub_engine::run_store_callbacks(store.clone(), Writer::start(hub.clone()));
-    std::thread::spawn(|| block_on(completions));
-
-    let server = Arc::new(Server::new(hub, services, cluster.into(), Some(store)));
-    let engine = server.engine().unwrap().clone();
+    let server = hubbub_test_core::server(hubbub_test_core::config("alpha"));
+    let engine = server.engine.clone();
     SyncTask {
         retained: RetainedStore::new(&server),
         engine,

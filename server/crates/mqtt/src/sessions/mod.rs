@@ -127,7 +127,7 @@ impl Mqtt {
         Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
-            has_shared_database: server.engine().is_ok(),
+            has_shared_database: server.has_shared_database(),
             connected: Mutex::default(),
             opening: AtomicUsize::new(0),
             index: RwLock::default(),
@@ -143,14 +143,9 @@ impl Mqtt {
     ///
     /// # Errors
     /// Returns a `storage` error if the database cannot be read.
-    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
-        let Some(store) = self.server.store.clone() else {
-            return Ok(());
-        };
-        let engine = Engine {
-            store,
-            hints: self.server.cluster.peers.hints.clone(),
-        };
+    pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
+        let engine = self.server.engine.clone();
+        let writer = &self.server.writer;
         self.retained.start(&engine, writer).await?;
 
         let cluster = &self.server.cluster;

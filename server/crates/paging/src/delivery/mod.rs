@@ -53,7 +53,7 @@ pub struct Routes {
     generation: AtomicU32,
     /// Whether any person has a route, so that mentions must be looked for.
     has_people: AtomicBool,
-    sender: OnceLock<Sender>,
+    pub sender: Sender,
     /// Makes peers refresh their caches.
     barrier: OnceLock<Arc<Barrier>>,
     /// Carries the routes that have new jobs to the dispatcher.
@@ -91,7 +91,7 @@ impl Summary {
 
 impl Routes {
     /// Creates an empty cache. [`Routes::start`] fills it.
-    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>) -> Routes {
+    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>, settings: Settings) -> Routes {
         Routes {
             hub,
             access: cluster.access.clone(),
@@ -99,7 +99,7 @@ impl Routes {
             cluster,
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
-            sender: OnceLock::new(),
+            sender: Sender::new(settings),
             barrier: OnceLock::new(),
             wakeups: async_channel::unbounded(),
         }
@@ -112,11 +112,9 @@ impl Routes {
     /// `storage` if the routes cannot be read.
     pub async fn start(
         self: &Arc<Self>,
-        settings: Settings,
         engine: &Engine,
         writer: &Arc<Writer>,
     ) -> Result<(), ProtocolError> {
-        self.sender.get_or_init(|| Sender::new(settings));
         let this = self.clone();
         let refreshing = engine.clone();
         self.barrier.get_or_init(|| {
@@ -140,10 +138,6 @@ impl Routes {
             return Ok(cached);
         }
         RouteTable::load(sql, &cached).map(Arc::new)
-    }
-
-    pub fn sender(&self) -> &Sender {
-        self.sender.get_or_init(|| Sender::new(Settings::default()))
     }
 
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.

@@ -11,10 +11,9 @@
 use crate::{DeadLetterQuotas, Server, StageOutcome};
 use futures::future::{Either, FutureExt, select};
 use hubbub_cluster::peers::hints::{Hint, HintSubscription};
-use hubbub_engine::{Engine, Envelope, Failure};
+use hubbub_engine::{Envelope, Failure};
 use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
 use hubbub_hub::{Now, Timestamp, TurnContext};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::MessageRef;
@@ -44,8 +43,6 @@ const MAX_BYTES_PER_GROUP: usize = 512 << 10;
 /// Dispatches the jobs of all consumer groups that have members on this server.
 pub(super) struct Dispatcher {
     server: Arc<Server>,
-    writer: Arc<Writer>,
-    engine: Engine,
     /// Notifications that a group's queue has changed.
     hints: HintSubscription,
     /// The earliest time at which each group may have a due job. Groups known to be empty have no
@@ -86,14 +83,13 @@ struct RoundResult {
 }
 
 impl Dispatcher {
-    pub(super) fn new(server: Arc<Server>, writer: Arc<Writer>, engine: Engine) -> Dispatcher {
-        let hints = engine
+    pub(super) fn new(server: Arc<Server>) -> Dispatcher {
+        let hints = server
+            .engine
             .hints
             .subscribe(|hint| matches!(hint, Hint::Queue(_)));
         Dispatcher {
             server,
-            writer,
-            engine,
             hints,
             due: HashMap::new(),
             renew_at: None,
@@ -108,7 +104,7 @@ impl Dispatcher {
         loop {
             let activity = hub.groups.listen();
             for group in hub.groups.take_groups_with_new_jobs() {
-                self.engine.hints.broadcast(Hint::Queue(group));
+                self.server.engine.hints.broadcast(Hint::Queue(group));
             }
             let hints = self.hints.next().now_or_never().unwrap_or_default();
             self.mark_due(hints);
@@ -294,12 +290,12 @@ impl Dispatcher {
         groups: Vec<Arc<ConsumerGroup>>,
     ) {
         let result = self
-            .engine
+            .server
             .store
             .transact_without_fsync(move |sql| round.write(sql))
             .await;
         self.has_failed = result.is_err();
-        self.writer.input_gate.wait().await;
+        self.server.writer.input_gate.wait().await;
         let mut turn = TurnContext::new(Now::read());
 
         for (index, completion) in completions.iter_mut().enumerate() {
@@ -323,7 +319,7 @@ impl Dispatcher {
                 .groups
                 .deliveries
                 .restore_completions(completions);
-            return self.writer.finish_turn(turn).await;
+            return self.server.writer.finish_turn(turn).await;
         };
 
         for names in discarded.chunk_by(|a, b| a == b) {
@@ -345,7 +341,7 @@ impl Dispatcher {
                 }
             });
         for hint in hints.collect::<BTreeSet<_>>() {
-            self.engine.hints.broadcast(hint);
+            self.server.engine.hints.broadcast(hint);
         }
 
         for (group, (jobs, next_due)) in groups.into_iter().zip(claimed) {
@@ -359,11 +355,11 @@ impl Dispatcher {
                 None => self.due.remove(&group.id),
             };
             for job in &jobs {
-                self.writer.yield_if_needed(&mut turn).await;
+                self.server.writer.yield_if_needed(&mut turn).await;
                 self.deliver(&group, job, &mut turn);
             }
         }
-        self.writer.finish_turn(turn).await;
+        self.server.writer.finish_turn(turn).await;
     }
 
     fn deliver(&self, group: &Arc<ConsumerGroup>, job: &Job, turn: &mut TurnContext) {

@@ -15,7 +15,6 @@ use hubbub_engine::{ClaimOutcome, Consumer, Engine, FlushScope, POLL_INTERVAL, P
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
-use hubbub_net::writer::Writer;
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
@@ -50,30 +49,22 @@ pub struct GroupTasks {
 #[derive(Clone)]
 struct TaskContext {
     server: Arc<Server>,
-    writer: Arc<Writer>,
-    engine: Engine,
 }
 
 impl GroupTasks {
-    /// Loads the groups and starts the tasks. Must be called before anything is published. Returns
-    /// `None` if there is no shared database.
+    /// Loads the groups and starts the tasks. Must be called before anything is published.
     ///
     /// # Errors
     /// Fails with `storage` if the groups cannot be read.
-    pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
-        let Ok(engine) = server.engine() else {
-            return Ok(None);
-        };
+    pub async fn start(server: &Arc<Server>) -> Result<GroupTasks> {
         let context = TaskContext {
             server: server.clone(),
-            writer: writer.clone(),
-            engine: engine.clone(),
         };
         context.reload().await?;
 
         let (stop, stop_signal) = async_channel::bounded(1);
         let (sender, stopped) = oneshot::channel();
-        let dispatcher = Dispatcher::new(server.clone(), writer.clone(), engine.clone());
+        let dispatcher = Dispatcher::new(server.clone());
         rt::spawn(async move {
             dispatcher.run(stop_signal).await;
             let _ = sender.send(());
@@ -83,17 +74,17 @@ impl GroupTasks {
         rt::spawn(context.clone().maintain(maintenance));
         rt::spawn(context.clone().expire_unused_groups());
         rt::spawn(context.clone().enforce_quota());
-        Ok(Some(GroupTasks {
+        Ok(GroupTasks {
             context,
             stop,
             stopped,
-        }))
+        })
     }
 
     /// Catches up with the cluster. Call this after the server has connected to its peers and
     /// before it accepts clients.
     pub async fn on_peers_connected(&self) {
-        let TaskContext { server, engine, .. } = &self.context;
+        let server = &self.context.server;
         // Notifications of group changes were missed until now, so reload the groups. If this
         // fails, the next poll reloads them.
         let _ = self.context.reload().await;
@@ -111,7 +102,7 @@ impl GroupTasks {
             // running, it still has time to renew them.
             let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
             drop(
-                engine
+                server
                     .store
                     .transact_without_fsync(move |sql| groups::shorten_leases(sql, reduction)),
             );
@@ -120,14 +111,19 @@ impl GroupTasks {
 
     /// Commits the outcomes of the remaining deliveries and publishes their dead letters. Call it
     /// after all clients are closed.
-    pub async fn stop(self) {
+    pub async fn stop(&mut self) {
         self.stop.close();
-        let _ = self.stopped.await;
+        let _ = (&mut self.stopped).await;
         if self.context.server.hub.groups.all().is_empty() {
             return;
         }
 
-        let consumer = self.context.engine.queue(DEAD_LETTER_QUEUE).consumer();
+        let consumer = self
+            .context
+            .server
+            .engine
+            .queue(DEAD_LETTER_QUEUE)
+            .consumer();
         while let Ok(ClaimOutcome::Jobs(jobs)) = consumer.try_claim(DEAD_LETTER_CLAIM).await {
             if !self.context.publish_dead_letters(&consumer, jobs).await {
                 break;
@@ -141,7 +137,7 @@ impl TaskContext {
     async fn reload(&self) -> Result<()> {
         let read_at = clock::now();
         // Read the version first. If the rows are newer, the next poll reloads them.
-        let read = self.engine.store.query(Tenant::default().id, |sql| {
+        let read = self.server.store.query(Tenant::default().id, |sql| {
             Ok((
                 groups::version(sql)?,
                 groups::all(sql)?
@@ -168,19 +164,19 @@ impl TaskContext {
         {
             for member in group.members() {
                 self.server.reauthorize(&member, &mut turn);
-                self.writer.yield_if_needed(&mut turn).await;
+                self.server.writer.yield_if_needed(&mut turn).await;
             }
         }
-        self.writer.finish_turn(turn).await;
+        self.server.writer.finish_turn(turn).await;
         Ok(())
     }
 
     /// Polls the database for jobs whose leases have expired, and for changes that this server was
     /// not notified of. Also stores the time of each group's last use.
     async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
-        let Engine { store, hints } = &self.engine;
+        let Engine { store, hints } = &self.server.engine;
         let cache = &self.server.hub.groups;
-        let mut poller = Poller::new(&self.engine, Hint::Groups);
+        let mut poller = Poller::new(&self.server.engine, Hint::Groups);
         let mut use_stored_at = HashMap::<GroupId, Instant>::new();
         loop {
             let active: Vec<_> = cache
@@ -240,7 +236,7 @@ impl TaskContext {
     /// Advances each backfill by one page and purges one batch of jobs. Returns `true` if there was
     /// any work.
     async fn maintain_once(&self) -> Result<bool> {
-        let store = &self.engine.store;
+        let store = &self.server.store;
         let tenant = Tenant::default().id;
         let now_hlc =
             MessageId::hlc_at(self.server.hub.channels.history.clock_ms(clock::unix_ms()));
@@ -249,7 +245,8 @@ impl TaskContext {
             .await?;
         let has_backfills = !backfills.is_empty();
         for backfill in backfills {
-            self.engine
+            self.server
+                .engine
                 .advance_backfill(backfill, &self.server.access.private, tenant)
                 .await?;
         }
@@ -260,7 +257,7 @@ impl TaskContext {
     }
 
     async fn relay_dead_letters(self) {
-        let consumer = self.engine.queue(DEAD_LETTER_QUEUE).consumer();
+        let consumer = self.server.engine.queue(DEAD_LETTER_QUEUE).consumer();
         loop {
             self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTER_CLAIM).await)
                 .await;
@@ -273,11 +270,11 @@ impl TaskContext {
         let mut receipts = Vec::new();
         let mut turn = TurnContext::new(Now::read());
         for job in &jobs {
-            self.writer.yield_if_needed(&mut turn).await;
+            self.server.writer.yield_if_needed(&mut turn).await;
             let receipt = self.server.publish_dead_letter(job, &mut turn);
             receipts.push(async move { receipt?.await });
         }
-        self.writer.finish_turn(turn).await;
+        self.server.writer.finish_turn(turn).await;
 
         let mut corrupt = Vec::new();
         let mut failed = Vec::new();
@@ -304,12 +301,12 @@ impl TaskContext {
     async fn expire_unused_groups(self) {
         loop {
             rt::sleep(EXPIRY_INTERVAL).await;
-            if !self.engine.store.may_expire() || self.server.hub.groups.all().is_empty() {
+            if !self.server.store.may_expire() || self.server.hub.groups.all().is_empty() {
                 continue;
             }
 
             let expired = self
-                .engine
+                .server
                 .store
                 .transact_without_fsync(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
             for group in expired.await.unwrap_or_default() {
@@ -317,7 +314,7 @@ impl TaskContext {
                     group = group.name.as_str(), channel = group.pattern.as_str();
                     "deleted an unused group"
                 );
-                self.engine.hints.broadcast(Hint::Groups);
+                self.server.engine.hints.broadcast(Hint::Groups);
             }
         }
     }

@@ -51,7 +51,7 @@ impl TaskContext {
         loop {
             rt::sleep(QUERY_PAUSE).await;
             let page = self
-                .engine
+                .server
                 .store
                 .query(Tenant::default().id, move |sql| {
                     groups::job_sizes(sql, group_id, before, PAGE_SIZE)
@@ -76,7 +76,7 @@ impl TaskContext {
             let id = group.id;
             let name = group.key.1.clone();
             let quotas = self.server.dead_letter_quotas(group);
-            let evict = self.engine.store.transact_without_fsync(move |sql| {
+            let evict = self.server.store.transact_without_fsync(move |sql| {
                 let mut staged = Vec::new();
                 for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {
                     let reason = "the group has exceeded its quota of waiting jobs".to_owned();
@@ -105,7 +105,8 @@ impl TaskContext {
                 group = &*group.key.1, evicted = staged.len(), discarded;
                 "a group has exceeded --max-job-bytes"
             );
-            self.engine
+            self.server
+                .engine
                 .hints
                 .broadcast(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
         }

@@ -301,7 +301,7 @@ impl Dispatcher {
                 notification,
             } = job;
             let outcome = send(
-                cache.sender(),
+                &cache.sender,
                 &table,
                 &cache.access,
                 &attempt.route,

@@ -1,0 +1,113 @@
+//! A server that does nothing in the background.
+
+use futures::future::{BoxFuture, pending};
+use hubbub_core::{Server, ServerConfig};
+use hubbub_runtime::rt;
+use hubbub_store::sql::Dialect;
+use hubbub_store::{
+    Budget, ChannelRow, Database, Durability, Error, Expiry, Reader, Row, Sql, ToParam,
+    Transaction, Watch, WriteIntent,
+};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Creates a server whose store never runs a query, for synchronous tests that create thousands of
+/// servers. From now on, the tasks and threads that the current thread spawns are discarded.
+pub fn inert_server(config: ServerConfig) -> Arc<Server> {
+    rt::inject(&Inert);
+    Arc::new(Server::new(config, Box::new(Inert)).expect("the database is not read"))
+}
+
+/// A runtime that runs nothing, and the database that it therefore never uses.
+struct Inert;
+
+impl rt::Runtime for Inert {
+    fn spawn(&self, _: BoxFuture<'static, ()>) {}
+
+    fn spawn_thread(&self, _: BoxFuture<'static, ()>) {}
+
+    fn unblock(&self, _: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        Box::pin(pending())
+    }
+
+    fn timer(&self, _: Instant) -> rt::BoxTimer {
+        Box::pin(pending())
+    }
+}
+
+impl Database for Inert {
+    fn server(&self) -> u16 {
+        1
+    }
+
+    fn reader(&self) -> Result<Box<dyn Reader>, Error> {
+        Ok(Box::new(Inert))
+    }
+
+    fn last_hlc(&self) -> u64 {
+        unreachable!()
+    }
+
+    fn origin(&self) -> &str {
+        unreachable!()
+    }
+
+    fn watch(&self) -> Result<Box<dyn Watch>, Error> {
+        unreachable!()
+    }
+
+    fn begin<'a>(
+        &'a mut self,
+        _: Durability,
+        _: &[WriteIntent],
+    ) -> Result<Box<dyn Transaction + 'a>, Error> {
+        unreachable!()
+    }
+
+    fn sync(&mut self) -> Result<(), Error> {
+        unreachable!()
+    }
+
+    fn clean(&mut self, _: Expiry, _: Option<Budget>, _: usize) -> Result<bool, Error> {
+        unreachable!()
+    }
+
+    fn finish(&mut self) -> Result<(), Error> {
+        unreachable!()
+    }
+}
+
+impl Reader for Inert {
+    fn snapshot(
+        &mut self,
+        _: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        unreachable!()
+    }
+
+    fn set_expiry(&mut self, _: Expiry) {
+        unreachable!()
+    }
+
+    fn expiry(&self) -> Expiry {
+        unreachable!()
+    }
+
+    fn for_each_channel(&mut self, _: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
+        unreachable!()
+    }
+}
+
+impl Sql for Inert {
+    fn dialect(&self) -> Dialect {
+        unreachable!()
+    }
+
+    fn query(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<Vec<Row>, Error> {
+        unreachable!()
+    }
+
+    fn execute(&mut self, _: &'static str, _: &[&dyn ToParam]) -> Result<u64, Error> {
+        unreachable!()
+    }
+}

@@ -1,0 +1,43 @@
+//! Creates a [`Server`] without protocols, listeners or feature tasks, for tests.
+
+mod inert;
+
+pub use inert::inert_server;
+
+use hubbub_auth::AccessControl;
+use hubbub_cluster::LocalServer;
+use hubbub_cluster::config::DEFAULT_PEER_TIMEOUT;
+use hubbub_core::{Server, ServerConfig};
+use hubbub_hub::Now;
+use hubbub_store::Sqlite;
+use std::sync::Arc;
+use uuid::Uuid;
+
+/// Returns the configuration of a server that admits anonymous clients and shares no database.
+pub fn config(name: &str) -> ServerConfig {
+    ServerConfig {
+        local: LocalServer {
+            name: name.to_owned(),
+            id: Uuid::now_v7(),
+            started: Now::read(),
+            client_addr: ([127, 0, 0, 1], 7411).into(),
+            nats_addr: None,
+            tls: None,
+            peer_timeout: DEFAULT_PEER_TIMEOUT,
+        },
+        access: AccessControl::allow_all(),
+        limits: Default::default(),
+        retention: Default::default(),
+        has_shared_database: false,
+        marker: None,
+        workers: 1,
+        invitation_defaults: Default::default(),
+        delivery: Default::default(),
+    }
+}
+
+/// Creates a server with an in-memory database. Its threads run until the process exits.
+pub fn server(config: ServerConfig) -> Arc<Server> {
+    let database = Sqlite::in_memory(1 << 24).expect("SQLite creates the schema");
+    Arc::new(Server::new(config, Box::new(database)).expect("an empty database is readable"))
+}
