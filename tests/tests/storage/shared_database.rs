@@ -637,12 +637,40 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
 
     let cluster = Cluster::with(2, |_, hub| hub.in_memory());
     cluster.wait_joined();
-    for command in commands {
+    let also_refused = [
+        "allow everyone chat read",
+        "alert open ops disk",
+        "cancel 1",
+        "conversations",
+        "group delete jobs workers",
+        "heartbeat add backup",
+        "history chat before=1h",
+        "members chat",
+        "private create leads ann",
+        "route delete 1",
+        "schedules",
+        "search hello",
+        "silence ops 1h",
+    ];
+    for command in commands.into_iter().chain(also_refused) {
         let reply = cluster.hub(0).operator().call(command);
         assert!(
             reply.code() == "storage" && reply.raw_json().to_string().contains("--store postgres"),
-            "{reply:?}"
+            "{command}: {reply:?}"
         );
+    }
+    for list in [
+        "access",
+        "alerts",
+        "channels",
+        "groups",
+        "heartbeats",
+        "retained",
+        "routes",
+        "sessions",
+        "silences",
+    ] {
+        cluster.hub(0).operator().call(list).ok();
     }
     cluster.hub(0).operator().call("publish chat hello").ok();
     assert_eq!(history(cluster.hub(1), "chat"), ["hello"]);
