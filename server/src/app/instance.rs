@@ -1,6 +1,5 @@
 //! A server's components and background tasks, without its sockets, signals and files.
 
-use super::tasks::Tasks;
 use super::{flush_deadline, startup};
 use crate::config::{Config, StoreConfig};
 use crate::protocols::Protocols;
@@ -9,7 +8,7 @@ use futures::future::select;
 use hubbub_auth::AccessControl;
 use hubbub_cluster::LocalServer;
 use hubbub_cluster::peer_port::advertised_addr;
-use hubbub_core::{InvitationDefaults, Server, ServerConfig};
+use hubbub_core::{InvitationDefaults, Server, ServerConfig, Tasks};
 use hubbub_hub::{Now, TurnContext};
 use hubbub_net::tls::TlsAcceptor;
 use hubbub_notify::HttpOverride;

@@ -1,15 +1,11 @@
 //! Server lifecycle: wires the components together, starts their tasks, and shuts them down in
 //! order.
 
-mod alert_timers;
-pub(crate) mod database_watcher;
 mod instance;
 pub mod reload;
-pub(crate) mod scheduler;
 mod signals;
 pub(crate) mod startup;
 pub mod systemd;
-mod tasks;
 
 pub use instance::{Instance, Resources};
 
@@ -36,9 +32,6 @@ use std::time::{Duration, Instant};
 
 /// The minimum time allowed for each flush during shutdown, even if the drain deadline has passed.
 const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest that a task sleeps before it checks the time again. This limits how late the task
-/// wakes up if the wall clock is changed or the machine is suspended.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// Runs the server, blocking until it has shut down.
 ///
@@ -116,7 +109,7 @@ async fn serve(
             // Start the watcher only after connecting to the peers, so that messages published
             // through SQL also reach queue groups on those peers.
             let server = server.clone();
-            rt::unblock(move || database_watcher::start(watch, server))
+            rt::unblock(move || hubbub_core::watch_database(watch, server))
                 .await
                 .context("cannot start the database watcher")?;
         }

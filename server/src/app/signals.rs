@@ -1,6 +1,5 @@
 //! Stops or reloads the server in response to signals or to the end of standard input.
 
-use super::MAX_SLEEP;
 use super::reload::Reloader;
 use async_signal::{Signal, Signals};
 use futures::StreamExt;
@@ -10,6 +9,8 @@ use hubbub_shared::clock;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
+
+const TERMINAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Registers the signal handlers. SIGHUP is left alone if the process was started with that signal
 /// ignored, as under `nohup`.
@@ -47,15 +48,16 @@ pub(super) async fn watch(
     let mut is_stopping = false;
     let mut had_terminal = has_terminal();
     loop {
-        let signal = match rt::timeout_at(clock::now() + MAX_SLEEP, signals.next()).await {
-            Some(Some(Ok(signal))) => signal,
-            Some(_) => return,
-            // The terminal may have closed without a SIGHUP.
-            None => {
-                had_terminal = has_terminal();
-                continue;
-            }
-        };
+        let signal =
+            match rt::timeout_at(clock::now() + TERMINAL_CHECK_INTERVAL, signals.next()).await {
+                Some(Some(Ok(signal))) => signal,
+                Some(_) => return,
+                // The terminal may have closed without a SIGHUP.
+                None => {
+                    had_terminal = has_terminal();
+                    continue;
+                }
+            };
         if signal == Signal::Hup && has_terminal() == had_terminal {
             reloader.run().await;
             continue;

@@ -10,6 +10,7 @@ mod channels;
 mod clients;
 mod context;
 mod conversations;
+mod database_watcher;
 mod groups;
 mod history;
 mod mqtt;
@@ -21,6 +22,7 @@ mod schedules;
 mod search;
 mod server;
 mod services;
+mod tasks;
 pub mod translate;
 
 pub use auth::login::PendingLogin;
@@ -34,16 +36,14 @@ pub use context::{
     Call, Caller, Continuation, InvitationDefaults, Outcome, RequestContext, Result, Server,
     ServerConfig, reply_done, run_bulk_read, spawn_then, validate_short_text,
 };
+pub use database_watcher::watch_database;
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
-pub use groups::tasks::GroupTasks;
 pub use history::reader::check_database;
 pub use paging::links::{LinkedAlert, acknowledge_link};
 pub use paging::pings::publish_ping;
-pub use paging::timers::TimerMessage;
 pub use people::invitations::parse_channels;
 pub use publish::effects::EffectContext;
-pub use publish::incoming::PublishIncoming;
 pub use publish::submission::PublishAck;
 pub use publish::{Messages, PublishFuture, PublishGrant, publish_one};
 pub use replay::latest::replay_latest;
@@ -52,6 +52,7 @@ pub use schedules::{
     DueTime, cancel_notification, list_scheduled, parse_due, schedule_notification,
 };
 pub use server::DEFAULT_DRAIN_TIMEOUT;
+pub use tasks::Tasks;
 
 pub use hubbub_paging::delivery::metrics::register as register_delivery_metrics;
 pub use hubbub_services::NewRequest;

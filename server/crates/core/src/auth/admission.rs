@@ -139,7 +139,7 @@ impl Server {
     }
 
     /// Closes a provisional connection if its login timeout has elapsed.
-    pub fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
+    pub(crate) fn expire_provisional(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let now = turn.now.instant;
         let timeout_s = self.hub.limits.idle_timeout_s;
         let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);

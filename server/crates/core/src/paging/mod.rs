@@ -7,7 +7,8 @@ pub(crate) mod pings;
 pub(crate) mod route_test;
 pub(crate) mod routes;
 pub(crate) mod silences;
-pub(crate) mod timers;
+pub(crate) mod timer_tasks;
 
 mod arguments;
 mod lists;
+mod timers;

@@ -27,7 +27,7 @@ use std::time::Duration;
 const TIME_BUDGET: Duration = Duration::from_millis(20);
 
 /// A message that the hub publishes because a timer has fired.
-pub struct TimerMessage {
+pub(super) struct TimerMessage {
     channel: String,
     from: ClientName,
     message: Message<'static>,
@@ -37,7 +37,7 @@ pub struct TimerMessage {
 impl Server {
     /// Creates the pages that are due for the alerts of `timers`, and deletes expired alerts.
     /// Returns the messages that reopen alerts whose acknowledgment has expired.
-    pub async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
+    pub(super) async fn handle_alert_timers(&self, timers: Vec<Job>) -> Result<Vec<TimerMessage>> {
         let store = &self.store;
         let routes = self.routes.clone();
         let may_expire = store.may_expire();
@@ -84,7 +84,7 @@ impl Server {
     /// the other timers anew.
     ///
     /// `outage_ms` is the last time at which this server knows the hub to have been unavailable.
-    pub async fn handle_monitor_timers(
+    pub(super) async fn handle_monitor_timers(
         &self,
         timers: Vec<Job>,
         outage_ms: i64,
@@ -115,7 +115,7 @@ impl Server {
     }
 
     /// Publishes a timer's message. If that fails, the timer fires again when its lease expires.
-    pub fn publish_timer_message(
+    pub(super) fn publish_timer_message(
         &self,
         TimerMessage {
             channel,

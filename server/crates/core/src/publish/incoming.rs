@@ -29,7 +29,7 @@ use std::sync::mpsc::Sender;
 const MAX_BYTES: usize = 1 << 20;
 
 /// A database operation that moves messages from the `incoming` table into the history.
-pub struct PublishIncoming {
+pub(crate) struct PublishIncoming {
     context: Arc<EffectContext>,
     channels: Vec<Arc<Channel>>,
     batches: Vec<DurableBatch>,
@@ -38,11 +38,11 @@ pub struct PublishIncoming {
 
 impl PublishIncoming {
     /// Maximum messages per transaction. Delivering them takes roughly a millisecond.
-    pub const MAX_MESSAGES: usize = 500;
+    pub(crate) const MAX_MESSAGES: usize = 500;
 
     /// Creates an operation for the messages of `channels`. `committed_tx` receives `true` if the
     /// transaction was committed, and `false` otherwise.
-    pub fn new(
+    pub(crate) fn new(
         context: Arc<EffectContext>,
         channels: Vec<Arc<Channel>>,
         committed_tx: Sender<bool>,

@@ -40,7 +40,7 @@ const DEAD_LETTER_CLAIM: ClaimLimits = ClaimLimits {
 };
 
 /// A handle to the running tasks.
-pub struct GroupTasks {
+pub(crate) struct GroupTasks {
     context: TaskContext,
     stop: async_channel::Sender<()>,
     stopped: oneshot::Receiver<()>,
@@ -56,7 +56,7 @@ impl GroupTasks {
     ///
     /// # Errors
     /// Fails with `storage` if the groups cannot be read.
-    pub async fn start(server: &Arc<Server>) -> Result<GroupTasks> {
+    pub(crate) async fn start(server: &Arc<Server>) -> Result<GroupTasks> {
         let context = TaskContext {
             server: server.clone(),
         };
@@ -83,7 +83,7 @@ impl GroupTasks {
 
     /// Catches up with the cluster. Call this after the server has connected to its peers and
     /// before it accepts clients.
-    pub async fn on_peers_connected(&self) {
+    pub(crate) async fn on_peers_connected(&self) {
         let server = &self.context.server;
         // Notifications of group changes were missed until now, so reload the groups. If this
         // fails, the next poll reloads them.
@@ -111,7 +111,7 @@ impl GroupTasks {
 
     /// Commits the outcomes of the remaining deliveries and publishes their dead letters. Call it
     /// after all clients are closed.
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         self.stop.close();
         let _ = (&mut self.stopped).await;
         if self.context.server.hub.groups.all().is_empty() {

@@ -3,6 +3,8 @@
 //! A schedule is authorized twice: when it is created, and again when it is due. Schedules are
 //! stored by [`hubbub_engine::schedules`].
 
+pub(crate) mod scheduler;
+
 use super::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
 };
@@ -550,7 +552,7 @@ impl Server {
     /// # Errors
     /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error
     /// of [`Server::publish_message`].
-    pub fn publish_scheduled(
+    fn publish_scheduled(
         &self,
         schedule: &Schedule,
         lease: Lease,
@@ -578,7 +580,7 @@ impl Server {
 
     /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with
     /// `storage`.
-    pub async fn delete_revoked_schedules(&self) -> Result<()> {
+    async fn delete_revoked_schedules(&self) -> Result<()> {
         let schedules = &self.schedules;
         let is_revoked = |sender: &Sender| check_not_revoked(sender, &self.access).is_err();
         let mut senders = schedules.senders().await?;

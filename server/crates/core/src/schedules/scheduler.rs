@@ -6,8 +6,8 @@
 //! transaction, so the message is published exactly once. Any other message is published again if
 //! the server fails between those steps.
 
+use crate::Server;
 use futures::future::{Either, select};
-use hubbub_core::Server;
 use hubbub_engine::schedules::Schedule;
 use hubbub_engine::{Consumer, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;

@@ -1,7 +1,8 @@
 //! A thread that watches PostgreSQL for two things: messages that applications publish through SQL,
 //! which wait in the `incoming` table, and changes in the status of database replication.
 
-use hubbub_core::{PublishIncoming, Server};
+use crate::Server;
+use crate::publish::incoming::PublishIncoming;
 use hubbub_hub::Now;
 use hubbub_shared::clock;
 use hubbub_store::{Error, Replication, Watch};
@@ -15,7 +16,7 @@ const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Spawns the watcher thread, which exits when the server starts draining.
-pub(crate) fn start(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Result<()> {
+pub fn watch_database(watch: Box<dyn Watch>, server: Arc<Server>) -> std::io::Result<()> {
     let mut watcher = Watcher {
         watch,
         server,

@@ -1,7 +1,8 @@
 //! Tasks that claim the due timers of alerts and heartbeat monitors. They run on every server.
 
+use super::timers::TimerMessage;
+use crate::{Result, Server};
 use futures::future::join_all;
-use hubbub_core::{Result, Server, TimerMessage};
 use hubbub_engine::{Engine, POLL_INTERVAL};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Now, TurnContext};
@@ -27,7 +28,7 @@ const JOINT_START_S: f64 = 10.0;
 const OUTAGE_POLLS: u32 = 3;
 
 /// Starts the tasks. Call this after the server has connected to its peers.
-pub(super) async fn start(server: &Arc<Server>) {
+pub(crate) async fn start(server: &Arc<Server>) {
     let engine = &server.engine;
     let now = Now::read();
     let servers = server.cluster.list(&server.hub, now);

@@ -1,8 +1,10 @@
 //! The background tasks that run for the lifetime of the server.
 
-use super::{MAX_SLEEP, alert_timers, scheduler};
+use crate::groups::tasks::GroupTasks;
+use crate::paging::timer_tasks;
+use crate::schedules::scheduler;
+use crate::{Result, Server};
 use futures::channel::oneshot;
-use hubbub_core::{GroupTasks, Result, Server};
 use hubbub_hub::{Now, SysEvent, TurnContext};
 use hubbub_paging::delivery;
 use hubbub_runtime::rt;
@@ -11,8 +13,12 @@ use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The longest that a task sleeps before it checks the time again. This limits how late the task
+/// wakes up if the wall clock is changed or the machine is suspended.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+
 /// A handle to a server's background tasks.
-pub(super) struct Tasks {
+pub struct Tasks {
     server: Arc<Server>,
     groups: GroupTasks,
     /// Completes when the routes' dispatcher has stopped.
@@ -22,7 +28,7 @@ pub(super) struct Tasks {
 impl Tasks {
     /// Loads the caches and spawns the tasks. Call this before the first peer or client connects.
     /// Fails with `storage` if the database cannot be read.
-    pub(super) async fn start(server: &Arc<Server>) -> Result<Tasks> {
+    pub async fn start(server: &Arc<Server>) -> Result<Tasks> {
         let Server {
             hub,
             writer,
@@ -66,21 +72,21 @@ impl Tasks {
 
     /// Loads the changes that peers made before they were connected to this server. If that fails,
     /// the periodic refresh catches up.
-    pub(super) async fn refresh_caches(&self) {
+    pub async fn refresh_caches(&self) {
         let server = &self.server;
         let _ = server.channel_sync.refresh(&server.engine).await;
         let _ = server.routes.refresh(&server.engine).await;
     }
 
     /// Starts the tasks that publish messages. Call this after connecting to the peers.
-    pub(super) async fn start_timers(&self) {
+    pub async fn start_timers(&self) {
         self.groups.on_peers_connected().await;
-        alert_timers::start(&self.server).await;
+        timer_tasks::start(&self.server).await;
         rt::spawn(scheduler::publish_due(self.server.clone()));
     }
 
     /// Waits for the deliveries to route targets that are in progress.
-    pub(super) async fn stop_routes(&mut self) {
+    pub async fn stop_routes(&mut self) {
         // After a failed start, no drain has been requested, and the dispatcher keeps running.
         if self.server.drain_timeout().is_some() {
             let _ = (&mut self.routes_stopped).await;
@@ -88,7 +94,7 @@ impl Tasks {
     }
 
     /// Commits the outcomes of the remaining jobs. Call this after all clients are closed.
-    pub(super) async fn stop_groups(&mut self) {
+    pub async fn stop_groups(&mut self) {
         self.groups.stop().await;
     }
 }
