@@ -5,12 +5,6 @@
 //! `pub CHANNEL TEXT`. They receive `msg NUMBER CHANNEL TEXT`, where `NUMBER` identifies the
 //! subscription, and `no CODE` for errors.
 
-// These modules share this test binary because each additional binary takes seconds to link.
-#[path = "engine/stored_formats.rs"]
-mod stored_formats;
-#[path = "engine/toy_consumer.rs"]
-mod toy_consumer;
-
 use hubbub_core::{Caller, Messages, Server};
 use hubbub_http::WebConfig;
 use hubbub_hub::{Client, CloseReason, Format, Item, Subscription, TurnContext};
@@ -154,10 +148,7 @@ fn serve() -> [SocketAddr; 2] {
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let addr = listener.local_addr().expect("the listener is bound");
-        #[allow(clippy::disallowed_methods)] // the server's wrapper around async-std is private
-        drop(async_std::task::spawn(
-            listener.run(Arc::new(port), writer.clone()),
-        ));
+        hubbub_runtime::rt::spawn(listener.run(Arc::new(port), writer.clone()));
         addr
     })
 }

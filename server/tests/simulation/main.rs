@@ -15,7 +15,7 @@ mod clients;
 mod connections;
 mod convergence;
 mod host;
-#[path = "../network/mod.rs"]
+#[path = "../../crates/cluster/tests/network/mod.rs"]
 mod network;
 mod world;
 

@@ -4,7 +4,7 @@
 //! For each cluster size, reports the gossip traffic per server (idle, and with a load report every
 //! five seconds), and the time until all servers detect a join or a failure.
 //!
-//! Run with `cargo bench -p hubbub-server --bench gossip [-- --json PATH]`.
+//! Run with `cargo bench -p hubbub-cluster --bench gossip [-- --json PATH]`.
 
 #[path = "../tests/network/mod.rs"]
 mod network;

@@ -2,8 +2,6 @@
 //! task terminates the process.
 
 #![allow(clippy::unwrap_used)]
-// These tests call async-std directly, because the server's wrapper around it is private.
-#![allow(clippy::disallowed_methods)]
 
 use hubbub_core::{BlockingTask, Server};
 use hubbub_hub::outbox::format;
@@ -11,7 +9,7 @@ use hubbub_hub::{Client, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_net::listener::{Listener, Port};
 use hubbub_net::writer::Writer;
-use hubbub_runtime::supervisor;
+use hubbub_runtime::{rt, supervisor};
 use hubbub_shared::clock;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -96,9 +94,7 @@ fn serve() -> (SocketAddr, Arc<Writer>) {
     };
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
     let addr = listener.local_addr().unwrap();
-    drop(async_std::task::spawn(
-        listener.run(Arc::new(port), writer.clone()),
-    ));
+    rt::spawn(listener.run(Arc::new(port), writer.clone()));
     (addr, writer)
 }
 
@@ -165,9 +161,9 @@ fn only_background_panics_terminate_process() {
     const LOCATION_VAR: &str = "HUBBUB_TESTS_PANIC_IN";
     if let Ok(location) = std::env::var(LOCATION_VAR) {
         supervisor::install();
-        async_std::task::block_on(supervisor::isolate_task::<()>(async { panic!("isolated") }));
+        futures::executor::block_on(supervisor::isolate_task::<()>(async { panic!("isolated") }));
         match &*location {
-            "task" => drop(async_std::task::spawn(async { panic!("in a task") })),
+            "task" => rt::spawn(async { panic!("in a task") }),
             "thread" => drop(std::thread::spawn(|| panic!("in a thread"))),
             _ => return,
         }
