@@ -68,109 +68,101 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 /// Protocols handle connection-level commands (`hello`, `quiet`, `close`) themselves, and publish
 /// with [`Server::publish`].
 pub fn run(call: Call<'_>) -> Result<Outcome> {
-    let spec = call.command.spec;
-    check_permissions(&call)?;
+    check_permissions(call.server, call.caller, call.command)?;
     check_quotas(&call)?;
-    if needs_shared_database(spec.op) {
+    if needs_shared_database(call.command.spec.op) {
         call.server.require_shared_database()?;
     }
 
-    let operation: fn(Call<'_>) -> Result<Outcome> = match spec.op {
-        Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
-            return Err(ProtocolError::new(
-                Code::Internal,
-                format!("{} must be handled by the protocol", spec.name),
-            ));
-        }
-        Op::Help => server::help,
-        Op::Name => clients::name,
-        Op::Whoami => clients::whoami,
-        Op::Ip => clients::ip,
-        Op::Connected => clients::connected,
-        Op::Whois => clients::whois,
-        Op::Clients => clients::clients,
-        Op::Msg => clients::direct::msg,
-        Op::Welcome => clients::welcome,
-        Op::Servers => server::servers,
-        Op::Ping => server::ping,
-        Op::Stats => server::stats,
-        Op::Login => auth::login::login,
-        Op::Access => auth::access,
-        Op::Account => auth::account,
-        Op::Password => auth::password,
-        Op::Token => auth::token,
-        Op::Allow => auth::allow,
-        Op::Deny => auth::deny,
-        Op::Kick => clients::kick,
-        Op::Ban => auth::ban,
-        Op::Unban => auth::unban,
-        Op::Drain | Op::Shutdown => server::drain,
-        Op::Channels => channels::list::channels,
-        Op::Create => channels::metadata::create,
-        Op::Delete => channels::metadata::delete,
-        Op::Topic => channels::metadata::topic,
-        Op::Subscribe => channels::subscribe,
-        Op::Unsubscribe => channels::unsubscribe,
-        Op::Ack => groups::ack,
-        Op::Nack => groups::nack,
-        Op::Working => groups::working,
-        Op::Groups => groups::groups,
-        Op::Group => groups::group,
-        Op::Who => channels::who,
-        Op::History => history::history,
-        Op::Conversations => conversations::list::conversations,
-        Op::Conversation => conversations::conversation,
-        Op::MarkRead => conversations::read,
-        Op::Edit => conversations::amend::edit,
-        Op::Redact => conversations::amend::redact,
-        Op::Search => search::search,
-        Op::People => people::directory::people,
-        Op::Profile => people::directory::profile,
-        Op::Private => people::private::private,
-        Op::Members => people::private::members,
-        Op::Invite => people::invitations::invite,
-        Op::Invites => people::invitations::invites,
-        Op::Signup => people::invitations::signup,
-        Op::Qr => people::invitations::qr,
-        Op::Retained => mqtt::retained,
-        Op::Unretain => mqtt::unretain,
-        Op::Sessions => mqtt::sessions,
-        Op::Discard => mqtt::discard,
-        Op::Import => channels::transfer::import,
-        Op::Schedule => schedules::schedule,
-        Op::Schedules => schedules::schedules,
-        Op::Cancel => schedules::cancel,
-        Op::Route => paging::routes::route,
-        Op::Routes => paging::routes::routes,
-        Op::PushKey => paging::routes::push_key,
-        Op::Alert => paging::alerts::alert,
-        Op::Alerts => paging::alerts::alerts,
-        Op::Silence => paging::silences::silence,
-        Op::Silences => paging::silences::silences,
-        Op::Heartbeat => paging::heartbeats::heartbeat,
-        Op::Heartbeats => paging::heartbeats::heartbeats,
-
-        Op::Request => services::request,
-        Op::Serve => services::serve,
-        Op::Unserve => services::unserve,
-        Op::Respond => services::respond,
-        Op::Services => services::services,
-        Op::Reverse => services::reverse,
-    };
-    let reborrowed = Call {
+    let outcome = dispatch(Call {
         caller: &mut *call.caller,
         ..call
-    };
-    let outcome = match spec.op {
-        Op::History
-        | Op::Search
-        | Op::Conversations
-        | Op::Retained
-        | Op::Schedules
-        | Op::Alerts => queue_bulk_read(reborrowed, operation)?,
-        _ => operation(reborrowed)?,
-    };
+    })?;
     Ok(redact(outcome, call.server, call.caller))
+}
+
+fn dispatch(call: Call<'_>) -> Result<Outcome> {
+    let spec = call.command.spec;
+    match spec.op {
+        Op::Publish | Op::Hello | Op::Quiet | Op::Close => Err(ProtocolError::new(
+            Code::Internal,
+            format!("{} must be handled by the protocol", spec.name),
+        )),
+        Op::Help => server::help(call),
+        Op::Name => clients::name(call),
+        Op::Whoami => clients::whoami(call),
+        Op::Ip => clients::ip(call),
+        Op::Connected => clients::connected(call),
+        Op::Whois => clients::whois(call),
+        Op::Clients => clients::clients(call),
+        Op::Msg => clients::direct::msg(call),
+        Op::Welcome => clients::welcome(call),
+        Op::Servers => server::servers(call),
+        Op::Ping => server::ping(call),
+        Op::Stats => server::stats(call),
+        Op::Login => auth::login::login(call),
+        Op::Access => call.spawn(auth::access),
+        Op::Account => call.spawn(auth::account),
+        Op::Password => call.spawn(auth::password),
+        Op::Token => call.spawn(auth::token),
+        Op::Allow => call.spawn(auth::allow),
+        Op::Deny => call.spawn(auth::deny),
+        Op::Kick => clients::kick(call),
+        Op::Ban => call.spawn(auth::ban),
+        Op::Unban => call.spawn(auth::unban),
+        Op::Drain | Op::Shutdown => server::drain(call),
+        Op::Channels => channels::list::channels(call),
+        Op::Create => call.spawn(channels::metadata::create),
+        Op::Delete => call.spawn(channels::metadata::delete),
+        Op::Topic => call.spawn(channels::metadata::topic),
+        Op::Subscribe => channels::subscribe(call),
+        Op::Unsubscribe => channels::unsubscribe(call),
+        Op::Ack => groups::ack(call),
+        Op::Nack => groups::nack(call),
+        Op::Working => groups::working(call),
+        Op::Groups => groups::groups(call),
+        Op::Group => call.spawn(groups::group),
+        Op::Who => channels::who(call),
+        Op::History => call.queue(history::history),
+        Op::Conversations => call.queue(|call| call.spawn(conversations::list::conversations)),
+        Op::Conversation => call.spawn(conversations::conversation),
+        Op::MarkRead => call.spawn(conversations::read),
+        Op::Edit => call.spawn(conversations::amend::edit),
+        Op::Redact => call.spawn(conversations::amend::redact),
+        Op::Search => call.queue(|call| call.spawn(search::search)),
+        Op::People => people::directory::people(call),
+        Op::Profile => call.spawn(people::directory::profile),
+        Op::Private => call.spawn(people::private::private),
+        Op::Members => call.spawn(people::private::members),
+        Op::Invite => call.spawn(people::invitations::invite),
+        Op::Invites => people::invitations::invites(call),
+        Op::Signup => call.spawn(people::invitations::signup),
+        Op::Qr => call.spawn(people::invitations::qr),
+        Op::Retained => call.queue(|call| call.spawn(mqtt::retained)),
+        Op::Unretain => call.spawn(mqtt::unretain),
+        Op::Sessions => call.spawn(mqtt::sessions),
+        Op::Discard => call.spawn(mqtt::discard),
+        Op::Import => call.spawn(channels::transfer::import),
+        Op::Schedule => call.spawn(schedules::schedule),
+        Op::Schedules => call.queue(|call| call.spawn(schedules::schedules)),
+        Op::Cancel => call.spawn(schedules::cancel),
+        Op::Route => call.spawn(paging::routes::route),
+        Op::Routes => call.spawn(paging::routes::routes),
+        Op::PushKey => call.spawn(paging::routes::push_key),
+        Op::Alert => call.spawn(paging::alerts::alert),
+        Op::Alerts => call.queue(|call| call.spawn(paging::alerts::alerts)),
+        Op::Silence => call.spawn(paging::silences::silence),
+        Op::Silences => paging::silences::silences(call),
+        Op::Heartbeat => call.spawn(paging::heartbeats::heartbeat),
+        Op::Heartbeats => call.spawn(paging::heartbeats::heartbeats),
+
+        Op::Request => services::request(call),
+        Op::Serve => services::serve(call),
+        Op::Unserve => services::unserve(call),
+        Op::Respond => services::respond(call),
+        Op::Services => services::services(call),
+        Op::Reverse => services::reverse(call),
+    }
 }
 
 /// Returns `true` if every form of a command depends on state that all servers share.
@@ -182,44 +174,6 @@ fn needs_shared_database(op: Op) -> bool {
         Op::Route | Op::PushKey | Op::Alert | Op::Silence | Op::Heartbeat => true,
         _ => false,
     }
-}
-
-/// Copies a command out of the input buffer, and passes it to [`run_bulk_read`].
-fn queue_bulk_read(call: Call<'_>, operation: fn(Call<'_>) -> Result<Outcome>) -> Result<Outcome> {
-    let spec = call.command.spec;
-    let arguments = call.command.values.map(|value| match value? {
-        Value::Text(text) => Some((text.to_owned(), false)),
-        Value::Json(raw) => Some((raw.to_owned(), true)),
-    });
-    let bytes = arguments.iter().flatten().map(|(raw, _)| raw.len()).sum();
-    let client = call.caller.client.as_ref();
-    let lease = client
-        .map(|client| client.lease_memory(bytes))
-        .transpose()?;
-
-    run_bulk_read(call.into_context(), move |ctx| {
-        let _lease = lease;
-        let values = arguments.each_ref().map(|argument| {
-            let (raw, is_json) = argument.as_ref()?;
-            Some(if *is_json {
-                Value::Json(raw)
-            } else {
-                Value::Text(raw)
-            })
-        });
-        let call = Call {
-            server: ctx.server,
-            caller: &mut ctx.caller.clone(),
-            command: &Command {
-                spec,
-                id: ctx.id,
-                values,
-            },
-            turn: ctx.turn,
-        };
-        check_permissions(&call)?;
-        operation(call)
-    })
 }
 
 /// Applies [`Visibility::redact`] to a command's reply, now or when the command completes.
@@ -240,13 +194,7 @@ fn redact(outcome: Outcome, server: &Server, caller: &Caller) -> Outcome {
 
 /// Checks that the caller has the permissions that the command's
 /// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
-fn check_permissions(call: &Call<'_>) -> Result<()> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = call;
+fn check_permissions(server: &Server, caller: &Caller, command: &Command<'_>) -> Result<()> {
     let access = &server.access;
     let login = caller.login.as_deref();
     let (permission, kind) = match command.spec.required_access {

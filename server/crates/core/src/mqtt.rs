@@ -1,7 +1,6 @@
 //! Commands that list and delete MQTT's retained messages and persistent sessions.
 
-use super::context::{Call, Outcome, Result, RetainedChannels, Server, reply_done, spawn_then};
-use futures::TryFutureExt;
+use super::context::{OwnedCall, Result, RetainedChannels, Server, text_reply};
 use hubbub_auth::Visibility;
 use hubbub_engine::Hint;
 use hubbub_hub::Timestamp;
@@ -21,45 +20,38 @@ const ROW_BYTES: usize = 512;
 /// The number of retained messages that one query lists.
 const PAGE_ROWS: usize = 1_000;
 
-pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
-    let pattern = Pattern::parse(call.command.text("match")?.as_deref().unwrap_or(">"))?;
+pub(super) async fn retained(call: Arc<OwnedCall>) -> Result<Reply> {
+    let pattern = Pattern::parse(call.command().text("match")?.as_deref().unwrap_or(">"))?;
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let store = call.server.store.clone();
-    let tenant = call.server.tenant_of(call.caller).id;
     let limit = max_rows(&call)?;
-    let index = index(call.server)?;
+    let index = index(&call.server)?;
 
-    let list = async move {
-        let is_exact = !pattern.has_wildcards();
-        let mut channels = index.find(pattern, visibility, limit + 1).await;
-        let mut list = RetainedReply {
-            truncated: channels.len() > limit,
-            ..RetainedReply::default()
-        };
-        channels.truncate(limit);
-
-        // The queries of other tenants can run between pages.
-        for page in channels.chunks(PAGE_ROWS) {
-            let page = page.to_vec();
-            let rows = store.query(tenant, move |sql| {
-                let mut rows = Vec::new();
-                for row in retained::summaries(sql, &page)? {
-                    let content = if is_exact {
-                        retained::get(sql, &row.channel)?
-                    } else {
-                        None
-                    };
-                    rows.push(retained_info(row, content, limit * ROW_BYTES));
-                }
-                Ok(rows)
-            });
-            list.retained.extend(rows.await?);
-        }
-        Ok(list)
+    let is_exact = !pattern.has_wildcards();
+    let mut channels = index.find(pattern, visibility, limit + 1).await;
+    let mut list = RetainedReply {
+        truncated: channels.len() > limit,
+        ..RetainedReply::default()
     };
-    spawn_then(call.into_context(), list, |_, list: Result<_>| {
-        Ok(Outcome::Reply(Reply::Retained(list?)))
-    })
+    channels.truncate(limit);
+
+    // The queries of other tenants can run between pages.
+    for page in channels.chunks(PAGE_ROWS) {
+        let page = page.to_vec();
+        let rows = call.query(move |sql, _| {
+            let mut rows = Vec::new();
+            for row in retained::summaries(sql, &page)? {
+                let content = if is_exact {
+                    retained::get(sql, &row.channel)?
+                } else {
+                    None
+                };
+                rows.push(retained_info(row, content, limit * ROW_BYTES));
+            }
+            Ok(rows)
+        });
+        list.retained.extend(rows.await?);
+    }
+    Ok(Reply::Retained(list))
 }
 
 /// Describes a retained message, with its whole `content` or else with its preview. A payload
@@ -88,37 +80,29 @@ fn retained_info(
     }
 }
 
-pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
-    let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
-    let text = format!("deleted the retained message of {channel}");
-    let not_found = ProtocolError::bad_argument(format!(
-        "{channel} has no retained message; use retained to list them"
-    ));
-    let store = call.server.store.clone();
-    let index = index(call.server)?;
-    let audit = audit_deletion(&call, format!("retained/{channel}"));
-    let deleted = async move {
-        index.flush_all_servers().await;
-        let delete = store.transact(move |sql| retained::delete(sql, &channel));
-        delete.await.inspect(audit)
-    };
-    spawn_then(call.into_context(), deleted, move |ctx, deleted| {
-        let existed = deleted?;
-        // Notify all servers even if the database had no retained message, because a server that
-        // did not respond may hold one that it has not written yet.
-        ctx.server.cluster.peers.hints.broadcast(Hint::Retained);
-        if !existed {
-            return Err(not_found);
-        }
-        reply_done(text)
-    })
+pub(super) async fn unretain(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = validate_channel_name(&call.command().required("channel")?)?.to_owned();
+    index(&call.server)?.flush_all_servers().await;
+    let name = channel.clone();
+    let delete = call.transact(move |sql, _| retained::delete(sql, &name));
+    let existed = delete.await?;
+    // Notify all servers even if the database had no retained message, because a server that
+    // did not respond may hold one that it has not written yet.
+    call.server.cluster.peers.hints.broadcast(Hint::Retained);
+    if !existed {
+        let message = format!("{channel} has no retained message; use retained to list them");
+        return Err(ProtocolError::bad_argument(message));
+    }
+    call.audit(&format!("retained/{channel}"), "deleted");
+    Ok(text_reply(format!(
+        "deleted the retained message of {channel}"
+    )))
 }
 
-pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
-    let name = call.command.text("name")?.map(|name| name.into_owned());
+pub(super) async fn sessions(call: Arc<OwnedCall>) -> Result<Reply> {
+    let name = call.command().text("name")?.map(|name| name.into_owned());
     let limit = max_rows(&call)?;
-    let tenant = call.server.tenant_of(call.caller).id;
-    let rows = call.server.store.query(tenant, move |sql| {
+    let rows = call.query(move |sql, _| {
         let info = |row: sessions::Session| SessionInfo {
             id: row.fence.session.to_string(),
             // Truncate the client id, which may be up to 65,535 bytes long.
@@ -136,45 +120,28 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
             .collect::<Vec<_>>())
     });
 
-    spawn_then(call.into_context(), rows, move |_, rows| {
-        let mut sessions = rows?;
-        let truncated = sessions.len() > limit;
-        sessions.truncate(limit);
-        Ok(Outcome::Reply(Reply::Sessions(SessionsReply {
-            sessions,
-            truncated,
-        })))
-    })
+    let mut sessions = rows.await?;
+    let truncated = sessions.len() > limit;
+    sessions.truncate(limit);
+    Ok(Reply::Sessions(SessionsReply {
+        sessions,
+        truncated,
+    }))
 }
 
-pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
-    let text = call.command.required("session_id")?;
+pub(super) async fn discard(call: Arc<OwnedCall>) -> Result<Reply> {
+    let text = call.command().required("session_id")?;
     let not_found = ProtocolError::bad_argument(format!("session {} does not exist", quote(&text)));
     let Ok(id) = text.parse() else {
         return Err(not_found);
     };
-    let deleted = call
-        .server
-        .store
-        .transact(move |sql| sessions::delete(sql, id))
-        .inspect_ok(audit_deletion(&call, format!("session/{id}")));
-    spawn_then(call.into_context(), deleted, move |ctx, existed| {
-        if !existed? {
-            return Err(not_found);
-        }
-        ctx.server.cluster.peers.hints.broadcast(Hint::Sessions);
-        reply_done(format!("discarded session {id}"))
-    })
-}
-
-/// Returns a function that is told whether `object` existed, and if so logs its deletion.
-fn audit_deletion(call: &Call<'_>, object: String) -> impl FnOnce(&bool) + use<> {
-    let actor = call.caller.actor();
-    move |existed: &bool| {
-        if *existed {
-            actor.log(&object, "deleted");
-        }
+    let deleted = call.transact(move |sql, _| sessions::delete(sql, id));
+    if !deleted.await? {
+        return Err(not_found);
     }
+    call.audit(&format!("session/{id}"), "deleted");
+    call.server.cluster.peers.hints.broadcast(Hint::Sessions);
+    Ok(text_reply(format!("discarded session {id}")))
 }
 
 fn index(server: &Server) -> Result<Arc<dyn RetainedChannels>> {
@@ -183,7 +150,7 @@ fn index(server: &Server) -> Result<Arc<dyn RetainedChannels>> {
 }
 
 /// Returns how many rows fit into the caller's outbox.
-fn max_rows(call: &Call<'_>) -> Result<usize> {
+fn max_rows(call: &OwnedCall) -> Result<usize> {
     Ok((call.caller.client()?.outbox.reply_capacity() / ROW_BYTES).min(MAX_LIST_ROWS))
 }
 

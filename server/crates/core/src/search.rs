@@ -4,97 +4,69 @@
 //! including hidden ones. A client must not see that, so the command runs steps until its page is
 //! full or no messages remain. The queries of other tenants can run between the steps.
 
-use super::context::{Call, Outcome, RequestContext, Result, parse_time, spawn_then};
-use hubbub_auth::AccessControl;
+use super::context::{OwnedCall, Result, SqlResult, parse_time};
 use hubbub_cluster::rpc::history::message_bytes;
 use hubbub_cluster::rpc::lists::truncate_rows;
-use hubbub_hub::Login;
+use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::is_direct_channel;
 use hubbub_shared::names::{Pattern, is_system_channel, quote};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
 use hubbub_shared::protocol::reply::{Reply, SearchReply};
+use hubbub_store::Reader;
 use hubbub_store::repository::search::{self, Query, Words};
-use hubbub_store::{Error, Reader};
 use std::sync::Arc;
 
 /// The number of messages in a page, unless the caller gives a `limit`.
 const DEFAULT_LIMIT: usize = 20;
 
-pub(super) fn search(call: Call<'_>) -> Result<Outcome> {
-    let server = call.server;
-    let caller = &*call.caller;
-    let request = Request::parse(call.command, call.turn.now.unix_ms)?;
+pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let mut request = Request::parse(&call.command(), clock::unix_ms())?;
     if let Some(channel) = request.channel() {
-        caller.authorize(
-            Permission::Read,
-            SubjectKind::Channel,
-            channel,
-            &server.access,
-        )?;
+        call.authorize(Permission::Read, channel)?;
     }
 
-    let engine = server.engine.clone();
-    let conversations = server.conversations.clone();
-    let channel = request.channel().map(String::from);
-    let flush = async move {
-        match channel {
-            // Older matches remain useful if the newest messages cannot be saved.
-            Some(name) => drop(conversations.flush_channels(&engine, vec![name]).await),
-            None => conversations.flush(&engine).await,
-        }
-    };
-    spawn_then(call.into_context(), flush, |ctx, ()| {
-        fill_page(ctx, request, Vec::new())
-    })
-}
+    let engine = &server.engine;
+    let conversations = &server.conversations;
+    match request.channel() {
+        // Older matches remain useful if the newest messages cannot be saved.
+        Some(name) => drop(
+            conversations
+                .flush_channels(engine, vec![name.to_owned()])
+                .await,
+        ),
+        None => conversations.flush(engine).await,
+    }
 
-/// Appends older matches to `messages` until they exceed a page or none remain, and then replies.
-/// Stops early if the caller disconnects.
-fn fill_page(
-    ctx: RequestContext<'_>,
-    request: Request,
-    mut messages: Vec<Message>,
-) -> Result<Outcome> {
-    let store = &ctx.server.store;
     // The reply must fit into the client's outbox.
-    let max_bytes = ctx.server.hub.limits.max_queue / 4;
-    let scope = Scope {
-        access: ctx.server.access.clone(),
-        login: ctx.caller.login.clone(),
-        server: store.server,
+    let max_bytes = server.hub.limits.max_queue / 4;
+    let mut messages = Vec::new();
+    let next = loop {
         // One more match shows whether there is a next page.
-        max_messages: request.limit + 1 - messages.len(),
-        max_bytes,
-    };
-    let step = store.query(ctx.caller.client()?.tenant().id, move |reader| {
-        Ok((request.run(reader, &scope)?, request))
-    });
-
-    spawn_then(ctx, step, move |ctx, step| {
-        let (found, request) = step?;
+        let wanted = request.limit + 1 - messages.len();
+        let step = call.query(move |reader, call| {
+            Ok((request.run(reader, call, wanted, max_bytes)?, request))
+        });
+        let found;
+        (found, request) = step.await?;
         messages.extend(found.messages);
         // The caller may have lost permissions in the meantime.
-        let login = ctx.caller.login.as_deref();
-        messages.retain(|message| may_read(&ctx.server.access, login, &message.channel));
+        messages.retain(|message| call.may(Permission::Read, &message.channel));
 
         let max_bytes = max_bytes.max(messages.first().map_or(0, message_bytes));
-        let next = if truncate_rows(&mut messages, request.limit, max_bytes, message_bytes) {
-            messages.last().and_then(|oldest| oldest.id)
-        } else if let Some(before) = found.next {
-            return fill_page(ctx, Request { before, ..request }, messages);
-        } else {
-            None
-        };
-        Ok(Outcome::Reply(Reply::Search(SearchReply {
-            messages,
-            next,
-        })))
-    })
+        if truncate_rows(&mut messages, request.limit, max_bytes, message_bytes) {
+            break messages.last().and_then(|oldest| oldest.id);
+        }
+        match found.next {
+            Some(before) if !call.caller.client()?.is_closed() => request.before = before,
+            _ => break None,
+        }
+    };
+    Ok(Reply::Search(SearchReply { messages, next }))
 }
 
 /// The arguments of a search.
@@ -106,16 +78,6 @@ struct Request {
     after: MessageId,
     before: MessageId,
     limit: usize,
-}
-
-/// What one step of a search needs to know about the caller and the server.
-struct Scope {
-    access: Arc<AccessControl>,
-    login: Option<Arc<Login>>,
-    /// The number that identifies this server in message ids.
-    server: u16,
-    max_messages: usize,
-    max_bytes: usize,
 }
 
 impl Request {
@@ -157,19 +119,19 @@ impl Request {
     fn run(
         &self,
         reader: &mut dyn Reader,
-        scope: &Scope,
-    ) -> std::result::Result<SearchReply, Error> {
+        call: &OwnedCall,
+        max_messages: usize,
+        max_bytes: usize,
+    ) -> SqlResult<SearchReply> {
         let query = Query {
             words: &self.words,
             from: self.from.as_deref(),
             channel: self.channel(),
-            accept: &|channel| {
-                self.covers(channel) && may_read(&scope.access, scope.login.as_deref(), channel)
-            },
+            accept: &|channel| self.covers(channel) && call.may(Permission::Read, channel),
             after: self.after,
             before: self.before,
-            max_messages: scope.max_messages,
-            max_bytes: scope.max_bytes,
+            max_messages,
+            max_bytes,
         };
         let matches = search::find(reader, &query)?;
 
@@ -177,16 +139,12 @@ impl Request {
         Ok(SearchReply {
             messages: newest_first
                 .filter_map(|(channel, record)| {
-                    hubbub_persistence::to_message(channel, &record, scope.server)
+                    hubbub_persistence::to_message(channel, &record, call.server.store.server)
                 })
                 .collect(),
             next: matches.next,
         })
     }
-}
-
-fn may_read(access: &AccessControl, login: Option<&Login>, channel: &str) -> bool {
-    access.allows(login, Permission::Read, SubjectKind::Channel, channel)
 }
 
 /// Parses the argument `name`, which is a message id, a time or an age. `to_id` converts Unix

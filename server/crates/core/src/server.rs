@@ -86,7 +86,7 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
         services,
         cluster,
         ..
-    } = call.server;
+    } = &**call.server;
     let counters = &hub.counters;
     let (gossip_bytes_in, gossip_bytes_out) = cluster.gossip_bytes();
     let (services, requests_open, requests_total) = services.counts();

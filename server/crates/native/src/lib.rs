@@ -199,7 +199,7 @@ impl Session {
             Op::Quiet => self.set_quiet(command),
             Op::Close => Ok(Action::Close(Reply::Done(Done::new("bye".to_owned())))),
             _ => hubbub_core::run(Call {
-                server,
+                server: &self.server,
                 caller: &mut self.caller,
                 command,
                 turn,

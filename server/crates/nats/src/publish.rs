@@ -277,7 +277,7 @@ impl Connection {
             values: [None; MAX_ARGS],
         };
         match hubbub_core::run(Call {
-            server,
+            server: &self.nats.server,
             caller: &mut self.caller,
             command: &command,
             turn,

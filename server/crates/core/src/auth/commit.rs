@@ -1,131 +1,71 @@
 //! Commits changes to accounts, tokens, rules and bans, and writes them to the audit log.
 
 use super::revocation::{self, Consequences};
-use crate::context::{Outcome, RequestContext, Result, spawn_then};
+use crate::context::{OwnedCall, Result};
 use hubbub_auth::records::{Account, Changes, Token};
 use hubbub_auth::{AccessControl, AclCache};
-use hubbub_hub::{Client, Credential, Login, Principal, Timestamp};
+use hubbub_hub::{Client, Credential, Principal, Timestamp};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Transaction;
 use std::sync::Arc;
 
-/// The state that a change is validated against.
-#[derive(Clone, Copy)]
-pub(crate) struct AclContext<'a> {
-    pub access: &'a AccessControl,
-    pub login: Option<&'a Login>,
-}
+impl OwnedCall {
+    /// Commits the changes that `plan` records, and waits until they are enforced. The caller's next
+    /// message thus cannot reach a client whose access was just revoked. Returns the warning for the
+    /// caller, if any.
+    ///
+    /// The caller is authorized again, and `plan` runs, inside the transaction, while the cache
+    /// matches the database.
+    pub(crate) async fn change_acl(
+        self: &Arc<Self>,
+        plan: impl Fn(&OwnedCall, &AclCache, &mut Changes) -> Result<()> + Send + 'static,
+    ) -> Result<Option<String>> {
+        let server = &self.server;
+        server.require_shared_database()?;
+        let engine = &server.engine;
+        let client = self.caller.client()?;
 
-impl<'a> AclContext<'a> {
-    pub(crate) fn principal(self) -> &'a Principal {
-        self.login
-            .map_or(&Principal::Anonymous, |login| &login.principal)
-    }
-
-    /// Returns `true` if `account` is the caller's account.
-    pub(crate) fn is_own_account(self, account: &str) -> bool {
-        self.principal()
-            .account()
-            .is_some_and(|id| id.name.eq_ignore_ascii_case(account))
-    }
-}
-
-/// Commits the changes that `plan` returns, and replies once they are enforced.
-///
-/// `plan` runs inside the transaction against the current state of the database, so it must check
-/// the caller's permissions and all other preconditions.
-///
-/// The caller's next command waits until the change is enforced, so its next message cannot reach a
-/// client whose access was just revoked.
-pub(crate) fn commit(
-    ctx: RequestContext<'_>,
-    mut reply: Reply,
-    plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
-) -> Result<Outcome> {
-    commit_then(ctx, plan, move |_, result| {
-        let warning = result?;
-        if let Reply::Done(done) = &mut reply {
-            done.warning = warning;
-        }
-        Ok(Outcome::Reply(reply))
-    })
-}
-
-/// Like [`commit`], with a function that builds the reply from the warning for the caller, if any.
-pub(crate) fn commit_then(
-    ctx: RequestContext<'_>,
-    plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
-    finish: impl FnOnce(RequestContext<'_>, Result<Option<String>>) -> Result<Outcome>
-    + Send
-    + Sync
-    + 'static,
-) -> Result<Outcome> {
-    let change = commit_future(&ctx, Box::new(plan))?;
-    spawn_then(ctx, change, finish)
-}
-
-/// Computes a change to access control from its current state.
-type Plan = Box<dyn Fn(AclContext<'_>) -> Result<Changes> + Send>;
-
-/// Returns the future that [`commit`] waits for. Once polled, it must not be canceled.
-pub(crate) fn commit_future(
-    ctx: &RequestContext<'_>,
-    plan: Plan,
-) -> Result<impl Future<Output = Result<Option<String>>> + Send + use<>> {
-    ctx.server.require_shared_database()?;
-    let engine = ctx.server.engine.clone();
-    let client = ctx.caller.client()?.clone();
-    let acl = ctx.server.acl.clone();
-    let access = ctx.server.access.clone();
-    let login = ctx.caller.login.clone();
-    let now_ms = ctx.turn.now.unix_ms;
-    let actor = ctx.caller.actor();
-
-    let validate = move |access: &AccessControl| {
-        let context = AclContext {
-            access,
-            login: login.as_deref(),
-        };
-        if let Some(login) = context.login {
-            access.validate_login(login, None, now_ms)?;
-        }
-        let changes = plan(context)?;
-        if adds_rows(&access.cache(), &changes)
-            && !access.has_capacity(access.is_admin(context.login))
-        {
-            return Err(ProtocolError::new(
-                Code::TooMany,
-                "too many accounts, tokens, rules and bans",
-            ));
-        }
-        Ok(changes)
-    };
-    let routes = ctx.server.routes.clone();
-    let write = {
-        let routes = routes.clone();
-        let author = ctx.caller.principal().clone();
-        move |sql: &mut dyn Transaction, changes: &Changes| {
-            revocation::write(sql, &routes, changes, &author)
-        }
-    };
-    Ok(async move {
-        let on_commit = |changes: &Changes, consequences: &Consequences| {
-            audit(&actor, &access.cache(), changes);
-            for (object, change) in &consequences.audit_entries {
-                actor.log(object, change);
+        let call = self.clone();
+        let validate = move |access: &AccessControl| {
+            call.reauthorize()?;
+            let mut changes = Changes::default();
+            plan(&call, &access.cache(), &mut changes)?;
+            if adds_rows(&access.cache(), &changes) && !access.has_capacity(call.is_admin()) {
+                let message = "too many accounts, tokens, rules and bans";
+                return Err(ProtocolError::new(Code::TooMany, message));
             }
-            renew_login(&client, &access, changes);
+            Ok(changes)
         };
-        let consequences = acl.commit(&engine, validate, write, on_commit).await?;
+        let call = self.clone();
+        let write = move |sql: &mut dyn Transaction, changes: &Changes| {
+            revocation::write(sql, &call.server.routes, changes, call.caller.principal())
+        };
+        let on_commit = |changes: &Changes, consequences: &Consequences| {
+            audit(&self.caller.actor(), &server.access.cache(), changes);
+            for (object, change) in &consequences.audit_entries {
+                self.audit(object, change);
+            }
+            renew_login(client, &server.access, changes);
+        };
+
+        let consequences = server
+            .acl
+            .commit(engine, validate, write, on_commit)
+            .await?;
         if !consequences.audit_entries.is_empty() {
-            routes.propagate(&engine).await;
+            server.routes.propagate(engine).await;
         }
-        routes.wake(consequences.wakeups);
+        server.routes.wake(consequences.wakeups);
         Ok(consequences.warning)
-    })
+    }
+}
+
+/// Returns the reply to a committed change.
+pub(crate) fn done(summary: String, warning: Option<String>) -> Result<Reply> {
+    Ok(Reply::Done(Done { summary, warning }))
 }
 
 fn adds_rows(

@@ -1,7 +1,7 @@
 //! Commands that manage accounts, tokens, rules and bans.
 //!
 //! Each command parses its arguments and builds a *plan*: a closure that validates the request and
-//! returns the rows to change. [`commit()`] runs the plan and writes the rows in one transaction.
+//! records the rows to change. [`OwnedCall::change_acl`] runs the plan in a transaction.
 
 pub(crate) mod admission;
 pub(crate) mod commit;
@@ -12,11 +12,10 @@ pub(crate) mod passwords;
 pub(crate) mod revocation;
 mod rule_warning;
 
-use self::commit::{AclContext, commit, commit_future, commit_then};
+use self::commit::done;
 use super::context::task::BlockingTask;
-use super::context::{
-    Call, Caller, Outcome, Result, parse_time, run_incrementally, spawn_then, validate_short_text,
-};
+use super::context::{Caller, OwnedCall, Result, parse_time, validate_short_text};
+use futures::channel::oneshot;
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
 use hubbub_auth::rules::sort;
@@ -24,7 +23,7 @@ use hubbub_auth::{
     AclCache, OPERATOR_NAME, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
 };
 use hubbub_hub::quota::memory;
-use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Principal, Timestamp};
+use hubbub_hub::{ANONYMOUS_PREFIX, Credential, Now, Principal, Timestamp};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::{
@@ -38,7 +37,7 @@ use hubbub_shared::protocol::limits::{
     MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
 };
 use hubbub_shared::protocol::reply::{
-    AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
+    AccessReply, AccountInfo, BanInfo, DecisionReply, Reply, RuleInfo, TokenInfo, TokenReply,
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -47,33 +46,6 @@ use std::sync::Arc;
 
 /// Maximum password length in bytes. Hashing is not noticeably slower at this length.
 const MAX_PASSWORD_BYTES: usize = 1_000;
-
-pub(super) fn text_reply(text: String) -> Reply {
-    Reply::Done(Done::new(text))
-}
-
-/// Returns a context for rejecting a command early, based on the cache. The command's transaction
-/// must repeat the check.
-fn cached_context<'a>(call: &'a Call<'_>) -> AclContext<'a> {
-    AclContext {
-        access: &call.server.access,
-        login: call.caller.login.as_deref(),
-    }
-}
-
-/// Commits a change that only admins may make.
-pub(super) fn commit_as_admin(
-    call: Call<'_>,
-    reply: Reply,
-    plan: impl Fn(AclContext<'_>, &AclCache, &mut Changes) -> Result<()> + Send + 'static,
-) -> Result<Outcome> {
-    let command = call.command.spec.name;
-    commit(call.into_context(), reply, move |context| {
-        context.access.require_admin(context.login, command)?;
-        let mut changes = Changes::default();
-        plan(context, &context.access.cache(), &mut changes).map(|()| changes)
-    })
-}
 
 /// Parses an optional argument as a future time or a duration from now, into milliseconds since the
 /// Unix epoch.
@@ -179,56 +151,50 @@ pub(super) fn parse_account_name(name: &str) -> Result<ClientName> {
     Ok(parsed)
 }
 
-pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
-    let command = call.command;
-    let now_ms = call.turn.now.unix_ms;
+pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
+    let now_ms = clock::unix_ms();
     let name = parse_account_name(&command.required("name")?)?.to_string();
 
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
-        return commit_as_admin(
-            call,
-            text_reply(format!("deleted {name}")),
-            move |context, cache, changes| {
-                find_account(cache, &name)?;
-                if !context.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
-                    let message =
-                        format!("{name} is the only admin; make another account an admin first");
-                    return Err(ProtocolError::new(Code::NotAllowed, message));
-                }
-                cache.delete_account(&name, now_ms, changes);
-                Ok(())
-            },
-        );
+        let summary = format!("deleted {name}");
+        let commit = call.change_acl(move |call, cache, changes| {
+            find_account(cache, &name)?;
+            if !call.server.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
+                let message =
+                    format!("{name} is the only admin; make another account an admin first");
+                return Err(ProtocolError::new(Code::NotAllowed, message));
+            }
+            cache.delete_account(&name, now_ms, changes);
+            Ok(())
+        });
+        return done(summary, commit.await?);
     }
 
     let is_new = action == Some("add");
     let role = command.choice("role", &["user", "member", "admin"])?;
     let role = role.and_then(Role::parse);
     let rules = parse_rules(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
-    let reply = text_reply(format!(
-        "{} {name}",
-        if is_new { "added" } else { "changed" }
-    ));
-    let plan = move |context: AclContext<'_>, hash: Option<&str>| {
-        context
-            .access
-            .require_admin(context.login, "changing accounts")?;
-        let cache = context.access.cache();
+    let hash = match command.text("password")? {
+        Some(password) => Some(hash_new_password(&call, &password).await?),
+        None => None,
+    };
+    let summary = format!("{} {name}", if is_new { "added" } else { "changed" });
+    let commit = call.change_acl(move |call, cache, changes| {
         let key = String::from(fold_case(&name));
-        let mut changes = Changes::default();
         let mut account = if is_new {
             // Remove any rules or ban that a corrupt database has left under this name.
-            cache.delete_account(&name, now_ms, &mut changes);
+            cache.delete_account(&name, now_ms, changes);
             changes.names.insert(key.clone(), cache.deleted_ms(&name));
-            cache.release_display_name(&name, &mut changes);
-            new_account(&cache, &name, now_ms)?
+            cache.release_display_name(&name, changes);
+            new_account(cache, &name, now_ms)?
         } else {
-            find_account(&cache, &name)?.clone()
+            find_account(cache, &name)?.clone()
         };
 
         account.role = role.unwrap_or(account.role);
-        if account.role != Role::Admin && !context.access.has_other_admin(&name) {
+        if account.role != Role::Admin && !call.server.access.has_other_admin(&name) {
             return Err(ProtocolError::new(
                 Code::NotAllowed,
                 "the first account must be an admin: add role=admin",
@@ -239,22 +205,14 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
                 .iter()
                 .map(|rule| ((key.clone(), rule.subject.clone()), Some(rule.access))),
         );
-        check_rule_count(&cache, &name, &changes)?;
-        if let Some(hash) = hash {
-            set_password(context, &mut account, hash, &mut changes);
+        check_rule_count(cache, &name, changes)?;
+        if let Some(hash) = &hash {
+            set_password(call, &mut account, hash, changes);
         }
         changes.accounts.insert(key, Some(account));
-        Ok(changes)
-    };
-
-    match command.text("password")? {
-        None => commit(call.into_context(), reply, move |context| {
-            plan(context, None)
-        }),
-        Some(password) => commit_with_password(&password, call, reply, move |context, hash| {
-            plan(context, Some(hash))
-        }),
-    }
+        Ok(())
+    });
+    done(summary, commit.await?)
 }
 
 pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
@@ -285,39 +243,33 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<A
     })
 }
 
-/// Hashes a password on the worker pool, and then commits the changes that `plan` builds from the
-/// hash.
-pub(super) fn commit_with_password(
-    password: &str,
-    call: Call<'_>,
-    reply: Reply,
-    plan: impl Fn(AclContext<'_>, &str) -> Result<Changes> + Send + Sync + 'static,
-) -> Result<Outcome> {
+/// Validates a new password, and hashes it on the worker pool.
+pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Result<String> {
     check_password(password)?;
     let client = call.caller.client()?;
+    let caller = client.clone();
     let password = password.to_owned();
-    let task = BlockingTask::start(&call.server.services.pool, client, move || {
-        hash_password(&password)
+    let (sender, hash) = oneshot::channel();
+    let _task = BlockingTask::start(&call.server.services.pool, client, move || {
+        if !caller.is_closed() {
+            let _ = sender.send(hash_password(&password));
+        }
     })?;
-    let mut state = Some((reply, plan));
-    run_incrementally(call, move |ctx| {
-        let hash = task.take()?;
-        let (reply, plan) = state.take()?;
-        Some(hash.and_then(|hash| commit(ctx, reply, move |context| plan(context, &hash))))
-    })
+    let canceled = |_| ProtocolError::new(Code::Internal, "the password was not hashed");
+    hash.await.map_err(canceled)?
 }
 
 /// Sets an account's password.
 ///
 /// A new password normally revokes all tokens that were issued under the old one. If the caller
 /// changes its own password, the tokens that it issued to other accounts remain valid.
-fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, changes: &mut Changes) {
+fn set_password(call: &OwnedCall, account: &mut Account, hash: &str, changes: &mut Changes) {
     account.set_password(hash.to_owned());
-    if !context.is_own_account(&account.name) {
+    if !call.is_own_account(&account.name) {
         return;
     }
-    for (id, token) in context.access.cache().related_tokens(&account.name) {
-        if !context.is_own_account(&token.account) {
+    for (id, token) in call.server.access.cache().related_tokens(&account.name) {
+        if !call.is_own_account(&token.account) {
             let token = Token {
                 issued_by: account.password_principal(),
                 ..token.clone()
@@ -332,14 +284,14 @@ fn account_name(caller: &Caller) -> Option<Arc<str>> {
     Some(caller.principal().account()?.name.as_ref().into())
 }
 
-pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
+pub(super) async fn password(call: Arc<OwnedCall>) -> Result<Reply> {
     let no_account = || {
         ProtocolError::denied(
             DenialReason::LoginRequired,
             "this command requires an account; log in first",
         )
     };
-    let name = account_name(call.caller).ok_or_else(no_account)?;
+    let name = account_name(&call.caller).ok_or_else(no_account)?;
     if !matches!(
         call.caller.principal(),
         Principal::Account(_, Credential::Password(_))
@@ -349,32 +301,27 @@ pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
             "log in with your password to change it",
         ));
     }
-    let password = call.command.required("password")?;
+    let hash = hash_new_password(&call, &call.command().required("password")?).await?;
 
-    commit_with_password(
-        &password,
-        call,
-        text_reply("changed your password".to_owned()),
-        move |context, hash| {
-            let mut account = find_account(&context.access.cache(), &name)?.clone();
-            let mut changes = Changes::default();
-            set_password(context, &mut account, hash, &mut changes);
-            changes
-                .accounts
-                .insert(fold_case(&name).into(), Some(account));
-            Ok(changes)
-        },
-    )
+    let commit = call.change_acl(move |call, cache, changes| {
+        let mut account = find_account(cache, &name)?.clone();
+        set_password(call, &mut account, &hash, changes);
+        changes
+            .accounts
+            .insert(fold_case(&name).into(), Some(account));
+        Ok(())
+    });
+    done("changed your password".to_owned(), commit.await?)
 }
 
-pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
+pub(super) async fn token(call: Arc<OwnedCall>) -> Result<Reply> {
     // The argument `of` is the account for `create`, and the token for `delete`.
-    let target = call.command.required("of")?;
-    match call.command.choice("action", &["create", "delete"])? {
-        Some("create") => create_token(call, &target),
+    let target = call.command().required("of")?.into_owned();
+    match call.command().choice("action", &["create", "delete"])? {
+        Some("create") => create_token(call, &target).await,
         // A token can be identified by its secret instead of its id.
-        _ if target.starts_with("tk_") => delete_token(call, token_id_and_hash(&target).0),
-        _ => delete_token(call, target.into_owned()),
+        _ if target.starts_with("tk_") => delete_token(call, token_id_and_hash(&target).0).await,
+        _ => delete_token(call, target).await,
     }
 }
 
@@ -382,9 +329,10 @@ pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
 ///
 /// Restricted tokens and accounts without a password are meant for scripts, so they may not manage
 /// even their own tokens.
-fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<()> {
-    let AclContext { access, login } = context;
-    let is_own = context.is_own_account(account);
+fn authorize_token_management(call: &OwnedCall, account: &str) -> Result<()> {
+    let access = &call.server.access;
+    let login = call.login();
+    let is_own = call.is_own_account(account);
     if is_own && access.password_hash(account).is_some() && !access.is_restricted(login) {
         return Ok(());
     }
@@ -396,11 +344,11 @@ fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<
     access.require_admin(login, action)
 }
 
-fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
-    authorize_token_management(cached_context(&call), name)?;
-    let server = call.server;
-    let command = call.command;
-    let now = call.turn.now;
+async fn create_token(call: Arc<OwnedCall>, name: &str) -> Result<Reply> {
+    authorize_token_management(&call, name)?;
+    let server = &call.server;
+    let command = &call.command();
+    let now = Now::read();
     let stored_name = server
         .access
         .cache()
@@ -424,7 +372,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     });
 
     let namespace = call.caller.principal().namespace();
-    let is_limited = !server.access.is_admin(call.caller.login.as_deref());
+    let is_limited = !call.is_admin();
     if is_limited && !server.token_quota.consume(&namespace, 1, now.instant) {
         let message = format!(
             "an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing \
@@ -433,11 +381,10 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         return Err(ProtocolError::new(Code::TooMany, message));
     }
 
-    let plan = move |context: AclContext<'_>| {
-        authorize_token_management(context, &name)?;
-        let cache = context.access.cache();
-        let issuer = context.principal();
-        let account = find_account(&cache, &name)?;
+    let commit = call.change_acl(move |call, cache, changes| {
+        authorize_token_management(call, &name)?;
+        let issuer = call.caller.principal();
+        let account = find_account(cache, &name)?;
         let TokenUsage {
             usable,
             bytes,
@@ -472,80 +419,68 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
         let pruned = &prunable[..excess];
         let deletions = pruned.iter().map(|id| (id.clone(), None));
-        Ok(Changes {
-            tokens: deletions.chain([(id.clone(), Some(token))]).collect(),
-            pruned_tokens: pruned.iter().cloned().collect(),
-            ..Changes::default()
-        })
-    };
-    commit_then(call.into_context(), plan, move |ctx, result| {
-        if is_limited && result.is_err() {
-            ctx.server.token_quota.refund(&namespace, 1);
-        }
-        result.map(|_| Outcome::Reply(reply))
-    })
+        changes.tokens = deletions.chain([(id.clone(), Some(token))]).collect();
+        changes.pruned_tokens = pruned.iter().cloned().collect();
+        Ok(())
+    });
+    let result = commit.await;
+    if is_limited && result.is_err() {
+        server.token_quota.refund(&namespace, 1);
+    }
+    result.map(|_| reply)
 }
 
-fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
+async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
     if *call.caller.principal() == Principal::Anonymous {
         return Err(ProtocolError::denied(
             DenialReason::LoginRequired,
             "log in to delete a token",
         ));
     }
-    commit(
-        call.into_context(),
-        text_reply(format!("deleted the token {id}")),
-        move |context| {
-            let not_found = || {
-                ProtocolError::bad_argument(format!(
-                    "token {} does not exist; the access command lists tokens",
-                    quote(&id)
-                ))
-            };
-            let token = context
-                .access
-                .cache()
-                .token(&id)
-                .cloned()
-                .ok_or_else(not_found)?;
-            let is_logout = context.principal().token() == Some(&id);
-            if !is_logout {
-                authorize_token_management(context, &token.account)?;
-            }
+    let summary = format!("deleted the token {id}");
+    let commit = call.change_acl(move |call, cache, changes| {
+        let not_found = || {
+            ProtocolError::bad_argument(format!(
+                "token {} does not exist; the access command lists tokens",
+                quote(&id)
+            ))
+        };
+        let token = cache.token(&id).cloned().ok_or_else(not_found)?;
+        let is_logout = call.caller.principal().token() == Some(&id);
+        if !is_logout {
+            authorize_token_management(call, &token.account)?;
+        }
 
-            // A session token is marked as logged out instead of being deleted, so that the
-            // messages scheduled with it remain valid.
-            let token = (is_logout && token.is_session()).then_some(Token {
-                logged_out: true,
-                ..token
-            });
-            Ok(Changes {
-                tokens: [(id.clone(), token)].into(),
-                ..Changes::default()
-            })
-        },
-    )
+        // A session token is marked as logged out instead of being deleted, so that the
+        // messages scheduled with it remain valid.
+        let token = (is_logout && token.is_session()).then_some(Token {
+            logged_out: true,
+            ..token
+        });
+        changes.tokens.insert(id.clone(), token);
+        Ok(())
+    });
+    done(summary, commit.await?)
 }
 
-pub(super) fn allow(call: Call<'_>) -> Result<Outcome> {
-    let access = call.command.required("access")?;
+pub(super) async fn allow(call: Arc<OwnedCall>) -> Result<Reply> {
+    let access = call.command().required("access")?;
     let access = if access.eq_ignore_ascii_case("default") {
         None
     } else {
         Some(access.parse()?)
     };
-    set_rule(call, access)
+    set_rule(call, access).await
 }
 
-pub(super) fn deny(call: Call<'_>) -> Result<Outcome> {
-    set_rule(call, Some(Access::None))
+pub(super) async fn deny(call: Arc<OwnedCall>) -> Result<Reply> {
+    set_rule(call, Some(Access::None)).await
 }
 
-fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
+async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>) -> Result<Reply> {
     // `who` is the protocol's name for the grantee.
-    let grantee = call.command.required("who")?.into_owned();
-    let subject = call.command.required("subject")?.parse::<Subject>()?;
+    let grantee = call.command().required("who")?.into_owned();
+    let subject = call.command().required("subject")?.parse::<Subject>()?;
     if subject.kind == SubjectKind::Channel
         && is_system_channel(&subject.pattern)
         && !is_dead_letter_channel(&subject.pattern)
@@ -563,71 +498,54 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     }
 
     let summary = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
-    let command = call.command.spec.name;
     let rule = (grantee.clone(), subject.clone());
-    let plan = move |context: AclContext<'_>| {
-        context.access.require_admin(context.login, command)?;
+    let commit = call.change_acl(move |_, cache, changes| {
         let (grantee, subject) = &rule;
-        let cache = context.access.cache();
         if !grantee.eq_ignore_ascii_case(EVERYONE) {
-            find_account(&cache, grantee)?;
+            find_account(cache, grantee)?;
         }
-        let changes = Changes {
-            rules: [((fold_case(grantee).into(), subject.clone()), access)].into(),
-            ..Changes::default()
-        };
-        check_rule_count(&cache, grantee, &changes).map(|()| changes)
-    };
+        let key = (fold_case(grantee).into(), subject.clone());
+        changes.rules.insert(key, access);
+        check_rule_count(cache, grantee, changes)
+    });
+    let consequences = commit.await?;
 
-    let ctx = call.into_context();
-    let committed = commit_future(&ctx, Box::new(plan))?;
-    let acl = ctx.server.access.clone();
-    let login = ctx.caller.login.clone();
-    let warning = async move {
-        let consequences = committed.await?;
-        // The check may evaluate the rules of every account.
-        let check =
-            move || rule_warning::check(&acl, login.as_deref(), &grantee, &subject, access?);
-        let warnings = rt::unblock(check).await.into_iter().chain(consequences);
-        Ok(warnings.reduce(|first, second| format!("{first}; {second}")))
-    };
-    spawn_then(ctx, warning, |_, warning: Result<_>| {
-        Ok(Outcome::Reply(Reply::Done(Done {
-            summary,
-            warning: warning?,
-        })))
-    })
+    // The check may evaluate the rules of every account.
+    let check = rt::unblock(move || {
+        let acl = &call.server.access;
+        rule_warning::check(acl, call.login(), &grantee, &subject, access?)
+    });
+    let warnings = check.await.into_iter().chain(consequences);
+    let warning = warnings.reduce(|first, second| format!("{first}; {second}"));
+    done(summary, warning)
 }
 
 /// Sets the welcome message that new clients receive on all servers.
-pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> Result<Outcome> {
-    call.server.access.require_admin(
-        call.caller.login.as_deref(),
-        "setting the server's welcome message",
-    )?;
-    commit_as_admin(call, reply, move |_, _, changes| {
+pub(super) async fn set_server_welcome(call: Arc<OwnedCall>, text: String) -> Result<()> {
+    let action = "setting the server's welcome message";
+    call.server.access.require_admin(call.login(), action)?;
+    let commit = call.change_acl(move |call, _, changes| {
+        call.server.access.require_admin(call.login(), action)?;
         changes.welcome = Some(text.clone());
         Ok(())
-    })
+    });
+    commit.await.map(drop)
 }
 
-pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server, command, ..
-    } = call;
-    let login = call.caller.login.as_deref();
-    let own_account = account_name(call.caller);
+pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let command = &call.command();
+    let login = call.login();
+    let own_account = account_name(&call.caller);
     let grantee = command.text("who")?.or_else(|| match &own_account {
         // For non-admins, default to the caller's own account.
         Some(account) if !server.access.is_admin(login) => Some(Cow::Owned(account.to_string())),
         _ => None,
     });
 
-    let is_own = grantee.is_some()
-        && own_account
-            .as_deref()
-            .zip(grantee.as_deref())
-            .is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
+    let is_own = grantee
+        .as_deref()
+        .is_some_and(|grantee| call.is_own_account(grantee));
     if !is_own {
         server
             .access
@@ -642,7 +560,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
 
     // `right` is the protocol's name for the permission to check.
     let Some(permission) = command.text("right")? else {
-        return list_access(call, grantee.map(Cow::into_owned));
+        return list_access(&call, grantee.map(Cow::into_owned)).await;
     };
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
@@ -654,34 +572,24 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
         grantee.as_deref().unwrap_or(EVERYONE),
         permission,
         &subject,
-        call.turn.now.unix_ms,
+        clock::unix_ms(),
     );
-    Ok(Outcome::Reply(Reply::Decision(DecisionReply {
-        allowed,
-        reason,
-    })))
+    Ok(Reply::Decision(DecisionReply { allowed, reason }))
 }
 
 /// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
 /// `None`.
-fn list_access(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
-    let server = call.server;
-    let engine = server.engine.clone();
-    let acl = server.acl.clone();
-    let access = server.access.clone();
-    let tenant = server.tenant_of(call.caller).id;
-    let is_admin = access.is_admin(call.caller.login.as_deref());
-    let listing = async move {
-        let (last_used, authors) = futures::join!(
-            acl.token_last_used(&engine, tenant, account.clone()),
-            OptionFuture::from(is_admin.then(|| acl.authors(&engine, tenant))),
-        );
-        rt::unblock(move || build_list(&access, account.as_deref(), &last_used, authors.as_ref()))
-            .await
-    };
-    spawn_then(call.into_context(), listing, |_, reply| {
-        Ok(Outcome::Reply(reply))
-    })
+async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply> {
+    let acl = &call.server.acl;
+    let engine = &call.server.engine;
+    let tenant = call.tenant().id;
+    let (last_used, authors) = futures::join!(
+        acl.token_last_used(engine, tenant, account.clone()),
+        OptionFuture::from(call.is_admin().then(|| acl.authors(engine, tenant))),
+    );
+    let access = call.server.access.clone();
+    let list = move || build_list(&access, account.as_deref(), &last_used, authors.as_ref());
+    call.wait(rt::unblock(list)).await
 }
 
 /// Builds the reply to `access`. `authors` is `None` if the caller may not see who made the entries.
@@ -774,9 +682,9 @@ fn parse_ban_target(command: &Command<'_>) -> Result<String> {
     }
 }
 
-pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
-    let target = parse_ban_target(call.command)?;
-    if account_name(call.caller).is_some_and(|account| account.eq_ignore_ascii_case(&target)) {
+pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
+    let target = parse_ban_target(&call.command())?;
+    if call.is_own_account(&target) {
         return Err(ProtocolError::bad_argument("you cannot ban yourself"));
     }
     let own_addr = call.caller.client()?.ip().to_canonical();
@@ -790,48 +698,44 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
     }
 
     let reason = validate_short_text(
-        &call.command.text("reason")?.unwrap_or_default(),
+        &call.command().text("reason")?.unwrap_or_default(),
         "a reason",
     )?;
-    let until_ms = parse_expiry(call.command, "for", call.turn.now.unix_ms)?;
+    let until_ms = parse_expiry(&call.command(), "for", clock::unix_ms())?;
     let until = until_ms.map_or_else(
         || "indefinitely".to_owned(),
         |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)),
     );
-    commit_as_admin(
-        call,
-        text_reply(format!("banned {target} {until}")),
-        move |_, cache, changes| {
-            // Only addresses and accounts can be banned, because an anonymous client could
-            // reconnect under another name.
-            if target.parse::<IpAddr>().is_err() {
-                find_account(cache, &target)?;
-            }
-            changes.bans.insert(
-                fold_case(&target).into(),
-                Some(Ban {
-                    until_ms,
-                    reason: reason.clone(),
-                }),
-            );
-            Ok(())
-        },
-    )
+    let summary = format!("banned {target} {until}");
+    let commit = call.change_acl(move |_, cache, changes| {
+        // Only addresses and accounts can be banned, because an anonymous client could
+        // reconnect under another name.
+        if target.parse::<IpAddr>().is_err() {
+            find_account(cache, &target)?;
+        }
+        changes.bans.insert(
+            fold_case(&target).into(),
+            Some(Ban {
+                until_ms,
+                reason: reason.clone(),
+            }),
+        );
+        Ok(())
+    });
+    done(summary, commit.await?)
 }
 
-pub(super) fn unban(call: Call<'_>) -> Result<Outcome> {
-    let target = parse_ban_target(call.command)?;
-    commit_as_admin(
-        call,
-        text_reply(format!("unbanned {target}")),
-        move |_, cache, changes| {
-            if cache.ban(&target).is_none() {
-                return Err(ProtocolError::bad_argument(format!(
-                    "{target} is not banned"
-                )));
-            }
-            changes.bans.insert(fold_case(&target).into(), None);
-            Ok(())
-        },
-    )
+pub(super) async fn unban(call: Arc<OwnedCall>) -> Result<Reply> {
+    let target = parse_ban_target(&call.command())?;
+    let summary = format!("unbanned {target}");
+    let commit = call.change_acl(move |_, cache, changes| {
+        if cache.ban(&target).is_none() {
+            return Err(ProtocolError::bad_argument(format!(
+                "{target} is not banned"
+            )));
+        }
+        changes.bans.insert(fold_case(&target).into(), None);
+        Ok(())
+    });
+    done(summary, commit.await?)
 }

@@ -3,7 +3,7 @@
 //! ACLs grant reading and publishing. Two actions also require ownership, because they affect other
 //! users: deleting a channel's history, and consuming the messages of a shared group.
 
-use crate::context::{Caller, Outcome, RequestContext, Result, Server, scatter_gather_then};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::paging::heartbeats::check_reuse;
 use hubbub_auth::{AccessControl, digest};
 use hubbub_cluster::rpc::PeerRequest;
@@ -12,14 +12,13 @@ use hubbub_hub::groups::GroupKey;
 use hubbub_hub::{Client, Login, Principal, Since, Subscription, TurnContext};
 use hubbub_persistence::READ_TIMEOUT;
 use hubbub_persistence::acl::channel_owner;
-use hubbub_services::GatheredResponses;
 use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
+use hubbub_store::Sql;
 use hubbub_store::repository::channels::{Metadata, StoredChannel};
 use hubbub_store::repository::{monitors, silences};
-use hubbub_store::{Error, Sql};
 use std::sync::Arc;
 
 /// A caller's privileges on one channel, captured so that a transaction can compare them with the
@@ -94,58 +93,25 @@ impl ChannelPrivileges {
     }
 }
 
-/// Determines whether a channel is unused, meaning that no server holds messages for it in memory,
-/// and passes the result to `finish`.
+/// Returns `true` if no server holds messages of a channel in memory.
 ///
 /// Peers are queried because they may have messages that are not in the database yet. If a peer
 /// does not respond, the channel counts as used.
-pub(crate) fn check_unused_then(
-    ctx: RequestContext<'_>,
-    channel: String,
-    finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
-) -> Result<Outcome> {
-    let Server {
-        hub,
-        access,
-        cluster,
-        ..
-    } = ctx.server;
-    if access.is_open() || access.is_admin(ctx.caller.login.as_deref()) {
-        return finish(ctx, hub.channels.find(&channel).is_none());
+pub(crate) async fn is_unused(call: &OwnedCall, channel: &str) -> Result<bool> {
+    let hub = &call.server.hub;
+    if call.server.access.is_open() || call.is_admin() {
+        return Ok(hub.channels.find(channel).is_none());
     }
 
-    let targets = cluster.all_targets();
-    let since = Since::Start;
-    let limit = 1;
     let request = PeerRequest::History {
-        channel: channel.clone(),
-        limit,
-        since,
+        channel: channel.to_owned(),
+        limit: 1,
+        since: Since::Start,
     };
-    let all_reachable = targets.missing.is_empty();
-    let finish = move |ctx: RequestContext<'_>, is_unused_elsewhere: bool| {
-        ctx.caller.authorize(
-            Permission::Write,
-            SubjectKind::Channel,
-            &channel,
-            &ctx.server.access,
-        )?;
-        let (local, _) = latest_cached(&ctx.server.hub, &channel, limit, since, ctx.turn);
-        finish(ctx, is_unused_elsewhere && has_no_messages(local))
-    };
-    if !all_reachable || targets.servers.is_empty() {
-        return finish(ctx, all_reachable);
-    }
-
-    let all_empty = |gathered: GatheredResponses<'_>| {
-        let is_empty = |response: &str| serde_json::from_str(response).is_ok_and(has_no_messages);
-        gathered.missing.is_empty()
-            && gathered
-                .responses
-                .iter()
-                .all(|response| response.as_deref().is_ok_and(is_empty))
-    };
-    scatter_gather_then(ctx, &request, targets, READ_TIMEOUT, all_empty, finish)
+    let responses = call.gather(&request, READ_TIMEOUT).await?;
+    let (local, _) = call.turn(|turn| latest_cached(hub, channel, 1, Since::Start, turn));
+    let is_empty = |response: &String| serde_json::from_str(response).is_ok_and(has_no_messages);
+    Ok(has_no_messages(local) && responses.is_some_and(|all| all.iter().all(is_empty)))
 }
 
 fn has_no_messages(page: HistoryPage) -> bool {
@@ -175,7 +141,7 @@ pub(crate) fn check_takeover(
     access: &AccessControl,
     login: Option<&Login>,
     channel: &StoredChannel,
-) -> std::result::Result<Result<()>, Error> {
+) -> SqlResult<Result<()>> {
     let StoredChannel { name, metadata, .. } = channel;
     if !access.is_admin(login) || metadata.owner.is_none() && metadata.disk_share.is_none() {
         return Ok(Ok(()));

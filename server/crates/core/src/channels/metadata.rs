@@ -3,10 +3,9 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
-use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, check_unused_then};
+use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::context::{
-    Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,
-    validate_short_text,
+    Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, text_reply, validate_short_text,
 };
 use crate::conversations::derived::{Cascade, Source};
 use futures::TryFutureExt;
@@ -16,16 +15,17 @@ use hubbub_hub::{Hub, Now, Retention, Timestamp, retention};
 use hubbub_persistence::acl::channel_owner_name;
 use hubbub_persistence::to_stored_retention;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel, validate_channel_name};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
 use hubbub_shared::protocol::reply::{CreateReply, Reply, TopicReply};
+use hubbub_store::Sql;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::repository::{alerts, monitors, usage};
-use hubbub_store::{Error, Sql};
 use std::future::Future;
+use std::sync::Arc;
 
 /// Tells a non-admin that the retention which they have set is subject to `--history-disk-bytes`.
 const DISK_LIMIT_WARNING: &str = "old messages may be deleted early when the hub reaches its disk \
@@ -47,55 +47,52 @@ pub struct ChannelUpdate {
     pub must_exist: bool,
 }
 
-pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
-    let name = call.command.required("channel")?;
+pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
+    let name = call.command().required("channel")?;
     let name = validate_channel_name(&name)?.to_owned();
     reject_system_channel(&name, "create")?;
     let topic = call
-        .command
+        .command()
         .text("topic")?
         .map(|t| validate_short_text(&t, "a topic"))
         .transpose()?;
     // `keep` is the protocol's name for the retention.
-    let retention = match call.command.text("keep")?.as_deref() {
+    let retention = match call.command().text("keep")?.as_deref() {
         None => None,
         Some("none") => Some(None),
         Some(time) => Some(Some(
             retention::parse(time).map_err(ProtocolError::bad_argument)?,
         )),
     };
-    call.server.check_private_owner(call.caller, &name)?;
+    call.server.check_private_owner(&call.caller, &name)?;
 
-    check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
-        let update = ChannelUpdate {
-            topic,
-            retention,
-            is_unused,
-            must_exist: false,
-        };
-        let is_in_memory = ctx.server.hub.channels.find(&name).is_some();
-        let is_admin = ChannelPrivileges::of(ctx.server, ctx.caller, &name).is_admin();
-        let requested = retention.flatten();
-        let is_change = requested != ctx.server.hub.channels.retention(&name);
-        let committed = ctx
-            .server
-            .update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
-        spawn_then(ctx, committed, move |ctx, previous| {
-            let previous = previous?;
-            let is_limited = requested.is_some()
-                && ctx.server.tenant_of(ctx.caller).is_limited()
-                && (is_change || previous.metadata.disk_share.is_some());
-            let warning = match non_admin_owner(&previous.metadata) {
-                Some(owner) if is_admin => Some(format!("you have taken it over from {owner}")),
-                _ => is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
-            };
-            Ok(Outcome::Reply(Reply::Create(CreateReply {
-                channel: name,
-                existed: previous.is_used() || is_in_memory,
-                warning,
-            })))
-        })
-    })
+    let update = ChannelUpdate {
+        topic,
+        retention,
+        is_unused: is_unused(&call, &name).await?,
+        must_exist: false,
+    };
+    let is_in_memory = call.server.hub.channels.find(&name).is_some();
+    let is_admin = call.is_admin();
+    let requested = retention.flatten();
+    let is_change = requested != call.server.hub.channels.retention(&name);
+    let previous = call
+        .server
+        .update_channel(Some(&call.caller), &name, update, Now::read())?
+        .await?;
+
+    let is_limited = requested.is_some()
+        && call.tenant().is_limited()
+        && (is_change || previous.metadata.disk_share.is_some());
+    let warning = match non_admin_owner(&previous.metadata) {
+        Some(owner) if is_admin => Some(format!("you have taken it over from {owner}")),
+        _ => is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
+    };
+    Ok(Reply::Create(CreateReply {
+        channel: name,
+        existed: previous.is_used() || is_in_memory,
+        warning,
+    }))
 }
 
 /// Returns the name of a channel's owner, unless it has none or an admin has created it.
@@ -105,57 +102,49 @@ fn non_admin_owner(metadata: &Metadata) -> Option<&str> {
     creator.is_limited().then_some(name)
 }
 
-pub(crate) fn topic(call: Call<'_>) -> Result<Outcome> {
-    let server = call.server;
-    let name = call.command.required("channel")?;
+pub(crate) async fn topic(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let name = call.command().required("channel")?;
     let name = validate_channel_name(&name)?.to_owned();
-    let Some(text) = call.command.text("topic")? else {
+    let Some(text) = call.command().text("topic")? else {
         return topic_reply(&server.hub, name);
     };
     let topic = Some(validate_short_text(&text, "a topic")?);
     reject_system_channel(&name, "set the topic of")?;
-    call.caller.authorize(
-        Permission::Write,
-        SubjectKind::Channel,
-        &name,
-        &server.access,
-    )?;
+    call.authorize(Permission::Write, &name)?;
 
     let update = ChannelUpdate {
         topic,
         must_exist: true,
         ..ChannelUpdate::default()
     };
-    let committed = server.update_channel(Some(call.caller), &name, update, call.turn.now)?;
-    spawn_then(call.into_context(), committed, |ctx, previous| {
-        topic_reply(&ctx.server.hub, previous?.name)
-    })
+    let committed = server.update_channel(Some(&call.caller), &name, update, Now::read())?;
+    topic_reply(&server.hub, committed.await?.name)
 }
 
-fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
+fn topic_reply(hub: &Hub, channel: String) -> Result<Reply> {
     if hub.channels.find(&channel).is_none() && !hub.channels.metadata.is_permanent(&channel) {
         return Err(no_such_channel(&channel));
     }
     let topic = hub.channels.metadata.topic(&channel);
-    Ok(Outcome::Reply(Reply::Topic(TopicReply {
+    Ok(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),
         set_at: topic
             .as_ref()
             .map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
         topic: topic.map(|topic| topic.text).unwrap_or_default(),
-    })))
+    }))
 }
 
-pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
-    let name = call.command.required("channel")?;
+pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
+    let name = call.command().required("channel")?;
     let name = validate_channel_name(&name)?.to_owned();
     reject_system_channel(&name, "delete")?;
-    let ctx = call.into_context();
-    let RequestContext { server, caller, .. } = ctx;
+    let OwnedCall { server, caller, .. } = &*call;
     let privileges = ChannelPrivileges::of(server, caller, &name);
     let is_in_memory = server.hub.channels.find(&name).is_some();
-    let tenant = server.tenant_of(caller);
+    let tenant = call.tenant();
 
     let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
         let name = &stored.name;
@@ -180,35 +169,29 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
         }
         Ok(Ok(ChannelChange::Delete))
     };
-    let engine = server.engine.clone();
+    let engine = &server.engine;
     let cascade = Cascade {
         channel: name.clone(),
         source: Source::Channel,
         by: caller.name.clone(),
     };
-    let actor = caller.actor();
-    let sync = server.channel_sync.clone();
-    let dry_run = {
-        let plan = plan.clone();
-        let name = name.clone();
-        engine.store.query(tenant.id, move |sql| {
-            let stored = channels::get(sql, &name)?;
-            plan(sql, &stored)
-        })
-    };
-    let committed = async move {
-        // The dead letters go first, so that the command can be repeated after a crash.
-        dry_run.await??;
-        cascade.clone().run(&engine, tenant.id).await?;
+    let dry_run = plan.clone();
+    let channel = name.clone();
+    let check = call.query(move |sql, _| {
+        let stored = channels::get(sql, &channel)?;
+        dry_run(sql, &stored)
+    });
+    check.await??;
 
-        let previous = sync.commit(engine.clone(), tenant.id, name, plan).await?;
-        actor.log(&format!("channel/{}", previous.name), "deleted");
-        // More of the channel's jobs may have failed meanwhile.
-        cascade.run(&engine, tenant.id).await.map(|()| previous)
-    };
-    spawn_then(ctx, committed, |_, previous| {
-        reply_done(format!("deleted {}", previous?.name))
-    })
+    // The dead letters go first, so that the command can be repeated after a crash.
+    call.wait(cascade.clone().run(engine, tenant.id)).await??;
+    let sync = server.channel_sync.clone();
+    sync.commit(engine.clone(), tenant.id, name.clone(), plan)
+        .await?;
+    call.audit(&format!("channel/{name}"), "deleted");
+    // More of the channel's jobs may have failed meanwhile.
+    cascade.run(engine, tenant.id).await?;
+    Ok(text_reply(format!("deleted {name}")))
 }
 
 impl Server {
@@ -321,11 +304,7 @@ struct UpdatePlan {
 }
 
 impl UpdatePlan {
-    fn run(
-        &self,
-        sql: &mut dyn Sql,
-        stored: &StoredChannel,
-    ) -> std::result::Result<Result<ChannelChange>, Error> {
+    fn run(&self, sql: &mut dyn Sql, stored: &StoredChannel) -> SqlResult<Result<ChannelChange>> {
         let metadata = self.updated_metadata(stored);
         if metadata.as_ref().is_ok_and(|new| new.retention.is_none())
             && stored.metadata.retention.is_some()

@@ -170,12 +170,9 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
             .map(|pattern| (pattern.clone(), name.clone()))
             .collect();
         let backfill_after = since.map(ReplayStart::backfill_after);
-        return groups::create_and_join(
-            call,
-            keys,
-            backfill_after,
-            Box::new(move |ctx| add_subscriptions(ctx, patterns, group, consumer_config)),
-        );
+        return groups::create_and_join(call, keys, backfill_after, move |ctx| {
+            add_subscriptions(ctx, patterns, group, consumer_config)
+        });
     }
 
     if since.is_some() {

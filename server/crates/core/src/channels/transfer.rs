@@ -1,9 +1,10 @@
 //! The `import` command, which stores the messages that `hubbub history --export` has written.
 
 use super::metadata::ChannelUpdate;
-use crate::context::{Call, Outcome, RequestContext, Result, spawn_then};
+use crate::context::{OwnedCall, Result};
 use futures::future::try_join_all;
-use hubbub_hub::check_size;
+use hubbub_hub::{Now, check_size};
+use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{quote, validate_channel_name, validate_sender};
@@ -12,6 +13,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::{ImportReply, Reply};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Maximum length in bytes of a message's `origin`, which names the server that assigned its
 /// sequence number. A server name with its numeric suffix needs about 40 bytes.
@@ -20,14 +22,9 @@ const MAX_ORIGIN_BYTES: usize = 64;
 /// the integers that JavaScript and the database can represent.
 const MAX_SEQ: u64 = 1 << 52;
 
-pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        turn,
-    } = call;
-    caller.client()?;
+pub(crate) async fn import(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let Some(Value::Json(raw)) = command.value("messages") else {
         return Err(command.missing_argument("messages"));
     };
@@ -37,10 +34,7 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
         ))
     })?;
 
-    let engine = server.engine.clone();
-    let hub = server.hub.clone();
-    turn.consume_budget(raw.len());
-    let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(turn.now.unix_ms) + 1);
+    let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(clock::unix_ms()) + 1);
     messages
         .iter()
         .try_for_each(|message| validate_imported(message, max_hlc))?;
@@ -60,32 +54,19 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
         .collect();
     let create = |name: &String| {
         server.check_private_owner(caller, name)?;
-        server.update_channel(Some(caller), name, ChannelUpdate::default(), turn.now)
+        server.update_channel(Some(caller), name, ChannelUpdate::default(), Now::read())
     };
-    let created = try_join_all(channels.iter().map(create).collect::<Result<Vec<_>>>()?);
-    let actor = caller.actor();
-    let added = async move {
-        created.await?;
-        let names: Vec<_> = channels.iter().cloned().collect();
-        let import = engine.store.transact_channels(names.clone(), move |sql| {
-            hubbub_persistence::import(sql, &channels, &messages, &hub)
-        });
-        import.await.inspect(|_| {
-            for name in names {
-                actor.log(&format!("channel/{name}"), "imported messages");
-            }
-        })
-    };
-    spawn_then(
-        RequestContext {
-            server,
-            caller,
-            id: command.id,
-            turn,
-        },
-        added,
-        |_, added| Ok(Outcome::Reply(Reply::Import(ImportReply { added: added? }))),
-    )
+    try_join_all(channels.iter().map(create).collect::<Result<Vec<_>>>()?).await?;
+
+    let names: Vec<_> = channels.iter().cloned().collect();
+    let import = call.transact_channels(names.clone(), move |sql, call| {
+        hubbub_persistence::import(sql, &channels, &messages, &call.server.hub)
+    });
+    let added = import.await?;
+    for name in names {
+        call.audit(&format!("channel/{name}"), "imported messages");
+    }
+    Ok(Reply::Import(ImportReply { added }))
 }
 
 /// Checks that an imported message is valid and that its time is not in the future.

@@ -6,8 +6,8 @@
 
 use super::{Connections, collect_successes, offline, resolve_name};
 use crate::context::{
-    Call, Outcome, RequestContext, Result, Server, payload, scatter_gather, scatter_gather_then,
-    spawn_then,
+    Call, Caller, Outcome, RequestContext, Result, Server, payload, scatter_gather,
+    scatter_gather_then, spawn_then,
 };
 use crate::publish::parse_headers;
 use hubbub_auth::{account_key, digest};
@@ -16,6 +16,7 @@ use hubbub_hub::{Client, Item, check_size};
 use hubbub_paging::delivery::{DirectMessage, Wakeups, enqueue_direct};
 use hubbub_runtime::rt;
 use hubbub_services::GatheredResponses;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload, PayloadBuf};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::notification::Notification;
@@ -93,7 +94,7 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
         return deliver(call.into_context(), direct);
     };
 
-    if !charge_storage(&call, payload.len() + headers.byte_len()) {
+    if !charge_storage(server, call.caller, payload.len() + headers.byte_len()) {
         return deliver(call.into_context(), direct);
     }
 
@@ -128,19 +129,11 @@ pub(crate) fn msg(call: Call<'_>) -> Result<Outcome> {
 
 /// Charges the caller's daily quota for storing a direct message of `bytes` bytes. Returns `false`
 /// if the message does not fit.
-pub(crate) fn charge_storage(call: &Call<'_>, bytes: usize) -> bool {
-    let Call {
-        server,
-        caller,
-        turn,
-        ..
-    } = call;
+pub(crate) fn charge_storage(server: &Server, caller: &Caller, bytes: usize) -> bool {
     let account = caller.principal().namespace();
     let size = (ROW_BYTES + bytes) as u64;
     server.access.is_admin(caller.login.as_deref())
-        || server
-            .direct_quota
-            .consume(&account, size, turn.now.instant)
+        || server.direct_quota.consume(&account, size, clock::now())
 }
 
 /// Returns the payload of a `direct` event, which has no headers to describe an attachment.

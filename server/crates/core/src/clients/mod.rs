@@ -8,6 +8,7 @@ use super::context::{
     Call, Caller, Outcome, Result, Server, gather_list, scatter_gather, validate_short_text,
 };
 
+use futures::TryFutureExt;
 use hubbub_auth::{Visibility, resembles_label, skeleton};
 use hubbub_cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use hubbub_cluster::rpc::{self, Kick, PeerRequest};
@@ -461,7 +462,10 @@ pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
             text
         }
         (_, None) => server.access.welcome(),
-        (_, Some(text)) => return set_server_welcome(call, text.clone(), reply(text)),
+        (_, Some(text)) => {
+            let reply = reply(text.clone());
+            return call.spawn(|call| set_server_welcome(call, text).map_ok(|()| reply));
+        }
     };
     Ok(Outcome::Reply(reply(text)))
 }

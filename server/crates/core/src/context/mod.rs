@@ -3,9 +3,12 @@
 //! Such a command can spread its work over several turns (the scheduling slices of a connection),
 //! wait for a task, or send a request to peers and gather their responses.
 
+mod owned;
 mod read_queue;
 pub(crate) mod suspended;
 pub(crate) mod task;
+
+pub(crate) use self::owned::{OwnedCall, SqlResult, run_async};
 
 use self::task::ClientTask;
 use super::auth::passwords::PasswordVerifier;
@@ -509,7 +512,7 @@ pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
 
 /// One invocation of a command.
 pub struct Call<'a> {
-    pub server: &'a Server,
+    pub server: &'a Arc<Server>,
     pub caller: &'a mut Caller,
     pub command: &'a Command<'a>,
     pub turn: &'a mut TurnContext,
@@ -561,8 +564,13 @@ pub type Continuation = Box<dyn FnMut(RequestContext<'_>) -> Option<Result<Outco
 pub type Result<T> = std::result::Result<T, ProtocolError>;
 
 /// Returns a reply without data. Clients of the text protocol receive `text`.
+pub(crate) fn text_reply(text: impl Into<String>) -> Reply {
+    Reply::Done(Done::new(text.into()))
+}
+
+/// Completes a command without data. Clients of the text protocol receive `text`.
 pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
-    Ok(Outcome::Reply(Reply::Done(Done::new(text.into()))))
+    Ok(Outcome::Reply(text_reply(text)))
 }
 
 /// Runs `work` now. If it returns `None`, the command is suspended, and `work` runs again in later
@@ -621,7 +629,7 @@ pub fn spawn_then<T: Send + 'static>(
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     let task = ClientTask::detached(ctx.caller.client()?, future);
-    Ok(suspend_for(task, Box::new(finish)))
+    Ok(suspend_until(move || task.take(), finish))
 }
 
 /// The reply to a command that has returned [`Outcome::Deferred`]. Until it is sent or dropped, the
@@ -651,14 +659,6 @@ impl DeferredReply {
         };
         hub.counters.deferred_replies.add(1);
     }
-}
-
-/// Completes a suspended command with the output of its background work.
-type Finish<T> = Box<dyn FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync>;
-
-/// Takes a boxed `finish`, so that it is compiled once per output type instead of once per caller.
-fn suspend_for<T: Send + 'static>(task: ClientTask<T>, finish: Finish<T>) -> Outcome {
-    suspend_until(move || task.take(), finish)
 }
 
 /// Suspends a command until `poll` returns a value, and then completes it with `finish`.

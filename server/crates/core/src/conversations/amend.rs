@@ -7,11 +7,10 @@ use super::copies::Original;
 use super::derived::{AlertContent, Cascade, Source, tombstone, tombstone_headers};
 use super::parse_id;
 use crate::clients::direct::charge_storage;
-use crate::context::{Call, Outcome, Result, payload, reply_done, spawn_then};
-use hubbub_auth::AccessControl;
+use crate::context::{OwnedCall, Result, SqlResult, payload, text_reply};
 use hubbub_engine::{Engine, Hint, attachments};
 use hubbub_hub::quota::exceeded;
-use hubbub_hub::{Login, Principal, Timestamp, check_size};
+use hubbub_hub::{Now, Principal, Timestamp, check_size};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::AlertState;
@@ -21,9 +20,9 @@ use hubbub_shared::names::direct::{is_direct_channel, other_participant};
 use hubbub_shared::names::{ClientName, is_inbox, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
-use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::{amendments, channels, lock_hub};
-use hubbub_store::{Error, Record, Transaction};
+use hubbub_store::{Record, Transaction};
 use std::sync::Arc;
 
 /// The bytes that the first edit of a message may add even if its channel is full.
@@ -35,45 +34,40 @@ struct Amendment {
     id: MessageId,
     /// The new payload, or `None` to delete the message.
     payload: Option<PayloadBuf<'static>>,
-    access: Arc<AccessControl>,
-    login: Option<Arc<Login>>,
-    name: ClientName,
-    /// The owner of the caller's attachments.
-    tenant: String,
+    call: Arc<OwnedCall>,
     at: Timestamp,
-    limits: Limits,
 }
 
-pub(crate) fn edit(call: Call<'_>) -> Result<Outcome> {
+pub(crate) async fn edit(call: Arc<OwnedCall>) -> Result<Reply> {
     let payload =
-        payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
+        payload(&call.command(), "data").ok_or_else(|| call.command().missing_argument("data"))?;
     check_size(payload, None, &call.server.hub.limits)?;
-    amend(call, Some(payload.to_buf()))
+    amend(call.clone(), Some(payload.to_buf())).await
 }
 
-pub(crate) fn redact(call: Call<'_>) -> Result<Outcome> {
-    amend(call, None)
+pub(crate) async fn redact(call: Arc<OwnedCall>) -> Result<Reply> {
+    amend(call, None).await
 }
 
-fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome> {
-    let server = call.server;
-    let caller = &*call.caller;
-    let command = call.command;
+async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Result<Reply> {
+    let server = &call.server;
+    let caller = &call.caller;
+    let command = &call.command();
     let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
     let id = parse_id(command, "message_id")?;
     let id = id.ok_or_else(|| command.missing_argument("message_id"))?;
 
     let is_deletion = payload.is_none();
-    let is_moderator = is_deletion && server.access.is_admin(caller.login.as_deref());
+    let is_moderator = is_deletion && call.is_admin();
     if !is_moderator {
         let access = &server.access;
-        caller.authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
+        call.authorize(Permission::Read, &channel)?;
         let own = caller.principal().account().map_or("", |id| &id.name);
         match other_participant(&channel, own) {
             // One can always take a direct message back.
             Some(_) if is_deletion => {}
             Some(to) => caller.authorize(Permission::Write, SubjectKind::Person, &to, access)?,
-            None => caller.authorize(Permission::Write, SubjectKind::Channel, &channel, access)?,
+            None => call.authorize(Permission::Write, &channel)?,
         }
     }
     if is_inbox(&channel) {
@@ -81,60 +75,48 @@ fn amend(call: Call<'_>, payload: Option<PayloadBuf<'static>>) -> Result<Outcome
     }
     if let Some(payload) = &payload
         && is_direct_channel(&channel)
-        && !charge_storage(&call, payload.get().len())
+        && !charge_storage(server, caller, payload.get().len())
     {
         return Err(exceeded("stored direct messages"));
     }
 
-    let engine = server.engine.clone();
-    let sync = server.conversations.clone();
+    let engine = &server.engine;
+    let sync = &server.conversations;
     let amendment = Arc::new(Amendment {
         channel: channel.clone(),
         id,
         payload,
-        access: server.access.clone(),
-        login: caller.login.clone(),
-        name: caller.name.clone(),
-        tenant: attachments::owner(server.tenant_of(caller)),
-        at: call.turn.timestamp,
-        limits: server.hub.limits.clone(),
+        call: call.clone(),
+        at: Now::read().timestamp(),
     });
-    let tenant = server.tenant_of(caller).id;
-    let subject = format!("message/{channel}/{id}");
-    let actor = caller.actor();
+    let tenant = call.tenant().id;
     let retained = server.retained_channels.get().cloned();
-    let committed = async move {
-        // If the flush fails, a message can exist without being in the database.
-        let flushed = sync.flush_channels(&engine, vec![channel.clone()]).await;
-        let not_found = flushed.err().unwrap_or_else(|| no_such_message(id));
 
-        // On PostgreSQL, locking a channel creates its row.
-        let name = channel.clone();
-        let stored = engine
-            .store
-            .query(tenant, move |sql| channels::get(sql, &name));
-        if !stored.await?.has_messages {
-            return Err(not_found);
-        }
+    // If the flush fails, a message can exist without being in the database.
+    let flushed = sync.flush_channels(engine, vec![channel.clone()]).await;
+    let not_found = flushed.err().unwrap_or_else(|| no_such_message(id));
 
-        if let Some(retained) = retained {
-            retained.flush_all_servers().await;
-        }
-        amendment.commit(&engine, tenant, not_found).await?;
-        if is_moderator {
-            actor.log(&subject, "deleted");
-        }
-        engine.hints.broadcast(Hint::Retained);
-        let source = Source::Message(id, amendment.payload.clone());
-        let result = amendment.cascade(source).run(&engine, tenant).await;
-        sync.propagate(&engine).await;
-        result
-    };
-    spawn_then(call.into_context(), committed, move |_, committed| {
-        committed?;
-        let verb = if is_deletion { "deleted" } else { "edited" };
-        reply_done(format!("{verb} message {id}"))
-    })
+    // On PostgreSQL, locking a channel creates its row.
+    let name = channel.clone();
+    let stored = call.query(move |sql, _| channels::get(sql, &name));
+    if !stored.await?.has_messages {
+        return Err(not_found);
+    }
+
+    if let Some(retained) = retained {
+        retained.flush_all_servers().await;
+    }
+    amendment.commit(engine, tenant, not_found).await?;
+    if is_moderator {
+        call.audit(&format!("message/{channel}/{id}"), "deleted");
+    }
+    engine.hints.broadcast(Hint::Retained);
+    let source = Source::Message(id, amendment.payload.clone());
+    let result = amendment.cascade(source).run(engine, tenant).await;
+    sync.propagate(engine).await;
+    result?;
+    let verb = if is_deletion { "deleted" } else { "edited" };
+    Ok(text_reply(format!("{verb} message {id}")))
 }
 
 impl Amendment {
@@ -148,9 +130,8 @@ impl Amendment {
         let write = |has_cascaded| {
             let amendment = self.clone();
             let not_found = not_found.clone();
-            engine
-                .store
-                .transact_channels(vec![self.channel.clone()], move |sql| {
+            self.call
+                .transact_channels(vec![self.channel.clone()], move |sql, _| {
                     amendment.write(sql, &not_found, has_cascaded)
                 })
         };
@@ -172,7 +153,7 @@ impl Amendment {
         Cascade {
             channel: self.channel.clone(),
             source,
-            by: self.name.clone(),
+            by: self.call.caller.name.clone(),
         }
     }
 
@@ -186,7 +167,7 @@ impl Amendment {
         sql: &mut dyn Transaction,
         not_found: &ProtocolError,
         has_cascaded: bool,
-    ) -> std::result::Result<Result<Option<AlertContent>>, Error> {
+    ) -> SqlResult<Result<Option<AlertContent>>> {
         sql.flush_channel(&self.channel)?;
         let page = amendments::get(sql, &self.channel, self.id)?;
         let Some((_, old)) = page.iter().next() else {
@@ -210,9 +191,8 @@ impl Amendment {
         let growth = new.payload.len().saturating_sub(old.payload.len());
         let is_edited = Headers::trusted(old.headers).get(EDITED).is_some();
         let allowance = if is_edited { 0 } else { MAX_CORRECTION_BYTES };
-        if growth > allowance
-            && !channels::has_room(sql, &self.channel, growth, self.limits.history_bytes)?
-        {
+        let max_bytes = self.call.server.hub.limits.history_bytes;
+        if growth > allowance && !channels::has_room(sql, &self.channel, growth, max_bytes)? {
             let message = "the channel's history has no room for a longer text; send a new message";
             return Ok(Err(ProtocolError::new(Code::TooLarge, message)));
         }
@@ -224,8 +204,8 @@ impl Amendment {
             item: old.item(),
         };
         if is_deletion {
-            let owner = Some(self.tenant.as_str()).filter(|_| !self.is_admin());
-            original.delete_copies(sql, owner)?;
+            let owner = (!self.call.is_admin()).then(|| attachments::owner(self.call.tenant()));
+            original.delete_copies(sql, owner.as_deref())?;
         } else {
             original.edit_copies(sql, new.payload)?;
         }
@@ -238,12 +218,8 @@ impl Amendment {
         Ok(Ok(None))
     }
 
-    fn is_admin(&self) -> bool {
-        self.access.is_admin(self.login.as_deref())
-    }
-
     fn authorize(&self, message: &Record<'_>) -> Result<()> {
-        if self.payload.is_none() && self.is_admin() || self.is_sender(message) {
+        if self.payload.is_none() && self.call.is_admin() || self.is_sender(message) {
             return Ok(());
         }
         Err(ProtocolError::denied(
@@ -255,28 +231,30 @@ impl Amendment {
     /// Returns `true` if the caller has sent `message`. Once a hub has accounts, a name proves that
     /// only if it is reserved for the caller's account.
     fn is_sender(&self, message: &Record<'_>) -> bool {
-        let login = self.login.as_deref();
-        let has_same_name = self.name.as_str().eq_ignore_ascii_case(message.from);
-        match login.map_or(&Principal::Anonymous, |login| &login.principal) {
+        let access = &self.call.server.access;
+        let login = self.call.login();
+        let has_same_name = self
+            .call
+            .caller
+            .name
+            .as_str()
+            .eq_ignore_ascii_case(message.from);
+        match self.call.caller.principal() {
             Principal::Account(id, _) => {
                 let is_reserved = ClientName::parse(message.from)
-                    .is_ok_and(|from| matches!(self.access.check_name(&from, login), Ok(true)));
+                    .is_ok_and(|from| matches!(access.check_name(&from, login), Ok(true)));
                 // An older message is from an earlier user of the name.
-                let created_ms = self
-                    .access
-                    .cache()
-                    .account(&id.name)
-                    .map(|own| own.created_ms);
+                let created_ms = access.cache().account(&id.name).map(|own| own.created_ms);
                 is_reserved && created_ms.is_some_and(|created_ms| created_ms <= message.at_ms)
             }
             Principal::Operator => has_same_name,
-            _ => has_same_name && !self.access.has_accounts(),
+            _ => has_same_name && !access.has_accounts(),
         }
     }
 
     fn new_headers(&self, old: &Record<'_>) -> Result<Headers<'static>> {
         let Some(payload) = &self.payload else {
-            return Ok(tombstone_headers(self.id, old, &self.name));
+            return Ok(tombstone_headers(self.id, old, &self.call.caller.name));
         };
 
         let mut headers = Headers::trusted(old.headers).into_owned();
@@ -294,7 +272,11 @@ impl Amendment {
         headers.set(EDITED, self.at.as_str());
         // The new header must not take the message beyond the limits that its readers enforce.
         Headers::parse_stored(headers.as_json().unwrap_or("{}"))?;
-        check_size(payload.get(), headers.as_json(), &self.limits)?;
+        check_size(
+            payload.get(),
+            headers.as_json(),
+            &self.call.server.hub.limits,
+        )?;
         Ok(headers)
     }
 }

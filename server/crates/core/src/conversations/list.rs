@@ -1,14 +1,13 @@
 //! The `conversations` command, which counts unread messages and mentions.
 
 use super::too_many_conversations;
-use crate::context::{Call, Outcome, RequestContext, Result, spawn_then};
-use hubbub_auth::{AccessControl, account_key, changes_channel};
-use hubbub_hub::{Hub, Login};
-use hubbub_persistence::Store;
+use crate::context::{OwnedCall, Result, SqlResult};
+use hubbub_auth::{account_key, changes_channel};
+use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{DIRECT_PREFIX, is_direct_channel, other_participant};
 use hubbub_shared::names::{Pattern, fold_case};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::conversation::{ConversationInfo, ConversationsReply};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -16,27 +15,27 @@ use hubbub_shared::protocol::limits::{
     MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS, MAX_COUNTED_CHANNELS,
 };
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Sql;
 use hubbub_store::repository::conversations::{self, Conversation};
 use hubbub_store::repository::unread::{self, Staged};
 use hubbub_store::repository::{amendments, search};
-use hubbub_store::{Error, Sql};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The number of channels that one query counts. The queries of other tenants can run in between.
 const CHANNELS_PER_QUERY: usize = 256;
 
-pub(crate) fn conversations(call: Call<'_>) -> Result<Outcome> {
-    let only = call.command.text("channel")?;
+pub(crate) async fn conversations(call: Arc<OwnedCall>) -> Result<Reply> {
+    let only = call.command().text("channel")?;
     let only = only.as_deref().map(Pattern::parse).transpose()?;
-    let markers = match call.command.value("markers") {
+    let markers = match call.command().value("markers") {
         None | Some(Value::Json("null")) => Vec::new(),
         Some(Value::Text(raw) | Value::Json(raw)) => {
             let history = &call.server.hub.channels.history;
-            parse_markers(raw, history.next_id(call.turn.now.unix_ms, 1))?
+            parse_markers(raw, history.next_id(clock::unix_ms(), 1))?
         }
     };
-    reply(call.into_context(), only, markers)
+    reply(call, only, markers).await
 }
 
 /// Parses the conversations that a device keeps itself. A null marker stands for `now`.
@@ -64,15 +63,15 @@ fn parse_markers(json: &str, now: MessageId) -> Result<Vec<Conversation>> {
 
 /// Replies with the conversations of the caller's account, or with `markers` if it has none. With
 /// `only`, the reply is limited to that conversation.
-pub(super) fn reply(
-    ctx: RequestContext<'_>,
+pub(super) async fn reply(
+    call: Arc<OwnedCall>,
     only: Option<Pattern>,
     markers: Vec<Conversation>,
-) -> Result<Outcome> {
-    let RequestContext { server, caller, .. } = ctx;
-    let engine = server.engine.clone();
-    let sync = server.conversations.clone();
-    let account = server.access.personal_account(caller.login.as_deref());
+) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let engine = &server.engine;
+    let sync = &server.conversations;
+    let account = server.access.personal_account(call.login());
     let mut reply = ConversationsReply::default();
     if let Some(account) = account {
         let key = account_key(account);
@@ -83,40 +82,31 @@ pub(super) fn reply(
         ];
     }
     let counter = Arc::new(Counter {
-        hub: server.hub.clone(),
-        access: server.access.clone(),
-        login: caller.login.clone(),
+        call: call.clone(),
         name: account
             .map_or(caller.name.as_str(), |id| &id.name)
             .to_owned(),
     });
     let account = account.map(|id| fold_case(&id.name));
-    let tenant = server.tenant_of(caller).id;
 
-    let count = async move {
-        let store = &engine.store;
-        let mut list = match account {
-            Some(key) => {
-                store
-                    .query(tenant, move |sql| conversations::list(sql, &key))
-                    .await?
-            }
-            None => markers,
-        };
-        list.retain(|Conversation { channel, .. }| {
-            only.as_ref().is_none_or(|only| only.as_str() == channel) && counter.can_read(channel)
-        });
-        let names = list.iter().map(|conversation| conversation.channel.clone());
-        // A count that lacks the newest messages is better than an error, which would leave the
-        // device without its conversations.
-        let _ = sync.flush_channels(&engine, names.collect()).await;
-
-        counter.count_all(store, tenant, list).await
+    let mut list = match account {
+        Some(key) => {
+            call.query(move |sql, _| conversations::list(sql, &key))
+                .await?
+        }
+        None => markers,
     };
-    spawn_then(ctx, count, move |_, rows: Result<Vec<ConversationInfo>>| {
-        reply.conversations = rows?;
-        Ok(Outcome::Reply(Reply::Conversations(reply)))
-    })
+    list.retain(|Conversation { channel, .. }| {
+        only.as_ref().is_none_or(|only| only.as_str() == channel)
+            && call.may(Permission::Read, channel)
+    });
+    let names = list.iter().map(|conversation| conversation.channel.clone());
+    // A count that lacks the newest messages is better than an error, which would leave the
+    // device without its conversations.
+    let _ = sync.flush_channels(engine, names.collect()).await;
+
+    reply.conversations = counter.count_all(list).await?;
+    Ok(Reply::Conversations(reply))
 }
 
 /// A conversation with those of its channels that one query counts.
@@ -127,26 +117,14 @@ struct Part {
 
 /// Counts messages on behalf of one caller.
 struct Counter {
-    hub: Arc<Hub>,
-    access: Arc<AccessControl>,
-    login: Option<Arc<Login>>,
+    call: Arc<OwnedCall>,
     /// The name by which the caller is mentioned.
     name: String,
 }
 
 impl Counter {
-    fn can_read(&self, channel: &str) -> bool {
-        let login = self.login.as_deref();
-        (self.access).allows(login, Permission::Read, SubjectKind::Channel, channel)
-    }
-
     /// Counts the conversations in batches, and returns them sorted by channel.
-    async fn count_all(
-        self: Arc<Self>,
-        store: &Store,
-        tenant: u64,
-        list: Vec<Conversation>,
-    ) -> Result<Vec<ConversationInfo>> {
+    async fn count_all(self: Arc<Self>, list: Vec<Conversation>) -> Result<Vec<ConversationInfo>> {
         let (patterns, channels): (Vec<_>, Vec<_>) = list
             .into_iter()
             .partition(|conversation| is_pattern(&conversation.channel));
@@ -157,14 +135,15 @@ impl Counter {
         let mut rows = Vec::new();
         for batch in channels.chunks(CHANNELS_PER_QUERY) {
             let parts = batch.iter().map(whole).collect();
-            rows.extend(self.clone().query(store, tenant, parts).await?);
+            rows.extend(self.clone().query(parts).await?);
         }
 
         for conversation in patterns {
             let this = self.clone();
             let pattern = conversation.clone();
-            let (mut names, revision) = store
-                .query(tenant, move |sql| this.channels_of(sql, &pattern))
+            let (mut names, revision) = self
+                .call
+                .query(move |sql, _| this.channels_of(sql, &pattern))
                 .await?;
             let mut total: Option<ConversationInfo> = None;
             while total.is_none() || !names.is_empty() {
@@ -172,7 +151,7 @@ impl Counter {
                     channels: names.split_off(names.len().saturating_sub(CHANNELS_PER_QUERY)),
                     conversation: conversation.clone(),
                 };
-                for row in self.clone().query(store, tenant, vec![part]).await? {
+                for row in self.clone().query(vec![part]).await? {
                     total = Some(total.map_or(row.clone(), |total| sum(total, &row)));
                 }
             }
@@ -182,13 +161,9 @@ impl Counter {
         Ok(rows)
     }
 
-    async fn query(
-        self: Arc<Self>,
-        store: &Store,
-        tenant: u64,
-        parts: Vec<Part>,
-    ) -> Result<Vec<ConversationInfo>> {
-        let counted = store.query(tenant, move |reader| {
+    async fn query(self: Arc<Self>, parts: Vec<Part>) -> Result<Vec<ConversationInfo>> {
+        let call = self.call.clone();
+        let counted = call.query(move |reader, _| {
             let mut rows = Vec::new();
             reader.snapshot(&mut |sql| self.count(sql, &parts).map(|new| rows = new))?;
             Ok(rows)
@@ -196,11 +171,7 @@ impl Counter {
         counted.await
     }
 
-    fn count(
-        &self,
-        sql: &mut dyn Sql,
-        parts: &[Part],
-    ) -> std::result::Result<Vec<ConversationInfo>, Error> {
+    fn count(&self, sql: &mut dyn Sql, parts: &[Part]) -> SqlResult<Vec<ConversationInfo>> {
         let all: Vec<_> = parts
             .iter()
             .flat_map(|part| part.channels.clone())
@@ -222,7 +193,7 @@ impl Counter {
             let mut row = ConversationInfo {
                 channel: channel.clone(),
                 with: other_participant(channel, &self.name).map(|name| self.account_name(&name)),
-                private: self.hub.channels.matcher.is_private(channel),
+                private: self.call.server.hub.channels.matcher.is_private(channel),
                 notify: conversation.notify,
                 read: *read,
                 last: unread.last,
@@ -256,11 +227,11 @@ impl Counter {
         &self,
         sql: &mut dyn Sql,
         Conversation { channel, read, .. }: &Conversation,
-    ) -> std::result::Result<(Vec<String>, u64), Error> {
+    ) -> SqlResult<(Vec<String>, u64)> {
         let Ok(pattern) = Pattern::parse(channel) else {
             return Ok(Default::default());
         };
-        let matcher = &self.hub.channels.matcher;
+        let matcher = &self.call.server.hub.channels.matcher;
         let accept = |name: &str| pattern.matches(name) && !matcher.is_private(name);
         let prefix = pattern.literal_prefix();
         let names = unread::changed_channels(sql, prefix, *read, MAX_COUNTED_CHANNELS, accept)?;
@@ -269,7 +240,7 @@ impl Counter {
 
     /// Restores the capitalization of a case-folded account name.
     fn account_name(&self, folded: &str) -> String {
-        let cache = self.access.cache();
+        let cache = self.call.server.access.cache();
         let account = cache.account(folded);
         account.map_or(folded, |account| &account.name).to_owned()
     }

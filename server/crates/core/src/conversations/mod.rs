@@ -5,100 +5,92 @@ mod copies;
 pub(super) mod derived;
 pub(super) mod list;
 
-use super::context::{Call, Outcome, Result, reply_done, spawn_then};
+use super::context::{OwnedCall, Result, text_reply};
 use hubbub_auth::account_key;
 use hubbub_hub::AccountId;
+use hubbub_shared::clock;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::direct::{self, is_personal_channel};
 use hubbub_shared::names::{Pattern, fold_case, is_inbox, quote};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::conversation::{ConversationChange, NotifyLevel};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_CONVERSATION_PATTERNS, MAX_CONVERSATIONS};
+use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::conversations;
+use std::sync::Arc;
 
 /// How far a read marker may be ahead of this server's clock, in milliseconds. A marker further
 /// ahead would hide messages that have yet to be sent.
 const MAX_MARKER_LEAD_MS: i64 = 10_000;
 
-pub(super) fn conversation(call: Call<'_>) -> Result<Outcome> {
+pub(super) async fn conversation(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = fold_case(&require_account(&call)?.name);
-    let pattern = Pattern::parse(&call.command.required("channel")?)?;
-    if call.command.choice("action", &["add", "remove"])? == Some("add") {
-        return add(call, account, pattern);
+    let pattern = Pattern::parse(&call.command().required("channel")?)?;
+    if call.command().choice("action", &["add", "remove"])? == Some("add") {
+        return add(call, account, pattern).await;
     }
 
     let key = account.clone();
     let channel = pattern.to_string();
-    let store = &call.server.store;
-    let removed = store.transact(move |sql| conversations::remove(sql, &key, pattern.as_str()));
-    spawn_then(call.into_context(), removed, move |ctx, removed| {
-        removed?;
-        let summary = format!("removed {channel} from your conversations");
-        let change = ConversationChange::Removed { channel };
-        ctx.server
-            .announce_conversation(&account, &change, ctx.turn);
-        reply_done(summary)
-    })
+    call.transact(move |sql, _| conversations::remove(sql, &key, pattern.as_str()))
+        .await?;
+    let summary = format!("removed {channel} from your conversations");
+    let change = ConversationChange::Removed { channel };
+    call.turn(|turn| call.server.announce_conversation(&account, &change, turn));
+    Ok(text_reply(summary))
 }
 
-fn add(call: Call<'_>, account: Box<str>, pattern: Pattern) -> Result<Outcome> {
-    let server = call.server;
+async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Result<Reply> {
+    let server = &call.server;
     let channel = pattern.to_string();
-    let access = &server.access;
-    (call.caller).authorize(Permission::Read, SubjectKind::Channel, &channel, access)?;
+    call.authorize(Permission::Read, &channel)?;
     // A conversation with a deleted account can only be reopened.
     let may_create = !is_inbox(&channel)
         && (!is_personal_channel(&channel) || is_between_accounts(&call, &channel));
-    let notify = call.command.choice("notify", &NotifyLevel::NAMES)?;
+    let notify = call.command().choice("notify", &NotifyLevel::NAMES)?;
     let notify = notify.and_then(NotifyLevel::parse);
     let read = parse_marker(&call, "read")?;
 
-    let engine = server.engine.clone();
-    let sync = server.conversations.clone();
+    let engine = &server.engine;
+    let sync = &server.conversations;
     let key = account.clone();
     let name = channel.clone();
-    let added = async move {
-        // If this fails, the conversation merely starts with its newest messages unread.
-        let _ = sync.flush_channels(&engine, vec![name.clone()]).await;
-        let transaction = engine.store.transact(move |sql| {
-            let is_added = if may_create {
-                conversations::add(sql, &key, &name, read)?
-            } else {
-                conversations::reopen(sql, &key, &name)?
-            };
-            if let Some(level) = notify {
-                conversations::set_notify(sql, &key, &name, level)?;
-            }
-            Ok(is_added)
-        });
-        transaction.await
-    };
-    spawn_then(call.into_context(), added, move |ctx, is_added| {
-        if !is_added? {
-            return Err(if may_create {
-                too_many_conversations()
-            } else {
-                ProtocolError::bad_argument(format!(
-                    "{} is not a conversation; the people command lists the direct ones",
-                    quote(&channel)
-                ))
-            });
+    // If this fails, the conversation merely starts with its newest messages unread.
+    let _ = sync.flush_channels(engine, vec![name.clone()]).await;
+    let transaction = call.transact(move |sql, _| {
+        let is_added = if may_create {
+            conversations::add(sql, &key, &name, read)?
+        } else {
+            conversations::reopen(sql, &key, &name)?
+        };
+        if let Some(level) = notify {
+            conversations::set_notify(sql, &key, &name, level)?;
         }
-        let change = ConversationChange::Updated { channel };
-        ctx.server
-            .announce_conversation(&account, &change, ctx.turn);
-        list::reply(ctx, Some(pattern), Vec::new())
-    })
+        Ok(is_added)
+    });
+    if !transaction.await? {
+        return Err(if may_create {
+            too_many_conversations()
+        } else {
+            ProtocolError::bad_argument(format!(
+                "{} is not a conversation; the people command lists the direct ones",
+                quote(&channel)
+            ))
+        });
+    }
+    let change = ConversationChange::Updated { channel };
+    call.turn(|turn| call.server.announce_conversation(&account, &change, turn));
+    list::reply(call, Some(pattern), Vec::new()).await
 }
 
-pub(super) fn read(call: Call<'_>) -> Result<Outcome> {
+pub(super) async fn read(call: Arc<OwnedCall>) -> Result<Reply> {
     let account = fold_case(&require_account(&call)?.name);
-    let channel = Pattern::parse(&call.command.required("channel")?)?.to_string();
+    let channel = Pattern::parse(&call.command().required("channel")?)?.to_string();
     let history = &call.server.hub.channels.history;
-    let read = parse_marker(&call, "message_id")?
-        .unwrap_or_else(|| history.next_id(call.turn.now.unix_ms, 1));
+    let read =
+        parse_marker(&call, "message_id")?.unwrap_or_else(|| history.next_id(clock::unix_ms(), 1));
 
     let key = account.clone();
     let name = channel.clone();
@@ -107,24 +99,18 @@ pub(super) fn read(call: Call<'_>) -> Result<Outcome> {
         .server
         .store
         .transact_without_fsync(move |sql| conversations::mark_read(sql, &key, &name, read));
-    spawn_then(call.into_context(), marked, move |ctx, has_advanced| {
-        let summary = format!("marked {channel} as read");
-        if has_advanced? {
-            let change = ConversationChange::Read { channel, read };
-            ctx.server
-                .announce_conversation(&account, &change, ctx.turn);
-        }
-        reply_done(summary)
-    })
+    let summary = format!("marked {channel} as read");
+    if marked.await? {
+        let change = ConversationChange::Read { channel, read };
+        call.turn(|turn| call.server.announce_conversation(&account, &change, turn));
+    }
+    Ok(text_reply(summary))
 }
 
 /// Returns the caller's account. Fails with `not-allowed` if the hub stores no conversations for
 /// the caller.
-fn require_account(call: &Call<'_>) -> Result<AccountId> {
-    let account = call
-        .server
-        .access
-        .personal_account(call.caller.login.as_deref());
+fn require_account(call: &OwnedCall) -> Result<AccountId> {
+    let account = call.server.access.personal_account(call.login());
     account.cloned().ok_or_else(|| {
         ProtocolError::denied(
             DenialReason::LoginRequired,
@@ -135,7 +121,7 @@ fn require_account(call: &Call<'_>) -> Result<AccountId> {
 }
 
 /// Returns `true` if `channel` is the direct conversation of two existing accounts.
-fn is_between_accounts(call: &Call<'_>, channel: &str) -> bool {
+fn is_between_accounts(call: &OwnedCall, channel: &str) -> bool {
     let cache = call.server.access.cache();
     let exists = |key: &str| {
         let account = direct::key_name(key).and_then(|name| cache.account(&name));
@@ -149,14 +135,9 @@ fn parse_id(command: &Command<'_>, name: &str) -> Result<Option<MessageId>> {
     command.text(name)?.map(|text| text.parse()).transpose()
 }
 
-fn parse_marker(call: &Call<'_>, name: &str) -> Result<Option<MessageId>> {
-    let now_ms = call
-        .server
-        .hub
-        .channels
-        .history
-        .clock_ms(call.turn.now.unix_ms);
-    match parse_id(call.command, name)? {
+fn parse_marker(call: &OwnedCall, name: &str) -> Result<Option<MessageId>> {
+    let now_ms = call.server.hub.channels.history.clock_ms(clock::unix_ms());
+    match parse_id(&call.command(), name)? {
         Some(id) if id.unix_ms() > now_ms + MAX_MARKER_LEAD_MS => Err(ProtocolError::bad_argument(
             format!("{id} lies in the future; pass the id of a message that you have received"),
         )),

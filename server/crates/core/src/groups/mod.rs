@@ -4,9 +4,9 @@ pub(crate) mod create;
 pub(crate) mod dead_letters;
 pub(crate) mod tasks;
 
-use self::create::{JoinFn, PendingJoin};
 use super::context::{
-    Call, DeferredReply, Outcome, Result, reply_done, scatter_gather, spawn_then,
+    Call, DeferredReply, Outcome, OwnedCall, RequestContext, Result, reply_done, run_async,
+    scatter_gather, spawn_then, text_reply,
 };
 use hubbub_auth::Visibility;
 use hubbub_cluster::peers::hints::Hint;
@@ -23,6 +23,7 @@ use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::protocol::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The default ack timeout, as documented in the protocol.
@@ -73,7 +74,7 @@ pub(super) fn create_and_join(
     call: Call<'_>,
     mut keys: Vec<GroupKey>,
     backfill_after: Option<u64>,
-    join: JoinFn,
+    join: impl FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
     keys.sort();
     keys.dedup();
@@ -89,7 +90,6 @@ pub(super) fn create_and_join(
         return Err(ProtocolError::new(Code::BadName, message));
     }
 
-    call.caller.client()?;
     for (pattern, _) in &keys {
         if is_personal_channel(pattern.as_str()) {
             let message = "direct conversations cannot have groups with ack=on";
@@ -102,12 +102,8 @@ pub(super) fn create_and_join(
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
     }
-    PendingJoin {
-        keys,
-        backfill_after,
-        join,
-    }
-    .run(call.into_context())
+    let created = create::ensure_groups(OwnedCall::new(&call)?, keys, backfill_after);
+    run_async(call.into_context(), created, |ctx, ()| join(ctx))
 }
 
 /// Parses an optional duration argument, such as `30s`.
@@ -231,19 +227,15 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Deletes a group with its jobs, or retries its dead letters.
-pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
+pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let is_delete = command.choice("action", &["delete", "retry"])? == Some("delete");
     let key: GroupKey = (
         Pattern::parse(&command.required("channel")?)?,
         command.required("group")?.into(),
     );
-    let engine = server.engine.clone();
+    let engine = &server.engine;
     let Some(group) = server.hub.groups.find(&key) else {
         let message = format!(
             "{} has no group {} with ack=on; use groups to list them",
@@ -252,18 +244,13 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         );
         return Err(ProtocolError::bad_argument(message));
     };
-    let login = caller.login.as_deref();
+    let login = call.login();
     server.authorize_join(login, &key)?;
 
     if !is_delete {
-        let tenant = server.tenant_of(caller).id;
-        let private = server.access.private.clone();
-        let retry = async move { engine.retry_dead_letters(group, &private, tenant).await };
-        return spawn_then(call.into_context(), retry, |_, retried| {
-            Ok(Outcome::Reply(Reply::Retry(RetryReply {
-                retried: retried? as u64,
-            })))
-        });
+        let retry = engine.retry_dead_letters(group, &server.access.private, call.tenant().id);
+        let retried = retry.await? as u64;
+        return Ok(Reply::Retry(RetryReply { retried }));
     }
 
     // All anonymous clients share one identity, so none of them counts as the owner.
@@ -279,25 +266,11 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         ));
     }
     let id = group.id;
-    let actor = caller.actor();
-    let object = format!("group/{}/{}", key.0, key.1);
-    let delete = async move {
-        engine
-            .store
-            .transact(move |sql| repository::delete(sql, id))
-            .await?;
-        actor.log(&object, "deleted");
-        engine.hints.broadcast(Hint::Groups);
-        Ok(())
-    };
-    spawn_then(
-        call.into_context(),
-        delete,
-        move |ctx, deleted: Result<()>| {
-            deleted?;
-            let hub = &ctx.server.hub;
-            hub.groups.remove(&group, &hub.channels, ctx.turn);
-            reply_done(format!("deleted the group {} of {}", key.1, key.0))
-        },
-    )
+    call.transact(move |sql, _| repository::delete(sql, id))
+        .await?;
+    let (pattern, name) = key;
+    call.audit(&format!("group/{pattern}/{name}"), "deleted");
+    engine.hints.broadcast(Hint::Groups);
+    call.turn(|turn| server.hub.groups.remove(&group, &server.hub.channels, turn));
+    Ok(text_reply(format!("deleted the group {name} of {pattern}")))
 }

@@ -4,27 +4,26 @@
 //! replies with the alert's new state.
 
 use super::{arguments, lists};
-use crate::context::{Call, Caller, Outcome, RequestContext, Result, Server, spawn_then};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::publish::effects::AlertAuthor;
 use crate::publish::{PublishFuture, parse_headers};
-use hubbub_auth::AccessControl;
+use hubbub_hub::TurnContext;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Login, TurnContext};
 use hubbub_paging::alerts::transition::{self, key_of, normalize_key};
-use hubbub_paging::delivery::{RouteTable, Routes, authorize_ack};
+use hubbub_paging::delivery::{RouteTable, authorize_ack};
 use hubbub_runtime::logging::audit::Actor;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, Message};
 use hubbub_shared::names::{ClientName, Pattern, quote};
-use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryInfo};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Sql;
 use hubbub_store::repository::alerts::{self, Alert, AlertId};
-use hubbub_store::{Error, Sql};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ enum Selector {
 }
 
 impl Selector {
-    fn find(&self, sql: &mut dyn Sql) -> std::result::Result<Option<Alert>, Error> {
+    fn find(&self, sql: &mut dyn Sql) -> SqlResult<Option<Alert>> {
         match self {
             Selector::Id(id) => alerts::get(sql, *id),
             Selector::Key(channel, key) => alerts::latest(sql, channel, key),
@@ -50,71 +49,32 @@ impl Selector {
     }
 }
 
-/// Renders alerts for one caller.
-struct Viewer {
-    routes: Arc<Routes>,
-    login: Option<Arc<Login>>,
-}
-
-impl Viewer {
-    fn new(server: &Server, login: &Option<Arc<Login>>) -> Viewer {
-        Viewer {
-            routes: server.routes.clone(),
-            login: login.clone(),
-        }
+/// Describes an alert with its timeline. A caller who may only publish to the channel learns
+/// its state, but not its content or its recipients.
+fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
+    let mut info = describe(alert, &call.server.routes.table(), usize::MAX);
+    if !call.may(Permission::Read, &alert.channel) {
+        (info.title, info.text) = (None, String::new());
+        return Ok(info);
     }
 
-    fn access(&self) -> &AccessControl {
-        &self.routes.access
+    for delivery in alerts::deliveries(sql, alert.id, TIMELINE_ROWS)? {
+        let details = delivery.details;
+        let person = details.person.as_deref();
+        let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
+        info.deliveries.push(DeliveryInfo {
+            route: details.route as u64,
+            kind: details.kind,
+            reason: details.reason,
+            state: delivery.state,
+            queued_at: lists::time(delivery.queued_ms),
+            updated_at: lists::time(delivery.updated_ms),
+            attempts: delivery.attempts,
+            error: if shows_error { delivery.error } else { None },
+            person: details.person,
+        });
     }
-
-    fn has(&self, permission: Permission, channel: &str) -> bool {
-        self.access().allows(
-            self.login.as_deref(),
-            permission,
-            SubjectKind::Channel,
-            channel,
-        )
-    }
-
-    fn is_person(&self, name: Option<&str>) -> bool {
-        let account = self.login.as_deref().and_then(Login::account);
-        account
-            .zip(name)
-            .is_some_and(|(account, name)| account.eq_ignore_ascii_case(name))
-    }
-
-    /// Describes an alert with its timeline. A caller who may only publish to the channel learns
-    /// its state, but not its content or its recipients.
-    fn describe_fully(
-        &self,
-        sql: &mut dyn Sql,
-        alert: &Alert,
-    ) -> std::result::Result<AlertInfo, Error> {
-        let mut info = describe(alert, &self.routes.table(), usize::MAX);
-        if !self.has(Permission::Read, &alert.channel) {
-            (info.title, info.text) = (None, String::new());
-            return Ok(info);
-        }
-
-        let is_admin = self.access().is_admin(self.login.as_deref());
-        for delivery in alerts::deliveries(sql, alert.id, TIMELINE_ROWS)? {
-            let details = delivery.details;
-            info.deliveries.push(DeliveryInfo {
-                route: details.route as u64,
-                kind: details.kind,
-                reason: details.reason,
-                state: delivery.state,
-                queued_at: lists::time(delivery.queued_ms),
-                updated_at: lists::time(delivery.updated_ms),
-                attempts: delivery.attempts,
-                error: (delivery.error)
-                    .filter(|_| is_admin || self.is_person(details.person.as_deref())),
-                person: details.person,
-            });
-        }
-        Ok(info)
-    }
+    Ok(info)
 }
 
 /// Describes an alert without its timeline. The text is shortened to `max_text_bytes`.
@@ -151,23 +111,22 @@ pub(super) fn describe(alert: &Alert, table: &RouteTable, max_text_bytes: usize)
     }
 }
 
-pub(crate) fn alert(call: Call<'_>) -> Result<Outcome> {
-    let channel = arguments::channel(call.command)?;
-    match call.command.choice("action", &["open", "ack", "resolve"])? {
-        Some("open") => open(call, channel),
-        Some("ack") => change(call, channel, AlertState::Acked),
-        _ => change(call, channel, AlertState::Resolved),
+pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = arguments::channel(&call.command())?;
+    match call
+        .command()
+        .choice("action", &["open", "ack", "resolve"])?
+    {
+        Some("open") => open(call, channel).await,
+        Some("ack") => change(call, channel, AlertState::Acked).await,
+        _ => change(call, channel, AlertState::Resolved).await,
     }
 }
 
 /// Lists alerts, or shows one with its timeline.
-pub(crate) fn alerts(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
+pub(crate) async fn alerts(call: Arc<OwnedCall>) -> Result<Reply> {
+    let caller = &call.caller;
+    let command = &call.command();
     let pattern = arguments::pattern(command)?;
     let states: &[bool] = match command.choice("state", &["unresolved", "resolved", "all"])? {
         Some("resolved") => &[true],
@@ -188,46 +147,38 @@ pub(crate) fn alerts(call: Call<'_>) -> Result<Outcome> {
         (None, None, _) => None,
     };
 
-    let viewer = Viewer::new(server, &caller.login);
     let max_bytes = lists::max_bytes(caller)?;
-    let read = server.store.query(server.tenant_of(caller).id, move |sql| {
+    let read = call.query(move |sql, call| {
         let mut alerts = match selector {
-            Some(selector) => show(sql, &viewer, &selector)?.into_iter().collect(),
-            None => list(sql, &viewer, pattern.as_ref(), states)?,
+            Some(selector) => show(sql, call, &selector)?.into_iter().collect(),
+            None => list(sql, call, pattern.as_ref(), states)?,
         };
         let truncated = lists::truncate(&mut alerts, max_bytes);
         Ok(AlertsReply { alerts, truncated })
     });
-    spawn_then(call.into_context(), read, |_, list| {
-        Ok(Outcome::Reply(Reply::Alerts(list?)))
-    })
+    read.await.map(Reply::Alerts)
 }
 
-fn show(
-    sql: &mut dyn Sql,
-    viewer: &Viewer,
-    selector: &Selector,
-) -> std::result::Result<Option<AlertInfo>, Error> {
+fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &Selector) -> SqlResult<Option<AlertInfo>> {
     let is_visible = |alert: &Alert| {
-        viewer.has(Permission::Read, &alert.channel)
-            || viewer.has(Permission::Write, &alert.channel)
+        call.may(Permission::Read, &alert.channel) || call.may(Permission::Write, &alert.channel)
     };
     let alert = selector.find(sql)?.filter(is_visible);
     alert
-        .map(|alert| viewer.describe_fully(sql, &alert))
+        .map(|alert| describe_fully(sql, call, &alert))
         .transpose()
 }
 
 /// Lists the readable alerts. `states` holds, for each kind to list, whether it is resolved.
 fn list(
     sql: &mut dyn Sql,
-    viewer: &Viewer,
+    call: &OwnedCall,
     pattern: Option<&Pattern>,
     states: &[bool],
-) -> std::result::Result<Vec<AlertInfo>, Error> {
+) -> SqlResult<Vec<AlertInfo>> {
     let accept = |channel: &str| {
         pattern.is_none_or(|pattern| pattern.matches(channel))
-            && viewer.has(Permission::Read, channel)
+            && call.may(Permission::Read, channel)
     };
     let mut ids = Vec::new();
     for is_resolved in states {
@@ -235,7 +186,7 @@ fn list(
         ids.extend(alerts::newest(sql, *is_resolved, room, accept)?);
     }
 
-    let table = viewer.routes.table();
+    let table = call.server.routes.table();
     let alerts = alerts::load(sql, &ids)?;
     Ok(alerts
         .iter()
@@ -243,10 +194,10 @@ fn list(
         .collect())
 }
 
-fn open(call: Call<'_>, channel: String) -> Result<Outcome> {
-    let command = call.command;
+async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    let command = &call.command();
     let text = command.required("text")?;
-    let headers = open_headers(call.caller, command)?;
+    let headers = open_headers(&call.caller, command)?;
     let message = Message {
         payload: Payload::Text(&text).into(),
         headers,
@@ -254,10 +205,10 @@ fn open(call: Call<'_>, channel: String) -> Result<Outcome> {
     };
 
     let selector = Selector::Key(channel.clone(), key_of(&message.item()));
+    let OwnedCall { server, caller, .. } = &*call;
     let published =
-        call.server
-            .publish_message(call.caller, &channel, &message, None, call.turn)?;
-    reply_after(call.into_context(), published, selector)
+        call.turn(|turn| server.publish_message(caller, &channel, &message, None, turn))?;
+    reply_after(&call, published, selector).await
 }
 
 fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
@@ -279,15 +230,10 @@ fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a
 }
 
 /// Acknowledges or resolves an alert.
-fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
-    let authorize =
-        |permission| caller.authorize(permission, SubjectKind::Channel, &channel, &server.access);
+async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
+    let authorize = |permission| call.authorize(permission, &channel);
     // A reader may acknowledge an alert that is assigned to them, which is checked below.
     let may_write = authorize(Permission::Write);
     if may_write.is_err() && (state == AlertState::Resolved || authorize(Permission::Read).is_err())
@@ -309,40 +255,37 @@ fn change(call: Call<'_>, channel: String, state: AlertState) -> Result<Outcome>
         (None, None) => None,
     };
 
-    let viewer = Viewer::new(server, &caller.login);
-    let find = server.store.query(server.tenant_of(caller).id, move |sql| {
+    let find = call.query(move |sql, call| {
         let alert = match find_to_change(sql, &channel, selector.as_ref())? {
             Ok(alert) => alert,
             Err(error) => return Ok(Err(error)),
         };
-        let login = viewer.login.as_deref();
-        let allowed = authorize_ack(sql, viewer.access(), login, &alert.channel, alert.id)?;
+        let access = &call.server.access;
+        let allowed = authorize_ack(sql, access, call.login(), &alert.channel, alert.id)?;
         Ok(allowed.map(|()| alert))
     });
-    spawn_then(call.into_context(), find, move |ctx, alert| {
-        let alert = alert??;
-        if may_write.is_err() && ack_for_s.is_some() {
-            charge_snooze(&ctx, &alert)?;
-        }
-        let change = Change {
-            tenant: ctx.server.tenant_of(ctx.caller),
-            state,
-            ack_for_s,
-            from: ctx.caller.name.clone(),
-            by: ctx.caller.actor(),
-        };
-        let published = ctx.server.change_alert(&alert, change, ctx.turn)?;
-        reply_after(ctx, published, Selector::Id(alert.id))
-    })
+    let alert = find.await??;
+    if may_write.is_err() && ack_for_s.is_some() {
+        charge_snooze(&call, &alert)?;
+    }
+    let change = Change {
+        tenant: call.tenant(),
+        state,
+        ack_for_s,
+        from: caller.name.clone(),
+        by: caller.actor(),
+    };
+    let published = call.turn(|turn| server.change_alert(&alert, change, turn))?;
+    reply_after(&call, published, Selector::Id(alert.id)).await
 }
 
 /// Charges a reader for a temporary acknowledgment and the reopening that follows. Unlike a
 /// permanent one, it can be repeated, which would otherwise evict the channel's history.
-fn charge_snooze(ctx: &RequestContext<'_>, alert: &Alert) -> Result<()> {
-    let account = ctx.caller.principal().namespace();
+fn charge_snooze(call: &OwnedCall, alert: &Alert) -> Result<()> {
+    let account = call.caller.principal().namespace();
     let bytes = 2 * transition::message_bytes(alert) as u64;
-    let quota = &ctx.server.snooze_quota;
-    if quota.consume(&account, bytes, ctx.turn.now.instant) {
+    let quota = &call.server.snooze_quota;
+    if quota.consume(&account, bytes, clock::now()) {
         return Ok(());
     }
     let message = "you have snoozed too often today; acknowledge the alert without a duration";
@@ -354,7 +297,7 @@ fn find_to_change(
     sql: &mut dyn Sql,
     channel: &str,
     selector: Option<&Selector>,
-) -> std::result::Result<Result<Alert>, Error> {
+) -> SqlResult<Result<Alert>> {
     let mut found = match selector {
         Some(selector) => {
             Vec::from_iter(selector.find(sql)?.filter(|alert| alert.channel == channel))
@@ -374,39 +317,27 @@ fn find_to_change(
 }
 
 /// Replies with the state of an alert, once the message that changes it is committed.
-fn reply_after(
-    ctx: RequestContext<'_>,
+async fn reply_after(
+    call: &Arc<OwnedCall>,
     published: PublishFuture,
     selector: Selector,
-) -> Result<Outcome> {
-    let store = ctx.server.store.clone();
-    let viewer = Viewer::new(ctx.server, &ctx.caller.login);
-    let tenant = ctx.server.tenant_of(ctx.caller).id;
-    let reply = async move {
-        let receivers = published.await?.map_or(0, |published| published.receivers);
-        let read = store.query(tenant, move |sql| {
-            let Some(alert) = selector.find(sql)? else {
-                return Ok(None);
-            };
-            let table = viewer.routes.table();
-            let now_ms = clock::unix_ms();
-            Ok(Some(AlertReply {
-                targets: table.alert_target_count(
-                    &alert.channel,
-                    alert.priority,
-                    viewer.access(),
-                    now_ms,
-                ),
-                subscribers: receivers,
-                alert: viewer.describe_fully(sql, &alert)?,
-            }))
-        });
-        read.await?
-            .ok_or_else(|| ProtocolError::bad_argument("the alert was deleted concurrently"))
-    };
-    spawn_then(ctx, reply, |_, reply| {
-        Ok(Outcome::Reply(Reply::Alert(Box::new(reply?))))
-    })
+) -> Result<Reply> {
+    let receivers = published.await?.map_or(0, |published| published.receivers);
+    let read = call.query(move |sql, call| {
+        let Some(alert) = selector.find(sql)? else {
+            return Ok(None);
+        };
+        let table = call.server.routes.table();
+        let access = &call.server.access;
+        let now_ms = clock::unix_ms();
+        Ok(Some(AlertReply {
+            targets: table.alert_target_count(&alert.channel, alert.priority, access, now_ms),
+            subscribers: receivers,
+            alert: describe_fully(sql, call, &alert)?,
+        }))
+    });
+    let deleted = || ProtocolError::bad_argument("the alert was deleted concurrently");
+    Ok(Reply::Alert(Box::new(read.await?.ok_or_else(deleted)?)))
 }
 
 /// An acknowledgment or a resolution that has been authorized.

@@ -2,11 +2,11 @@
 
 use super::{arguments, lists};
 use crate::auth::ownership::{already_owned, outranks};
-use crate::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
+use crate::context::{OwnedCall, Result, SqlResult, text_reply};
 use hubbub_auth::{AccessControl, Visibility, new_ping_key};
 use hubbub_engine::Hint;
-use hubbub_hub::quota::{Tenant, exceeded};
-use hubbub_hub::{Hub, Login, Principal};
+use hubbub_hub::quota::exceeded;
+use hubbub_hub::{Login, Principal};
 use hubbub_paging::alerts::schedule::CronSchedule;
 use hubbub_paging::alerts::{make_durable, monitor};
 use hubbub_paging::delivery::hours::time_zone;
@@ -19,10 +19,10 @@ use hubbub_shared::protocol::delivery::{HeartbeatInfo, HeartbeatReply, Heartbeat
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_MONITORS_PER_TENANT};
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Transaction;
 use hubbub_store::repository::monitors::{self, Monitor, TIMER_QUEUE};
 use hubbub_store::repository::usage::{self, Resource, Usage};
 use hubbub_store::repository::{self, alerts, lock_hub};
-use hubbub_store::{Error, Transaction};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,22 +39,22 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-pub(crate) fn heartbeat(call: Call<'_>) -> Result<Outcome> {
-    let channel = arguments::channel(call.command)?;
-    match call.command.choice("action", &["add", "delete"])? {
-        Some("add") => add(call, channel),
-        _ => delete(call, channel),
+pub(crate) async fn heartbeat(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = arguments::channel(&call.command())?;
+    match call.command().choice("action", &["add", "delete"])? {
+        Some("add") => add(call, channel).await,
+        _ => delete(call, channel).await,
     }
 }
 
 /// Lists the monitors of the channels that the caller may read.
-pub(crate) fn heartbeats(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, .. } = &call;
-    let pattern = arguments::pattern(call.command)?;
+pub(crate) async fn heartbeats(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let pattern = arguments::pattern(&call.command())?;
 
     let visibility = Visibility::new(&server.access, caller.login.clone());
     let max_bytes = lists::max_bytes(caller)?;
-    let read = server.store.query(server.tenant_of(caller).id, move |sql| {
+    let read = call.query(move |sql, _| {
         let channels: Vec<String> = monitors::channels(sql)?
             .into_iter()
             .filter(|name| pattern.as_ref().is_none_or(|pattern| pattern.matches(name)))
@@ -83,41 +83,23 @@ pub(crate) fn heartbeats(call: Call<'_>) -> Result<Outcome> {
             truncated,
         })
     });
-    spawn_then(call.into_context(), read, |_, list| {
-        Ok(Outcome::Reply(Reply::Heartbeats(list?)))
-    })
+    read.await.map(Reply::Heartbeats)
 }
 
-/// The caller of a command that changes a monitor.
-struct Editor {
-    /// The value that is stored as the owner of the caller's monitors.
-    owner: String,
-    tenant: Tenant,
-    access: Arc<AccessControl>,
-    login: Option<Arc<Login>>,
+/// Returns the value that is stored as the owner of the caller's monitors.
+fn stored_owner(call: &OwnedCall) -> String {
+    call.caller.principal().without_credential().to_json()
 }
 
-impl Editor {
-    fn new(server: &Server, caller: &Caller) -> Editor {
-        Editor {
-            owner: caller.principal().without_credential().to_json(),
-            tenant: server.tenant_of(caller),
-            access: server.access.clone(),
-            login: caller.login.clone(),
-        }
+fn check_owner(call: &OwnedCall, monitor: &Monitor) -> Result<()> {
+    if call.server.access.is_open() || call.is_admin() || monitor.owner == stored_owner(call) {
+        return Ok(());
     }
-
-    fn check_owner(&self, monitor: &Monitor) -> Result<()> {
-        let is_trusted = self.access.is_open() || self.access.is_admin(self.login.as_deref());
-        if is_trusted || monitor.owner == self.owner {
-            return Ok(());
-        }
-        let message = format!(
-            "only the owner of the monitor of {} or an admin can change it",
-            monitor.channel
-        );
-        Err(ProtocolError::new(Code::NotAllowed, message))
-    }
+    let message = format!(
+        "only the owner of the monitor of {} or an admin can change it",
+        monitor.channel
+    );
+    Err(ProtocolError::new(Code::NotAllowed, message))
 }
 
 /// Fails with `not-allowed` if an admin asks for a new monitor, but `existing` belongs to a
@@ -138,78 +120,37 @@ pub(crate) fn check_reuse(
     ))
 }
 
-fn add(call: Call<'_>, channel: String) -> Result<Outcome> {
-    let Call { server, caller, .. } = &call;
+async fn add(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
     server.check_private_owner(caller, &channel)?;
-    let editor = Editor::new(server, caller);
     let requested = Monitor {
         channel,
-        owner: editor.owner.clone(),
-        tenant: editor.tenant.to_string(),
+        owner: stored_owner(&call),
+        tenant: call.tenant().to_string(),
         ping_key: new_ping_key()?,
-        ..parse_schedule(call.command)?
+        ..parse_schedule(&call.command())?
     };
 
-    let engine = server.engine.clone();
-    let hub = server.hub.clone();
-    let channel_sync = server.channel_sync.clone();
-    let actor = caller.actor();
-    let added = async move {
-        let requested = match requested.cron {
-            Some(_) => rt::unblock(move || resolve_cron(requested)).await?,
-            None => requested,
-        };
-        let channels = vec![requested.channel.clone()];
-        let write = engine
-            .store
-            .transact_channels(channels, move |sql| write(sql, &hub, &editor, &requested));
-        let added = write.await??;
-        let change = if added.is_new { "added" } else { "set" };
-        actor.log(&format!("monitor/{}", added.monitor.channel), change);
-
-        engine
-            .hints
-            .broadcast(Hint::NamedQueue(TIMER_QUEUE.to_owned()));
-        // Only durable messages count as signs of life, so every server must know that the channel
-        // is durable.
-        if added.is_new {
-            channel_sync.propagate(&engine, true).await?;
-        }
-        Ok(added)
+    let engine = &server.engine;
+    let requested = match requested.cron {
+        Some(_) => rt::unblock(move || resolve_cron(requested)).await?,
+        None => requested,
     };
-    spawn_then(call.into_context(), added, |ctx, added: Result<Added>| {
-        let Added {
-            monitor,
-            info,
-            is_new,
-        } = added?;
-        let server = ctx.server;
-        // The key outlives any token, so a restricted token must not obtain it.
-        let is_restricted = server.access.is_restricted(ctx.caller.login.as_deref());
-        let ping_url = format!(
-            "{}/v1/ping/{}/{}",
-            server.routes.sender.hub_url(),
-            if is_restricted {
-                "TOKEN"
-            } else {
-                &monitor.ping_key
-            },
-            utf8_percent_encode(&monitor.channel, RESERVED)
-        );
-        let table = server.routes.table();
-        let now_ms = ctx.turn.now.unix_ms;
-        Ok(Outcome::Reply(Reply::Heartbeat(Box::new(HeartbeatReply {
-            heartbeat: info,
-            created: is_new,
-            ping_url,
-            targets: table.alert_target_count(
-                &monitor.channel,
-                monitor.priority,
-                &server.access,
-                now_ms,
-            ),
-        }))))
-    })
+    let channels = vec![requested.channel.clone()];
+    let write = call.transact_channels(channels, move |sql, call| write(sql, call, &requested));
+    let reply = write.await??;
+    let change = if reply.created { "added" } else { "set" };
+    call.audit(&format!("monitor/{}", reply.heartbeat.channel), change);
+
+    engine
+        .hints
+        .broadcast(Hint::NamedQueue(TIMER_QUEUE.to_owned()));
+    // Only durable messages count as signs of life, so every server must know that the channel
+    // is durable.
+    if reply.created {
+        server.channel_sync.propagate(engine, true).await?;
+    }
+    Ok(Reply::Heartbeat(Box::new(reply)))
 }
 
 /// Returns a monitor with the schedule and priority of `heartbeat add`. A cron expression is not
@@ -251,28 +192,22 @@ fn resolve_cron(monitor: Monitor) -> Result<Monitor> {
     })
 }
 
-/// The result of [`write()`].
-struct Added {
-    monitor: Monitor,
-    info: HeartbeatInfo,
-    is_new: bool,
-}
-
 /// Creates a monitor, or replaces the schedule of the channel's existing one.
 fn write(
     sql: &mut dyn Transaction,
-    hub: &Hub,
-    editor: &Editor,
+    call: &OwnedCall,
     requested: &Monitor,
-) -> std::result::Result<Result<Added>, Error> {
+) -> SqlResult<Result<HeartbeatReply>> {
+    let server = &call.server;
+    let access = &server.access;
     lock_hub(sql)?;
     let now_ms = repository::now_ms(sql)?;
     let existing = monitors::get(sql, &requested.channel)?;
     let is_new = existing.is_none();
 
     let monitor = if let Some(existing) = existing {
-        let reusable = check_reuse(&editor.access, editor.login.as_deref(), &existing);
-        if let Err(error) = editor.check_owner(&existing).and(reusable) {
+        let reusable = check_reuse(access, call.login(), &existing);
+        if let Err(error) = check_owner(call, &existing).and(reusable) {
             return Ok(Err(error));
         }
         // Adding the same monitor again, as configuration management does, must not reset its clock.
@@ -296,12 +231,12 @@ fn write(
     } else {
         let Usage { total, own } = usage::get(sql, Resource::Monitors, &requested.tenant)?;
         if total >= MAX_MONITORS
-            || editor.tenant.is_limited() && own >= MAX_MONITORS_PER_TENANT
-            || !editor.tenant.may_hold(own + 1, total, MAX_MONITORS)
+            || call.tenant().is_limited() && own >= MAX_MONITORS_PER_TENANT
+            || !call.tenant().may_hold(own + 1, total, MAX_MONITORS)
         {
             return Ok(Err(exceeded("heartbeat monitors")));
         }
-        if let Err(error) = make_durable(sql, hub, &requested.channel, editor.tenant)? {
+        if let Err(error) = make_durable(sql, &server.hub, &requested.channel, call.tenant())? {
             return Ok(Err(error));
         }
         // The new monitor takes over the alert of a deleted one, so that a heartbeat resolves it.
@@ -318,39 +253,42 @@ fn write(
 
     let resumed_ms = monitors::resumed_ms(sql)?;
     monitor::set_timer(sql, &monitor, resumed_ms, now_ms)?;
-    Ok(Ok(Added {
-        info: describe(&monitor, resumed_ms, now_ms),
-        monitor,
-        is_new,
+
+    // The key outlives any token, so a restricted token must not obtain it.
+    let key = if access.is_restricted(call.login()) {
+        "TOKEN"
+    } else {
+        &monitor.ping_key
+    };
+    let hub_url = server.routes.sender.hub_url();
+    let slug = utf8_percent_encode(&monitor.channel, RESERVED);
+    let table = server.routes.table();
+    Ok(Ok(HeartbeatReply {
+        heartbeat: describe(&monitor, resumed_ms, now_ms),
+        created: is_new,
+        ping_url: format!("{hub_url}/v1/ping/{key}/{slug}"),
+        targets: table.alert_target_count(&monitor.channel, monitor.priority, access, now_ms),
     }))
 }
 
 /// Deletes a monitor. Its alert, if it has one, stays until somebody resolves it.
-fn delete(call: Call<'_>, channel: String) -> Result<Outcome> {
-    let editor = Editor::new(call.server, call.caller);
+async fn delete(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let summary = format!("deleted the monitor of {channel}");
-    let actor = call.caller.actor();
     let object = format!("monitor/{channel}");
-    let delete = call
-        .server
-        .store
-        .transact_channels(vec![channel.clone()], move |sql| {
-            lock_hub(sql)?;
-            let Some(monitor) = monitors::get(sql, &channel)? else {
-                let message =
-                    format!("{channel} has no monitor; the heartbeats command lists them");
-                return Ok(Err(ProtocolError::bad_argument(message)));
-            };
-            if let Err(error) = editor.check_owner(&monitor) {
-                return Ok(Err(error));
-            }
-            monitors::delete(sql, &channel).map(Ok)
-        });
-    let deleted = async move { delete.await?.inspect(|()| actor.log(&object, "deleted")) };
-    spawn_then(call.into_context(), deleted, |_, deleted| {
-        deleted?;
-        reply_done(summary)
-    })
+    let delete = call.transact_channels(vec![channel.clone()], move |sql, call| {
+        lock_hub(sql)?;
+        let Some(monitor) = monitors::get(sql, &channel)? else {
+            let message = format!("{channel} has no monitor; the heartbeats command lists them");
+            return Ok(Err(ProtocolError::bad_argument(message)));
+        };
+        if let Err(error) = check_owner(call, &monitor) {
+            return Ok(Err(error));
+        }
+        monitors::delete(sql, &channel).map(Ok)
+    });
+    delete.await??;
+    call.audit(&object, "deleted");
+    Ok(text_reply(summary))
 }
 
 fn describe(monitor: &Monitor, resumed_ms: i64, now_ms: i64) -> HeartbeatInfo {

@@ -1,12 +1,13 @@
 //! The `route test` command, which sends a notification at once and reports the response.
 
-use crate::context::{Call, Outcome, Result, spawn_then};
+use crate::context::{OwnedCall, Result};
 use futures::future::join_all;
 use hubbub_hub::Item;
 use hubbub_hub::quota::Resource;
 use hubbub_notify::{Kind, Notification, Verdict};
 use hubbub_paging::delivery::{self, Route, Routes};
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::delivery::{RouteTestReply, RouteTestResult};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -18,16 +19,10 @@ use std::time::Duration;
 
 /// Tests a route, or each route of the person that it leads to. Conditions and silences are
 /// ignored.
-pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        turn,
-        ..
-    } = &call;
-    let engine = server.engine.clone();
+pub(super) async fn run(call: Arc<OwnedCall>, route: Arc<Route>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
     let table = server.routes.table();
-    let is_admin = server.access.is_admin(caller.login.as_deref());
+    let is_admin = call.is_admin();
     if !is_admin && route.person().is_some() && !route.is_for(caller.principal()) {
         let message = "only an admin can test a route to another person";
         return Err(ProtocolError::new(Code::NotAllowed, message));
@@ -46,17 +41,13 @@ pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
         )));
     }
     let account = caller.principal().namespace();
-    if !is_admin
-        && !server
-            .route_test_quota
-            .consume(&account, 1, turn.now.instant)
-    {
+    if !is_admin && !server.route_test_quota.consume(&account, 1, clock::now()) {
         let message = format!("an account may run {MAX_ROUTE_TESTS_PER_HOUR} tests per hour");
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
     let threads = server
         .quotas
-        .for_tenant(server.tenant_of(caller), turn.now.instant)
+        .for_tenant(call.tenant(), clock::now())
         .acquire(Resource::RouteTests, targets.len())?;
 
     let text = format!(
@@ -68,37 +59,31 @@ pub(super) fn run(call: Call<'_>, route: Arc<Route>) -> Result<Outcome> {
         message_id: None,
         channel: route.source.example_channel(),
         from: caller.name.to_string(),
-        at_ms: turn.now.unix_ms,
+        at_ms: clock::unix_ms(),
         message: Item::new(Payload::Text(&text)).to_message(),
         kind: Kind::Test,
         more: 0,
         hops: 1,
     };
-    let cache = server.routes.clone();
-    let tested = async move {
-        let send = |route: Arc<Route>| send(cache.clone(), route, notification.clone());
-        let results = join_all(targets.into_iter().map(send)).await;
-        drop(threads);
+    let send = |route: Arc<Route>| send(server.routes.clone(), route, notification.clone());
+    let results = join_all(targets.into_iter().map(send)).await;
+    drop(threads);
 
-        let stored = results.clone();
-        let record = engine.store.transact_without_fsync(move |sql| {
-            lock_hub(sql)?;
-            stored.iter().try_for_each(|result| {
-                let route = result.route as i64;
-                if result.accepted {
-                    routes::record_success(sql, &[route])
-                } else {
-                    routes::record_error(sql, route, &result.response, Duration::ZERO)
-                }
-            })
-        });
-        // The responses are of use even if they cannot be stored.
-        let _ = record.await;
-        results
-    };
-    spawn_then(call.into_context(), tested, |_, results| {
-        Ok(Outcome::Reply(Reply::RouteTest(RouteTestReply { results })))
-    })
+    let stored = results.clone();
+    let record = server.store.transact_without_fsync(move |sql| {
+        lock_hub(sql)?;
+        stored.iter().try_for_each(|result| {
+            let route = result.route as i64;
+            if result.accepted {
+                routes::record_success(sql, &[route])
+            } else {
+                routes::record_error(sql, route, &result.response, Duration::ZERO)
+            }
+        })
+    });
+    // The responses are of use even if they cannot be stored.
+    let _ = record.await;
+    Ok(Reply::RouteTest(RouteTestReply { results }))
 }
 
 async fn send(

@@ -1,14 +1,13 @@
 //! The `route`, `routes` and `pushkey` commands.
 
 use super::{arguments, lists, route_test};
-use crate::context::{Call, Caller, Outcome, Result, Server, reply_done, spawn_then};
+use crate::context::{Caller, OwnedCall, Result, Server, SqlResult, text_reply};
 use hubbub_auth::AccessControl;
-use hubbub_engine::{Engine, Hint};
+use hubbub_engine::Hint;
 use hubbub_hub::{Login, Principal, is_server_local};
 use hubbub_notify::{Network, new_signing_secret};
 use hubbub_paging::delivery::hours::{Hours, time_zone};
-use hubbub_paging::delivery::{Endpoint, Route, RouteTable, Routes, SigningKeys, Source, Wakeups};
-use hubbub_runtime::logging::audit::Actor;
+use hubbub_paging::delivery::{Endpoint, Route, RouteTable, SigningKeys, Source, Wakeups};
 use hubbub_runtime::rt;
 use hubbub_shared::clock;
 use hubbub_shared::names::direct::is_personal_channel;
@@ -24,9 +23,9 @@ use hubbub_shared::protocol::limits::{
     MIN_ALERT_REPEAT,
 };
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::Sql;
 use hubbub_store::repository::routes::{self, Definition, RouteId, StoredRoute};
 use hubbub_store::repository::{alerts, lock_hub};
-use hubbub_store::{Error, Sql};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,37 +34,36 @@ const DEFAULT_UNTIL_S: u64 = 3 * 3_600;
 /// The maximum number of repeats per route, which bounds the rows of an alert's timeline.
 const MAX_REPEATS: u64 = 1_000;
 
-pub(crate) fn route(call: Call<'_>) -> Result<Outcome> {
-    require_manager(call.server, call.caller)?;
+pub(crate) async fn route(call: Arc<OwnedCall>) -> Result<Reply> {
+    require_manager(&call.server, &call.caller)?;
     match call
-        .command
+        .command()
         .choice("action", &["add", "delete", "test", "retry"])?
     {
-        Some("add") => add(call),
-        Some("delete") => delete(call),
+        Some("add") => add(call).await,
+        Some("delete") => delete(call).await,
         Some("test") => {
             let route = find(&call)?.swap_remove(0);
-            route_test::run(call, route)
+            route_test::run(call, route).await
         }
-        _ => retry(call),
+        _ => retry(call).await,
     }
 }
 
 /// Lists the routes that the caller owns or that name the caller, or all routes for an admin.
-pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, .. } = &call;
+pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
     require_manager(server, caller)?;
-    let filter = call.command.text("match")?;
+    let filter = call.command().text("match")?;
     let filter = filter.as_deref().map(Source::parse).transpose()?;
 
-    let cache = server.routes.clone();
-    let login = caller.login.clone();
     let max_bytes = lists::max_bytes(caller)?;
-    let read = server.store.query(server.tenant_of(caller).id, move |sql| {
+    let read = call.query(move |sql, call| {
+        let cache = &call.server.routes;
         let table = cache.current_table(sql)?;
         let ids: Vec<_> = table
             .routes()
-            .filter(|route| can_manage(&cache.access, login.as_deref(), route))
+            .filter(|route| can_manage(&cache.access, call.login(), route))
             .filter(|route| filter.as_ref().is_none_or(|filter| matches(route, filter)))
             .map(|route| route.id)
             .take(lists::READ_ROWS)
@@ -74,31 +72,26 @@ pub(crate) fn routes(call: Call<'_>) -> Result<Outcome> {
         let truncated = lists::truncate(&mut routes, max_bytes);
         Ok(RoutesReply { routes, truncated })
     });
-    spawn_then(call.into_context(), read, |_, list| {
-        Ok(Outcome::Reply(Reply::Routes(list?)))
-    })
+    read.await.map(Reply::Routes)
 }
 
 /// Returns the hub's VAPID public key, and generates it on first use.
-pub(crate) fn push_key(call: Call<'_>) -> Result<Outcome> {
-    let engine = call.server.engine.clone();
-    let cache = call.server.routes.clone();
-    let key = async move {
-        if cache.table().vapid_key.is_none() {
-            let keys = rt::unblock(SigningKeys::generate).await;
-            let store = engine.store.transact(move |sql| {
-                lock_hub(sql)?;
-                keys.store(sql)
-            });
-            store.await?;
-            cache.refresh(&engine).await?;
-        }
-        let key = cache.table().vapid_key.as_ref().map(|key| key.public_key());
-        key.ok_or_else(|| ProtocolError::new(Code::Internal, "the stored push key is corrupt"))
-    };
-    spawn_then(call.into_context(), key, |_, key| {
-        Ok(Outcome::Reply(Reply::PushKey(PushKeyReply { key: key? })))
-    })
+pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
+    let engine = &call.server.engine;
+    let cache = &call.server.routes;
+    if cache.table().vapid_key.is_none() {
+        let keys = rt::unblock(SigningKeys::generate).await;
+        let store = call.transact(move |sql, _| {
+            lock_hub(sql)?;
+            keys.store(sql)
+        });
+        store.await?;
+        cache.refresh(engine).await?;
+    }
+    let key = cache.table().vapid_key.as_ref().map(|key| key.public_key());
+    let key =
+        key.ok_or_else(|| ProtocolError::new(Code::Internal, "the stored push key is corrupt"))?;
+    Ok(Reply::PushKey(PushKeyReply { key }))
 }
 
 /// Checks that the caller may own routes. A route has all permissions of its owner's account, so a
@@ -138,8 +131,8 @@ fn matches(route: &Route, filter: &Source) -> bool {
 }
 
 /// Returns the routes that a command names, by id or by source and target. There is at least one.
-fn find(call: &Call<'_>) -> Result<Vec<Arc<Route>>> {
-    let command = call.command;
+fn find(call: &OwnedCall) -> Result<Vec<Arc<Route>>> {
+    let command = &call.command();
     let table = call.server.routes.table();
     let source = command.text("source")?;
     let target = command.text("target")?;
@@ -166,7 +159,7 @@ fn find(call: &Call<'_>) -> Result<Vec<Arc<Route>>> {
         }
     };
 
-    found.retain(|route| can_manage(&call.server.access, call.caller.login.as_deref(), route));
+    found.retain(|route| can_manage(&call.server.access, call.login(), route));
     if found.is_empty() {
         return Err(ProtocolError::bad_argument(
             "no such route; the routes command lists yours",
@@ -180,7 +173,7 @@ fn describe(
     table: &RouteTable,
     access: &AccessControl,
     ids: &[RouteId],
-) -> std::result::Result<Vec<RouteInfo>, Error> {
+) -> SqlResult<Vec<RouteInfo>> {
     let mut rows = Vec::new();
     for stored in routes::load(sql, ids)? {
         let Some(route) = table.get(stored.id) else {
@@ -221,7 +214,6 @@ fn describe(
 
 /// An authorized `route add`.
 struct NewRoute {
-    login: Arc<Login>,
     source: Source,
     endpoint: Endpoint,
     /// The target as it was entered.
@@ -229,47 +221,32 @@ struct NewRoute {
     conditions: RouteConditions,
     /// The case-folded name and the serial number of the account that the route names.
     person: Option<(Box<str>, u64)>,
-    is_admin: bool,
 }
 
-fn add(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
+async fn add(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let source = Source::parse(&command.required("source")?)?;
     let target = command.required("target")?.into_owned();
     let endpoint = Endpoint::parse(&target)?;
     let route = NewRoute {
-        login: caller
-            .login
-            .clone()
-            .expect("only logged-in callers manage routes"),
         person: authorize_add(server, caller, &source, &endpoint)?,
         conditions: parse_conditions(command)?,
-        is_admin: server.access.is_admin(caller.login.as_deref()),
         source,
         endpoint,
         target,
     };
 
-    let engine = server.engine.clone();
-    let cache = server.routes.clone();
-    let added = route.commit(engine, cache, server.tenant_of(caller).id, caller.actor());
-    spawn_then(call.into_context(), added, |ctx, reply| {
-        let mut reply = reply?;
-        let source = &reply.route.source;
-        if let Some(owner) = ctx.server.outranked_private_owner(ctx.caller, source) {
-            let note = format!("the private channel {source} belongs to {owner}");
-            reply.warning = Some(match reply.warning {
-                Some(warning) => format!("{note}; {warning}"),
-                None => note,
-            });
-        }
-        Ok(Outcome::Reply(Reply::Route(Box::new(reply))))
-    })
+    let mut reply = route.commit(&call).await?;
+    let source = &reply.route.source;
+    if let Some(owner) = server.outranked_private_owner(caller, source) {
+        let note = format!("the private channel {source} belongs to {owner}");
+        reply.warning = Some(match reply.warning {
+            Some(warning) => format!("{note}; {warning}"),
+            None => note,
+        });
+    }
+    Ok(Reply::Route(Box::new(reply)))
 }
 
 /// Checks that the caller may add a route, and that the route can work. Returns the account that it
@@ -413,20 +390,15 @@ fn resolve_hours(mut conditions: RouteConditions) -> Result<RouteConditions> {
 }
 
 impl NewRoute {
-    async fn commit(
-        mut self,
-        engine: Engine,
-        cache: Arc<Routes>,
-        tenant: u64,
-        actor: Actor,
-    ) -> Result<RouteReply> {
+    async fn commit(mut self, call: &Arc<OwnedCall>) -> Result<RouteReply> {
+        let engine = &call.server.engine;
         if self.conditions.hours.is_some() || self.conditions.tz.is_some() {
             let conditions = std::mem::take(&mut self.conditions);
             self.conditions = rt::unblock(move || resolve_hours(conditions)).await?;
         }
         // This also seeds the generator of the route's secret, off the executor.
         let keys = rt::unblock(SigningKeys::generate).await;
-        let definition = self.definition();
+        let definition = self.definition(call.caller.principal());
         let secret = definition.secret.clone();
         let summary = format!(
             "from {} to {} {}",
@@ -435,19 +407,17 @@ impl NewRoute {
             definition.conditions
         );
 
-        let access = cache.access.clone();
-        let write = engine
-            .store
-            .transact(move |sql| self.write(sql, &definition, &keys, &access));
+        let write = call.transact(move |sql, call| self.write(sql, &definition, &keys, call));
         let (id, created) = write.await??;
         let verb = if created { "added" } else { "set" };
-        actor.log(&format!("route/{id}"), &format!("{verb} {summary}"));
-        cache.propagate(&engine).await;
+        call.audit(&format!("route/{id}"), &format!("{verb} {summary}"));
+        call.server.routes.propagate(engine).await;
         engine
             .hints
             .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
 
-        let read = engine.store.query(tenant, move |sql| {
+        let read = call.query(move |sql, call| {
+            let cache = &call.server.routes;
             let table = cache.current_table(sql)?;
             let info = describe(sql, &table, &cache.access, &[id])?.pop();
             let warning = table
@@ -461,14 +431,13 @@ impl NewRoute {
         Ok(RouteReply {
             route,
             created,
-            secret: secret.filter(|_| created),
+            secret: if created { secret } else { None },
             warning,
         })
     }
 
-    fn definition(&self) -> Definition {
+    fn definition(&self, principal: &Principal) -> Definition {
         let target = self.endpoint.target();
-        let principal = &self.login.principal;
         let is_device = target.is_some_and(|target| target.is_device());
         Definition {
             owner: principal.without_credential().to_json(),
@@ -493,10 +462,11 @@ impl NewRoute {
         sql: &mut dyn Sql,
         definition: &Definition,
         keys: &SigningKeys,
-        access: &AccessControl,
-    ) -> std::result::Result<Result<(RouteId, bool)>, Error> {
+        call: &OwnedCall,
+    ) -> SqlResult<Result<(RouteId, bool)>> {
         lock_hub(sql)?;
-        if let Err(error) = access.validate_login(&self.login, None, clock::unix_ms()) {
+        // A revocation may have committed while this transaction waited for the lock.
+        if let Err(error) = call.reauthorize() {
             return Ok(Err(error));
         }
         if let Some((name, serial)) = &self.person
@@ -509,7 +479,7 @@ impl NewRoute {
             routes::with_fingerprint(sql, &definition.fingerprint)?
                 .into_iter()
                 .partition(|stored| self.replaces(stored, definition));
-        if !self.is_admin && is_timed(&self.conditions) {
+        if !call.is_admin() && is_timed(&self.conditions) {
             let mut timed = routes::owned_by(sql, &definition.owner)?;
             timed.retain(|route| {
                 is_timed(&stored_conditions(&route.definition))
@@ -538,7 +508,7 @@ impl NewRoute {
                 (existing.id, false)
             }
             None => {
-                if let Err(error) = self.check_quota(sql, definition)? {
+                if let Err(error) = self.check_quota(sql, definition, call.is_admin())? {
                     return Ok(Err(error));
                 }
                 keys.store(sql)?;
@@ -571,16 +541,17 @@ impl NewRoute {
         &self,
         sql: &mut dyn Sql,
         definition: &Definition,
-    ) -> std::result::Result<Result<()>, Error> {
+        is_admin: bool,
+    ) -> SqlResult<Result<()>> {
         // The last tenth of the capacity is reserved for admins.
-        let capacity = if self.is_admin {
+        let capacity = if is_admin {
             MAX_ROUTES
         } else {
             MAX_ROUTES / 10 * 9
         };
         let message = if routes::count(sql)? >= capacity {
             format!("the hub has reached its limit of {capacity} routes")
-        } else if !self.is_admin
+        } else if !is_admin
             && routes::count_owned(sql, &definition.owner)? >= MAX_ROUTES_PER_ACCOUNT
         {
             format!("an account may own at most {MAX_ROUTES_PER_ACCOUNT} routes")
@@ -599,7 +570,7 @@ impl NewRoute {
 }
 
 /// Makes the alerts that are already open reach the routes from `source` now.
-fn page_open_alerts(sql: &mut dyn Sql, source: &Source) -> std::result::Result<(), Error> {
+fn page_open_alerts(sql: &mut dyn Sql, source: &Source) -> SqlResult<()> {
     let patterns = match source {
         Source::Channels(pattern) => vec![pattern.clone()],
         Source::Person(name) => {
@@ -646,11 +617,11 @@ fn warning(route: &Route, table: &RouteTable, access: &AccessControl) -> Option<
     ))
 }
 
-fn delete(call: Call<'_>) -> Result<Outcome> {
+async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let mut found = find(&call)?;
     // An on-call rotation deletes routes by name, and must not remove a step of the escalation.
-    if call.command.text("target")?.is_some() {
-        let after_s = arguments::seconds(call.command, "after", Duration::ZERO)?.unwrap_or(0);
+    if call.command().text("target")?.is_some() {
+        let after_s = arguments::seconds(&call.command(), "after", Duration::ZERO)?.unwrap_or(0);
         let other = found[0].id;
         found.retain(|route| route.conditions.after_s.unwrap_or(0) == after_s);
         if found.is_empty() {
@@ -666,80 +637,59 @@ fn delete(call: Call<'_>) -> Result<Outcome> {
         .collect::<Vec<_>>()
         .join(", ");
 
-    let engine = call.server.engine.clone();
-    let cache = call.server.routes.clone();
-    let actor = call.caller.actor();
-    let deleted = async move {
-        let delete = engine.store.transact(move |sql| {
-            lock_hub(sql)?;
-            routes::delete(sql, &ids)
-        });
-        delete.await?;
-        for route in found {
-            let change = format!(
-                "deleted from {} to {}",
-                route.source,
-                route.endpoint.masked()
-            );
-            actor.log(&format!("route/{}", route.id), &change);
-        }
-        cache.propagate(&engine).await;
-        Ok(())
-    };
-    spawn_then(
-        call.into_context(),
-        deleted,
-        move |_, deleted: Result<()>| {
-            deleted?;
-            reply_done(format!("deleted route {names}"))
-        },
-    )
+    let engine = &call.server.engine;
+    let delete = call.transact(move |sql, _| {
+        lock_hub(sql)?;
+        routes::delete(sql, &ids)
+    });
+    delete.await?;
+    for route in found {
+        let change = format!(
+            "deleted from {} to {}",
+            route.source,
+            route.endpoint.masked()
+        );
+        call.audit(&format!("route/{}", route.id), &change);
+    }
+    call.server.routes.propagate(engine).await;
+    Ok(text_reply(format!("deleted route {names}")))
 }
 
 /// Sends a route's waiting deliveries now, along with the open alerts that it has failed to send.
 /// Enables the route if it has ended.
-fn retry(call: Call<'_>) -> Result<Outcome> {
+async fn retry(call: Arc<OwnedCall>) -> Result<Reply> {
     let route = find(&call)?.swap_remove(0);
     let id = route.id;
     // The operator's routes have more permissions than the person whom they name.
     if route.definition.is_ended && route.owner.principal == Principal::Operator {
-        let login = call.caller.login.as_deref();
+        let login = call.login();
         call.server
             .access
             .require_admin(login, "enabling this route")?;
     }
 
-    let engine = call.server.engine.clone();
-    let cache = call.server.routes.clone();
-    let actor = call.caller.actor();
-    let retried = async move {
-        let write = engine.store.transact(move |sql| {
-            lock_hub(sql)?;
-            if let Some(StoredRoute { mut definition, .. }) = routes::load(sql, &[id])?.pop()
-                && std::mem::take(&mut definition.is_ended)
-            {
-                routes::update(sql, id, &definition)?;
-            }
-            routes::retry_now(sql, id)?;
-            alerts::reset_failed_deliveries(sql, id)?;
-            page_open_alerts(sql, &route.source)?;
-            routes::count_jobs(sql, id)
-        });
-        let waiting = write.await?;
-        actor.log(&format!("route/{id}"), "retried");
-        cache.propagate(&engine).await;
+    let engine = &call.server.engine;
+    let write = call.transact(move |sql, _| {
+        lock_hub(sql)?;
+        if let Some(StoredRoute { mut definition, .. }) = routes::load(sql, &[id])?.pop()
+            && std::mem::take(&mut definition.is_ended)
+        {
+            routes::update(sql, id, &definition)?;
+        }
+        routes::retry_now(sql, id)?;
+        alerts::reset_failed_deliveries(sql, id)?;
+        page_open_alerts(sql, &route.source)?;
+        routes::count_jobs(sql, id)
+    });
+    let waiting = write.await?;
+    call.audit(&format!("route/{id}"), "retried");
+    call.server.routes.propagate(engine).await;
 
-        let mut wakeups = Wakeups::default();
-        wakeups.add_route(id, 0, false);
-        wakeups.add_queue(alerts::TIMER_QUEUE);
-        cache.wake(wakeups);
-        Ok(waiting)
-    };
-    spawn_then(
-        call.into_context(),
-        retried,
-        move |_, waiting: Result<u64>| {
-            reply_done(format!("retrying route {id}: {} waiting", waiting?))
-        },
-    )
+    let mut wakeups = Wakeups::default();
+    wakeups.add_route(id, 0, false);
+    wakeups.add_queue(alerts::TIMER_QUEUE);
+    call.server.routes.wake(wakeups);
+    Ok(text_reply(format!(
+        "retrying route {id}: {waiting} waiting"
+    )))
 }

@@ -2,7 +2,7 @@
 
 use super::{arguments, lists};
 use crate::auth::revocation::SILENCE_PERMISSIONS;
-use crate::context::{Call, Outcome, Result, spawn_then, validate_short_text};
+use crate::context::{Call, Outcome, OwnedCall, Result, SqlResult, validate_short_text};
 use hubbub_auth::Visibility;
 use hubbub_engine::Hint;
 use hubbub_hub::quota::{Tenant, exceeded};
@@ -13,56 +13,43 @@ use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_SILENCES, MAX_SILENCES_PER_TENANT};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::Sql;
 use hubbub_store::repository::silences::{self, Silence};
 use hubbub_store::repository::{self, alerts, lock_hub};
-use hubbub_store::{Error, Sql};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Sets, changes or lifts the silence of a channel or pattern.
-pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
+pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let pattern = Pattern::parse(&command.required("channel")?)?;
     // A sensor that may only publish must not stop the notifications of others.
-    caller.authorize(
-        Permission::Read,
-        SubjectKind::Channel,
-        pattern.as_str(),
-        &server.access,
-    )?;
+    call.authorize(Permission::Read, pattern.as_str())?;
     let seconds = if command.required("for")?.eq_ignore_ascii_case("off") {
         None
     } else {
         arguments::seconds(command, "for", Duration::from_secs(1))?
     };
 
-    let tenant = server.tenant_of(caller);
-    let actor = caller.actor();
-    let object = format!("silence/{pattern}");
+    let tenant = call.tenant();
     let principal = caller.principal().clone();
     let template = Silence {
         pattern: pattern.to_string(),
         tenant: tenant.to_string(),
-        author: actor.name.clone(),
+        author: caller.actor().name,
         principal: principal.to_json(),
         reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
         since_ms: 0,
         until_ms: 0,
     };
     let name = template.pattern.clone();
-    let engine = server.engine.clone();
-    let cache = server.routes.clone();
-    let access = server.access.clone();
-    let visibility = Visibility::new(&access, caller.login.clone());
-    let write = engine.store.transact(move |sql| {
+    let engine = &server.engine;
+    let write = call.transact(move |sql, call| {
         lock_hub(sql)?;
         // A revocation that has committed in the meantime could not lift this silence.
-        let newer = acl::load_if_changed(sql, &access)?;
-        let access = newer.as_ref().unwrap_or(&access);
+        let newer = acl::load_if_changed(sql, &call.server.access)?;
+        let access = newer.as_ref().unwrap_or(&call.server.access);
         let now_ms = repository::now_ms(sql)?;
         if !access.still_allows(&principal, SILENCE_PERMISSIONS, pattern.as_str(), now_ms) {
             let message = format!("a silence requires read-write access to {pattern}");
@@ -83,39 +70,31 @@ pub(crate) fn silence(call: Call<'_>) -> Result<Outcome> {
         Ok(result.map(|silence| (silence, replaced)))
     });
 
-    let committed = async move {
-        let (silence, mut replaced) = write.await??;
-        let mut change = match &silence {
-            Some(silence) => format!("set until {}", lists::time(silence.until_ms)),
-            None => "lifted".to_owned(),
-        };
-        if let Some(replaced) = &mut replaced {
-            change = format!("{change}; {}", describe_replaced(replaced));
-            visibility.redact_names([&mut replaced.author]);
-        }
-        actor.log(&object, &change);
-        cache.propagate(&engine).await;
-        engine
-            .hints
-            .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
-        Ok((silence, replaced.as_ref().map(describe_replaced)))
+    let (silence, mut replaced) = write.await??;
+    let mut change = match &silence {
+        Some(silence) => format!("set until {}", lists::time(silence.until_ms)),
+        None => "lifted".to_owned(),
     };
-    spawn_then(
-        call.into_context(),
-        committed,
-        move |_, result: Result<_>| {
-            let (silence, warning) = result?;
-            let Some(silence) = silence else {
-                let summary = format!("lifted the silence of {name}");
-                return Ok(Outcome::Reply(Reply::Done(Done { summary, warning })));
-            };
-            Ok(Outcome::Reply(Reply::Silences(SilencesReply {
-                silences: vec![describe(&silence)],
-                warning,
-                truncated: false,
-            })))
-        },
-    )
+    if let Some(replaced) = &mut replaced {
+        change = format!("{change}; {}", describe_replaced(replaced));
+        Visibility::new(&server.access, caller.login.clone()).redact_names([&mut replaced.author]);
+    }
+    call.audit(&format!("silence/{name}"), &change);
+    server.routes.propagate(engine).await;
+    engine
+        .hints
+        .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
+
+    let warning = replaced.as_ref().map(describe_replaced);
+    let Some(silence) = silence else {
+        let summary = format!("lifted the silence of {name}");
+        return Ok(Reply::Done(Done { summary, warning }));
+    };
+    Ok(Reply::Silences(SilencesReply {
+        silences: vec![describe(&silence)],
+        warning,
+        truncated: false,
+    }))
 }
 
 /// Lists the silences that cover a channel which the caller may read.
@@ -145,7 +124,7 @@ fn set(
     template: &Silence,
     seconds: u64,
     tenant: Tenant,
-) -> std::result::Result<Result<Silence>, Error> {
+) -> SqlResult<Result<Silence>> {
     let mut others = silences::current(sql)?;
     others.retain(|other| other.pattern != template.pattern);
     let own = others
@@ -169,7 +148,7 @@ fn set(
     Ok(Ok(silence))
 }
 
-fn lift(sql: &mut dyn Sql, pattern: &Pattern) -> std::result::Result<Result<()>, Error> {
+fn lift(sql: &mut dyn Sql, pattern: &Pattern) -> SqlResult<Result<()>> {
     if silences::delete(sql, pattern.as_str())? {
         return Ok(Ok(()));
     }

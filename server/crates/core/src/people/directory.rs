@@ -1,10 +1,9 @@
 //! The `people` and `profile` commands.
 
 use super::{admit_change, display_name};
-use crate::auth::commit::commit_then;
 use crate::auth::find_account;
-use crate::context::{Call, Caller, Outcome, Result, Server, run_incrementally};
-use hubbub_auth::records::{Account, Changes, Role};
+use crate::context::{Call, Caller, Outcome, OwnedCall, Result, Server, run_incrementally};
+use hubbub_auth::records::{Account, Role};
 use hubbub_auth::{AUTHORIZATION_COST, account_key};
 use hubbub_cluster::rpc::lists::BoundedRows;
 use hubbub_shared::names::direct::direct_channel;
@@ -14,6 +13,7 @@ use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::protocol::people::{PeopleReply, PersonInfo};
 use hubbub_shared::protocol::reply::Reply;
+use std::sync::Arc;
 
 /// The approximate encoded size of a row without its display name, in bytes.
 const ROW_BYTES: usize = 200;
@@ -21,7 +21,7 @@ const ROW_BYTES: usize = 200;
 /// Lists the accounts that the caller may look up, or shows one that it may look up or message.
 pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
-        return show(call.server, call.caller, &name);
+        return show(call.server, call.caller, &name).map(Outcome::Reply);
     }
 
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
@@ -55,9 +55,9 @@ pub(crate) fn people(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Shows or sets the display name of an account.
-pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
+pub(crate) async fn profile(call: Arc<OwnedCall>) -> Result<Reply> {
     let name = match (
-        call.command.text("account")?,
+        call.command().text("account")?,
         call.caller.principal().account(),
     ) {
         (Some(name), _) => name.into_owned(),
@@ -67,8 +67,8 @@ pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
             return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
         }
     };
-    let Some(text) = call.command.text("display_name")? else {
-        return show(call.server, call.caller, &name);
+    let Some(text) = call.command().text("display_name")? else {
+        return show(&call.server, &call.caller, &name);
     };
     admit_change(&call)?;
     let display_name = display_name::parse(&text)?;
@@ -77,32 +77,29 @@ pub(crate) fn profile(call: Call<'_>) -> Result<Outcome> {
     }
 
     let shown = name.clone();
-    commit_then(
-        call.into_context(),
-        move |context| {
-            if !context.is_own_account(&name) {
-                let action = "changing another account's profile";
-                context.access.require_admin(context.login, action)?;
-            }
-            let cache = context.access.cache();
-            let account = Account {
-                display_name: display_name.clone(),
-                ..find_account(&cache, &name)?.clone()
-            };
-            if let Some(display_name) = &display_name {
-                cache.check_not_confusable(display_name, Some(&name))?;
-            }
-            Ok(Changes {
-                accounts: [(fold_case(&name).into(), Some(account))].into(),
-                ..Changes::default()
-            })
-        },
-        move |ctx, result| result.and_then(|_| show(ctx.server, ctx.caller, &shown)),
-    )
+    let commit = call.change_acl(move |call, cache, changes| {
+        if !call.is_own_account(&name) {
+            let action = "changing another account's profile";
+            call.server.access.require_admin(call.login(), action)?;
+        }
+        let account = Account {
+            display_name: display_name.clone(),
+            ..find_account(cache, &name)?.clone()
+        };
+        if let Some(display_name) = &display_name {
+            cache.check_not_confusable(display_name, Some(&name))?;
+        }
+        changes
+            .accounts
+            .insert(fold_case(&name).into(), Some(account));
+        Ok(())
+    });
+    commit.await?;
+    show(&call.server, &call.caller, &shown)
 }
 
 /// Replies with one account. An account that the caller may not see is reported as missing.
-fn show(server: &Server, caller: &Caller, name: &str) -> Result<Outcome> {
+fn show(server: &Server, caller: &Caller, name: &str) -> Result<Reply> {
     let account = server.access.cache().account(name).cloned();
     let Some(person) = account.and_then(|account| describe(server, caller, &account)) else {
         let message = format!(
@@ -111,10 +108,10 @@ fn show(server: &Server, caller: &Caller, name: &str) -> Result<Outcome> {
         );
         return Err(ProtocolError::new(Code::NoSuchClient, message));
     };
-    Ok(Outcome::Reply(Reply::People(PeopleReply {
+    Ok(Reply::People(PeopleReply {
         people: vec![person],
         truncated: false,
-    })))
+    }))
 }
 
 /// Returns an account's row, or `None` if the caller may neither look it up nor message it. The ACL

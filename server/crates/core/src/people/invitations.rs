@@ -5,15 +5,14 @@
 
 use super::display_name;
 use super::private::add_member;
-use crate::auth::{
-    commit_as_admin, commit_with_password, new_account, parse_account_name, parse_expiry,
-    text_reply,
-};
-use crate::context::{Call, Outcome, Result, reply_done, spawn_then, validate_short_text};
+use crate::auth::commit::done;
+use crate::auth::{hash_new_password, new_account, parse_account_name, parse_expiry};
+use crate::context::{Call, Outcome, OwnedCall, Result, text_reply, validate_short_text};
 use hubbub_auth::records::{Account, Changes, Invitation, Role};
 use hubbub_auth::{AccessControl, random_secret, token_id_and_hash};
 use hubbub_hub::Timestamp;
 use hubbub_runtime::rt;
+use hubbub_shared::clock;
 use hubbub_shared::names::{ClientName, Pattern, fold_case, is_system_channel, quote};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -22,24 +21,25 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::people::{InviteInfo, InviteReply, InvitesReply, QrReply};
 use hubbub_shared::protocol::reply::Reply;
 use qrcode::{Color, QrCode};
+use std::sync::Arc;
 
 /// The start of every invitation's secret.
 const SECRET_PREFIX: &str = "inv_";
 
-pub(crate) fn invite(call: Call<'_>) -> Result<Outcome> {
-    if call.command.choice("action", &["create", "delete"])? == Some("create") {
-        return create(call);
+pub(crate) async fn invite(call: Arc<OwnedCall>) -> Result<Reply> {
+    if call.command().choice("action", &["create", "delete"])? == Some("create") {
+        return create(call).await;
     }
 
     let missing = || ProtocolError::bad_argument("specify an id; the invites command lists them");
-    let target = call.command.text("label")?.ok_or_else(missing)?;
+    let target = call.command().text("label")?.ok_or_else(missing)?;
     let id = if target.starts_with(SECRET_PREFIX) {
         token_id_and_hash(&target).0
     } else {
         target.into_owned()
     };
-    let reply = text_reply(format!("deleted the invitation {id}"));
-    commit_as_admin(call, reply, move |_, cache, changes| {
+    let summary = format!("deleted the invitation {id}");
+    let commit = call.change_acl(move |_, cache, changes| {
         if cache.invitation(&id).is_none() {
             return Err(ProtocolError::bad_argument(format!(
                 "invitation {} does not exist; the invites command lists them",
@@ -48,13 +48,14 @@ pub(crate) fn invite(call: Call<'_>) -> Result<Outcome> {
         }
         changes.invitations.insert(id.clone(), None);
         Ok(())
-    })
+    });
+    done(summary, commit.await?)
 }
 
-fn create(call: Call<'_>) -> Result<Outcome> {
-    let command = call.command;
+async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
     let defaults = &call.server.invitation_defaults;
-    let now_ms = call.turn.now.unix_ms;
+    let now_ms = clock::unix_ms();
     let channels = match command.text("channels")? {
         Some(list) => parse_channels(&list).map_err(ProtocolError::bad_argument)?,
         None => defaults.channels.clone(),
@@ -67,7 +68,7 @@ fn create(call: Call<'_>) -> Result<Outcome> {
             .zip(account)
             .is_some_and(|(private, id)| private.members.contains(&*fold_case(&id.name)));
         if !is_member {
-            call.server.check_private_owner(call.caller, channel)?;
+            call.server.check_private_owner(&call.caller, channel)?;
         }
     }
 
@@ -89,8 +90,8 @@ fn create(call: Call<'_>) -> Result<Outcome> {
         token,
     }));
 
-    commit_as_admin(call, reply, move |context, cache, changes| {
-        require_admin_account(context.access)?;
+    let commit = call.change_acl(move |call, cache, changes| {
+        require_admin_account(&call.server.access)?;
         let (pending, expired): (Vec<_>, Vec<_>) = cache
             .invitations()
             .partition(|(_, other)| other.expires_ms > now_ms);
@@ -105,7 +106,8 @@ fn create(call: Call<'_>) -> Result<Outcome> {
             .invitations
             .insert(id.clone(), Some(invitation.clone()));
         Ok(())
-    })
+    });
+    commit.await.map(|_| reply)
 }
 
 pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
@@ -124,10 +126,10 @@ pub(crate) fn invites(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Checks an invitation, and creates an account with it if a name and a password are given.
-pub(crate) fn signup(call: Call<'_>) -> Result<Outcome> {
-    let server = call.server;
-    let command = call.command;
-    let now_ms = call.turn.now.unix_ms;
+pub(crate) async fn signup(call: Arc<OwnedCall>) -> Result<Reply> {
+    let server = &call.server;
+    let command = &call.command();
+    let now_ms = clock::unix_ms();
     let token = command.required("token")?.into_owned();
     let found = find(&server.access, &token, now_ms).map(drop);
     server
@@ -136,7 +138,7 @@ pub(crate) fn signup(call: Call<'_>) -> Result<Outcome> {
 
     let (name, password) = match (command.text("name")?, command.text("password")?) {
         (Some(name), Some(password)) => (parse_account_name(&name)?, password),
-        (None, None) => return reply_done("the invitation is valid"),
+        (None, None) => return Ok(text_reply("the invitation is valid")),
         _ => {
             let message = "signup requires both a name and a password: signup TOKEN NAME PASSWORD";
             return Err(ProtocolError::bad_argument(message));
@@ -153,33 +155,32 @@ pub(crate) fn signup(call: Call<'_>) -> Result<Outcome> {
         server.check_not_system_name(display_name)?;
     }
     // Do not hash the password of an attempt that is bound to fail.
-    signup.plan(&server.access, "")?;
+    signup.plan(&server.access, "", &mut Changes::default())?;
+    let hash = hash_new_password(&call, &password).await?;
 
-    let reply = text_reply(format!("created the account {}; log in next", signup.name));
-    commit_with_password(&password, call, reply, move |context, hash| {
-        signup.plan(context.access, hash)
-    })
+    let summary = format!("created the account {}; log in next", signup.name);
+    let commit =
+        call.change_acl(move |call, _, changes| signup.plan(&call.server.access, &hash, changes));
+    done(summary, commit.await?)
 }
 
-pub(crate) fn qr(call: Call<'_>) -> Result<Outcome> {
-    let text = call.command.required("text")?.into_owned();
+pub(crate) async fn qr(call: Arc<OwnedCall>) -> Result<Reply> {
+    let text = call.command().required("text")?.into_owned();
     if text.len() > MAX_QR_BYTES {
         let message = format!("a QR code holds at most {MAX_QR_BYTES} bytes");
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
 
     // Choosing the mask of a large code takes several milliseconds.
-    let encode = rt::unblock(move || QrCode::new(text));
-    spawn_then(call.into_context(), encode, |_, code| {
-        let code = code.map_err(|error| ProtocolError::bad_argument(error.to_string()))?;
-        let to_digit = |module: &Color| if *module == Color::Dark { '1' } else { '0' };
-        let rows = code
-            .to_colors()
-            .chunks(code.width())
-            .map(|row| row.iter().map(to_digit).collect())
-            .collect();
-        Ok(Outcome::Reply(Reply::Qr(QrReply { rows })))
-    })
+    let code = rt::unblock(move || QrCode::new(text)).await;
+    let code = code.map_err(|error| ProtocolError::bad_argument(error.to_string()))?;
+    let to_digit = |module: &Color| if *module == Color::Dark { '1' } else { '0' };
+    let rows = code
+        .to_colors()
+        .chunks(code.width())
+        .map(|row| row.iter().map(to_digit).collect())
+        .collect();
+    Ok(Reply::Qr(QrReply { rows }))
 }
 
 /// A request for an account.
@@ -191,8 +192,13 @@ struct Signup {
 }
 
 impl Signup {
-    /// Returns the changes that exchange the invitation for an account.
-    fn plan(&self, access: &AccessControl, password_hash: &str) -> Result<Changes> {
+    /// Records the changes that exchange the invitation for an account.
+    fn plan(
+        &self,
+        access: &AccessControl,
+        password_hash: &str,
+        changes: &mut Changes,
+    ) -> Result<()> {
         let name = self.name.as_str();
         let cache = access.cache();
         let (id, invitation) = find(access, &self.token, self.now_ms)?;
@@ -214,7 +220,6 @@ impl Signup {
             ..new_account(&cache, name, self.now_ms)?
         };
         let key = String::from(fold_case(name));
-        let mut changes = Changes::default();
         for channel in invitation.channels {
             if let Some(mut private) = cache.private_channel(&channel).cloned() {
                 add_member(&mut private, &channel, name)?;
@@ -227,7 +232,7 @@ impl Signup {
         changes.invitations.insert(id, None);
         changes.names.insert(key.clone(), None);
         changes.accounts.insert(key, Some(account));
-        Ok(changes)
+        Ok(())
     }
 }
 

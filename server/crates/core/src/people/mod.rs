@@ -5,22 +5,23 @@ mod display_name;
 pub(super) mod invitations;
 pub(super) mod private;
 
-use super::context::{Call, Result};
+use super::context::{OwnedCall, Result};
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_PEOPLE_CHANGES_PER_DAY;
 
 /// Checks that the caller may change a display name or a private channel, and charges its daily
 /// quota of such changes. Returns the name of its account, or `None` for the operator.
-fn admit_change(call: &Call<'_>) -> Result<Option<String>> {
+fn admit_change(call: &OwnedCall) -> Result<Option<String>> {
     let access = &call.server.access;
-    let login = call.caller.login.as_deref();
+    let login = call.login();
     let principal = call.caller.principal();
     let account = principal.account().map(|id| id.name.to_string());
     if access.is_admin(login) {
         return Ok(account);
     }
 
-    let command = call.command.spec.name;
+    let command = call.command().spec.name;
     if account.is_none() {
         let message = format!("{command} requires an account; log in first");
         return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
@@ -30,7 +31,7 @@ fn admit_change(call: &Call<'_>) -> Result<Option<String>> {
         return Err(ProtocolError::denied(DenialReason::AccessDenied, message));
     }
     let quota = &call.server.people_quota;
-    if !quota.consume(&principal.namespace(), 1, call.turn.now.instant) {
+    if !quota.consume(&principal.namespace(), 1, clock::now()) {
         let message = format!(
             "an account may change its profile and private channels at most \
              {MAX_PEOPLE_CHANGES_PER_DAY} times per day"

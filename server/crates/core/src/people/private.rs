@@ -1,14 +1,12 @@
 //! The `private` and `members` commands.
 
 use super::admit_change;
-use crate::auth::commit::{AclContext, commit_future, commit_then};
-use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, check_unused_then};
+use crate::auth::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::channels::metadata::ChannelUpdate;
-use crate::context::{Call, Outcome, RequestContext, Result, Server, spawn_then};
+use crate::context::{OwnedCall, Result, Server, SqlResult};
 use hubbub_auth::AclCache;
 use hubbub_auth::records::{Account, Changes, Invitation, PrivateChannel, Role};
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Retention, SubscriberSet};
+use hubbub_hub::{Now, Retention, SubscriberSet};
 use hubbub_paging::delivery::Source;
 use hubbub_shared::names::{
     fold_case, is_inbox, is_system_channel, overlap, quote, validate_channel_name,
@@ -23,8 +21,9 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::people::MembersReply;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::repository::{alerts, channels, conversations, history, monitors};
-use hubbub_store::{Error, HlcRange, Reader};
+use hubbub_store::{HlcRange, Reader};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A change to a private channel.
 #[derive(Clone)]
@@ -52,8 +51,8 @@ struct StoredUse {
     other_followers: Vec<String>,
 }
 
-pub(crate) fn private(call: Call<'_>) -> Result<Outcome> {
-    let command = call.command;
+pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
+    let command = &call.command();
     let action = command.choice("action", &["create", "add", "remove", "off"])?;
     let channel = validate_channel_name(&command.required("channel")?)?.to_owned();
     if is_system_channel(&channel) || is_inbox(&channel) {
@@ -71,7 +70,7 @@ pub(crate) fn private(call: Call<'_>) -> Result<Outcome> {
     };
 
     let plan = match (action, request.names.is_empty()) {
-        (Some("create"), _) => return create(call.into_context(), request),
+        (Some("create"), _) => return create(&call, request).await,
         (Some("add"), false) => Request::add,
         (Some("remove"), false) => Request::remove,
         (Some("off"), true) => Request::make_public,
@@ -83,24 +82,19 @@ pub(crate) fn private(call: Call<'_>) -> Result<Outcome> {
     };
     let planned = request.clone();
     let is_removal = action == Some("remove");
-    commit_then(
-        call.into_context(),
-        move |context| plan(&planned, context),
-        move |mut ctx, result| {
-            result?;
-            announce(&mut ctx, &request.channel, &request.names, is_removal);
-            reply_with_members(ctx, request.channel)
-        },
-    )
+    call.change_acl(move |call, _, changes| plan(&planned, call, changes))
+        .await?;
+    announce(&call, &request.channel, &request.names, is_removal);
+    list_members(&call, request.channel).await
 }
 
-pub(crate) fn members(call: Call<'_>) -> Result<Outcome> {
-    let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
+pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
+    let channel = validate_channel_name(&call.command().required("channel")?)?.to_owned();
     if is_system_channel(&channel) {
         let message = "system channels have no members; use a name such as general";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
-    reply_with_members(call.into_context(), channel)
+    list_members(&call, channel).await
 }
 
 /// Adds an account to a private channel, and returns whether it is new there. Fails with `too-many`
@@ -114,69 +108,37 @@ pub(super) fn add_member(private: &mut PrivateChannel, channel: &str, name: &str
 }
 
 /// Finds out whether the channel is in use, in the memory of all servers and in the database, and
-/// then makes it private.
-fn create(ctx: RequestContext<'_>, mut request: Request) -> Result<Outcome> {
+/// then makes it private, permanent and durable.
+async fn create(call: &Arc<OwnedCall>, mut request: Request) -> Result<Reply> {
     request.names.extend(request.caller.clone());
     if request.names.is_empty() {
         let message = "name the members, as in: private create leads ann bob";
         return Err(ProtocolError::bad_argument(message));
     }
-    let context = AclContext {
-        access: &ctx.server.access,
-        login: ctx.caller.login.as_deref(),
-    };
-    request.authorize(context)?;
-    let engine = ctx.server.engine.clone();
-
-    check_unused_then(ctx, request.channel.clone(), move |ctx, is_unused| {
-        let privileges = ChannelPrivileges::of(ctx.server, ctx.caller, &request.channel);
-        let queried = request.clone();
-        let tenant = ctx.server.tenant_of(ctx.caller);
-        let access = ctx.server.access.clone();
-        let login = ctx.caller.login.clone();
-        let read = engine.store.query(tenant.id, move |sql| {
-            let channel = channels::get(sql, &queried.channel)?;
-            if let Err(error) = check_takeover(sql, &access, login.as_deref(), &channel)? {
-                return Ok(Err(error));
-            }
-            queried.stored_use(sql, &privileges, tenant).map(Ok)
-        });
-        spawn_then(ctx, read, move |ctx, stored| {
-            commit_creation(ctx, request, is_unused, stored??)
-        })
-    })
-}
-
-/// Makes a channel private, and then permanent and durable. `is_unused` is whether no server has
-/// messages of the channel in memory.
-fn commit_creation(
-    ctx: RequestContext<'_>,
-    request: Request,
-    is_unused: bool,
-    stored: StoredUse,
-) -> Result<Outcome> {
-    let server = ctx.server;
+    let server = &call.server;
     let channel = &request.channel;
+    request.authorize(call)?;
+
+    let is_unused = is_unused(call, channel).await?;
+    let queried = request.clone();
+    let read = call.query(move |sql, call| queried.stored_use(sql, call));
+    let stored = read.await??;
     let is_free = is_unused
         && !stored.has_data
         && stored.other_followers.is_empty()
         && !request.has_other_subscribers(server);
     // Privacy would hide other people's alerts from wildcard routes.
-    let caller = ctx.caller.principal().without_credential().to_json();
+    let caller = call.caller.principal().without_credential().to_json();
     let has_other_monitor = stored
         .monitor_owner
         .as_ref()
         .is_some_and(|owner| *owner != caller);
-    let is_admin = server.access.is_admin(ctx.caller.login.as_deref());
+    let is_admin = call.is_admin();
     let may_claim = is_admin
         || (stored.is_owner || is_free)
             && !has_other_monitor
             && !stored.has_other_alerts
             && !request.is_configured(server);
-    let planned = request.clone();
-    let others = stored.other_followers.clone();
-    let plan = move |context: AclContext<'_>| planned.create(context, may_claim, &others);
-    let make_private = commit_future(&ctx, Box::new(plan))?;
 
     // By setting a retention, even the current one, an admin takes the channel over.
     let retention = match server.hub.channels.retention(channel) {
@@ -192,27 +154,22 @@ fn commit_creation(
         is_unused,
         ..ChannelUpdate::default()
     };
-    let make_durable = server.update_channel(Some(ctx.caller), channel, update, ctx.turn.now)?;
+    // Create this future first, so that nothing changes if the server has no room for the channel.
+    let make_durable = server.update_channel(Some(&call.caller), channel, update, Now::read())?;
 
-    // One task does both, so that it completes even if the caller disconnects.
-    let both = async move {
-        make_private.await?;
-        Ok(make_durable.await)
-    };
-    spawn_then(ctx, both, move |mut ctx, result: Result<Result<_>>| {
-        let made_durable = result?;
-        announce(&mut ctx, &request.channel, &request.names, false);
-        // Admins still follow the channel, so let each client find out whether it does.
-        announce(&mut ctx, &request.channel, &stored.other_followers, false);
-        if let Err(error) = made_durable {
-            let channel = &request.channel;
-            let reason = &error.message;
-            let message =
-                format!("{channel} is now private, but could not be made durable: {reason}");
-            return Err(ProtocolError::new(error.code, message));
-        }
-        reply_with_members(ctx, request.channel)
-    })
+    let planned = request.clone();
+    let others = stored.other_followers.clone();
+    call.change_acl(move |call, _, changes| planned.create(call, may_claim, &others, changes))
+        .await?;
+    let made_durable = make_durable.await;
+    announce(call, channel, &request.names, false);
+    // Admins still follow the channel, so let each client find out whether it does.
+    announce(call, channel, &stored.other_followers, false);
+    if let Err(ProtocolError { code, message, .. }) = made_durable {
+        let message = format!("{channel} is now private, but could not be made durable: {message}");
+        return Err(ProtocolError::new(code, message));
+    }
+    list_members(call, request.channel).await
 }
 
 impl Request {
@@ -220,25 +177,21 @@ impl Request {
     /// with exactly the requested owner and members.
     fn create(
         &self,
-        context: AclContext<'_>,
+        call: &OwnedCall,
         may_claim: bool,
         other_followers: &[String],
-    ) -> Result<Changes> {
-        let cache = context.access.cache();
+        changes: &mut Changes,
+    ) -> Result<()> {
+        let cache = call.server.access.cache();
         let channel = &self.channel;
-        self.authorize(context)?;
+        self.authorize(call)?;
         if let Some(private) = cache.private_channel(channel) {
             if private.owner == self.caller && private.members.is_subset(&self.names) {
-                return self.add(context);
+                return self.add(call, changes);
             }
+            let access = &call.server.access;
             let owner = match private.owner.as_deref() {
-                Some(name)
-                    if context
-                        .access
-                        .can_see(context.login, SubjectKind::Person, name) =>
-                {
-                    name
-                }
+                Some(name) if access.can_see(call.login(), SubjectKind::Person, name) => name,
                 Some(_) => "another account",
                 None => "the admins",
             };
@@ -255,13 +208,13 @@ impl Request {
             );
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
-        self.check_quota(context, &cache)?;
+        self.check_quota(call, &cache)?;
 
         let private = PrivateChannel {
             owner: self.caller.clone(),
             members: BTreeSet::new(),
         };
-        let mut changes = self.add_to(context, private)?;
+        self.add_to(call, private, changes)?;
         let is_admin = |name: &str| cache.account(name).is_some_and(|a| a.role == Role::Admin);
         let outsiders = other_followers.iter().filter(|name| !is_admin(name));
         changes
@@ -275,25 +228,24 @@ impl Request {
                 changes.invitations.insert(id.to_owned(), Some(invitation));
             }
         }
-        Ok(changes)
+        Ok(())
     }
 
-    fn add(&self, context: AclContext<'_>) -> Result<Changes> {
-        self.authorize(context)?;
-        self.add_to(context, self.find(context)?)
+    fn add(&self, call: &OwnedCall, changes: &mut Changes) -> Result<()> {
+        self.authorize(call)?;
+        self.add_to(call, self.find(call)?, changes)
     }
 
-    fn remove(&self, context: AclContext<'_>) -> Result<Changes> {
+    fn remove(&self, call: &OwnedCall, changes: &mut Changes) -> Result<()> {
         let is_leaving = self.names.iter().eq(&self.caller);
         if !is_leaving {
-            self.authorize(context)?;
+            self.authorize(call)?;
         }
-        let mut private = self.find(context)?;
+        let mut private = self.find(call)?;
         if !is_leaving {
-            self.require_owner(context, &private, "remove other members")?;
+            self.require_owner(call, &private, "remove other members")?;
         }
 
-        let mut changes = Changes::default();
         for name in &self.names {
             // An admin who removes the owner takes the channel over, even if the owner has left.
             let is_takeover = !is_leaving && private.owner.as_ref() == Some(name);
@@ -311,24 +263,27 @@ impl Request {
         changes
             .private_channels
             .insert(self.channel.clone(), Some(private));
-        Ok(changes)
+        Ok(())
     }
 
-    fn make_public(&self, context: AclContext<'_>) -> Result<Changes> {
-        self.authorize(context)?;
-        self.require_owner(context, &self.find(context)?, "make it public")?;
-        Ok(Changes {
-            private_channels: [(self.channel.clone(), None)].into(),
-            ..Changes::default()
-        })
+    fn make_public(&self, call: &OwnedCall, changes: &mut Changes) -> Result<()> {
+        self.authorize(call)?;
+        self.require_owner(call, &self.find(call)?, "make it public")?;
+        changes.private_channels.insert(self.channel.clone(), None);
+        Ok(())
     }
 
-    /// Returns the changes that store `private` with the requested accounts among its members.
-    fn add_to(&self, context: AclContext<'_>, mut private: PrivateChannel) -> Result<Changes> {
-        let cache = context.access.cache();
+    /// Records the changes that store `private` with the requested accounts among its members.
+    fn add_to(
+        &self,
+        call: &OwnedCall,
+        mut private: PrivateChannel,
+        changes: &mut Changes,
+    ) -> Result<()> {
+        let cache = call.server.access.cache();
         let channel = &self.channel;
-        let mut changes = Changes::default();
-        let AclContext { access, login } = context;
+        let access = &call.server.access;
+        let login = call.login();
         for name in &self.names {
             // This comes first, so that the error does not reveal whether the account exists.
             if !access.can_see(login, SubjectKind::Person, name) {
@@ -355,22 +310,19 @@ impl Request {
         changes
             .private_channels
             .insert(channel.clone(), Some(private));
-        Ok(changes)
+        Ok(())
     }
 
     /// Checks that the caller may read and write the channel. If it is private, that implies being
     /// a member or an admin.
-    fn authorize(&self, AclContext { access, login }: AclContext<'_>) -> Result<()> {
-        [Permission::Read, Permission::Write]
-            .into_iter()
-            .try_for_each(|permission| {
-                access.authorize(login, None, permission, SubjectKind::Channel, &self.channel)
-            })
+    fn authorize(&self, call: &OwnedCall) -> Result<()> {
+        call.authorize(Permission::Read, &self.channel)?;
+        call.authorize(Permission::Write, &self.channel)
     }
 
-    fn find(&self, context: AclContext<'_>) -> Result<PrivateChannel> {
+    fn find(&self, call: &OwnedCall) -> Result<PrivateChannel> {
         let channel = &self.channel;
-        let private = context.access.cache().private_channel(channel).cloned();
+        let private = call.server.access.cache().private_channel(channel).cloned();
         private.ok_or_else(|| {
             let message = format!("{channel} is not private; see private create {channel} NAME…");
             ProtocolError::new(Code::NoSuchChannel, message)
@@ -379,12 +331,12 @@ impl Request {
 
     fn require_owner(
         &self,
-        context: AclContext<'_>,
+        call: &OwnedCall,
         private: &PrivateChannel,
         action: &str,
     ) -> Result<()> {
         let is_owner = self.caller.is_some() && self.caller == private.owner;
-        if is_owner || context.access.is_admin(context.login) {
+        if is_owner || call.is_admin() {
             return Ok(());
         }
         let message = format!(
@@ -394,11 +346,11 @@ impl Request {
         Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
-    fn check_quota(&self, context: AclContext<'_>, cache: &AclCache) -> Result<()> {
+    fn check_quota(&self, call: &OwnedCall, cache: &AclCache) -> Result<()> {
         let is_own = |private: &&PrivateChannel| private.owner == self.caller;
         let message = if cache.private_channels().len() >= MAX_PRIVATE_CHANNELS {
             format!("the hub has reached its limit of {MAX_PRIVATE_CHANNELS} private channels")
-        } else if !context.access.is_admin(context.login)
+        } else if !call.is_admin()
             && cache.private_channels().filter(is_own).count() >= MAX_PRIVATE_CHANNELS_PER_ACCOUNT
         {
             format!("you have created {MAX_PRIVATE_CHANNELS_PER_ACCOUNT} private channels")
@@ -412,17 +364,18 @@ impl Request {
         ))
     }
 
-    fn stored_use(
-        &self,
-        sql: &mut dyn Reader,
-        privileges: &ChannelPrivileges,
-        tenant: Tenant,
-    ) -> std::result::Result<StoredUse, Error> {
+    fn stored_use(&self, sql: &mut dyn Reader, call: &OwnedCall) -> SqlResult<Result<StoredUse>> {
         let channel = &self.channel;
         let stored = channels::get(sql, channel)?;
+        if let Err(error) = check_takeover(sql, &call.server.access, call.login(), &stored)? {
+            return Ok(Err(error));
+        }
+
+        let privileges = ChannelPrivileges::of(&call.server, &call.caller, channel);
+        let tenant = call.tenant();
         let mut other_followers = conversations::followers(sql, channel)?;
         other_followers.retain(|name| !self.names.contains(name));
-        Ok(StoredUse {
+        Ok(Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
             monitor_owner: monitors::get(sql, channel)?.map(|monitor| monitor.owner),
             has_other_alerts: alerts::has_other_reporters(sql, channel, &tenant.to_string())?,
@@ -432,7 +385,7 @@ impl Request {
                 || !history::newest(sql, channel, HlcRange::ALL, 1, usize::MAX)?.is_empty()
                 || channels::has_pending_work(sql, channel)?,
             other_followers,
-        })
+        }))
     }
 
     /// Returns `true` if somebody other than the members subscribes to the channel's exact name.
@@ -487,7 +440,7 @@ impl Request {
 
 /// Notifies the clients of some accounts that a channel has changed among their conversations.
 fn announce<'a>(
-    ctx: &mut RequestContext<'_>,
+    call: &OwnedCall,
     channel: &str,
     accounts: impl IntoIterator<Item = &'a String>,
     is_removal: bool,
@@ -499,47 +452,38 @@ fn announce<'a>(
         ConversationChange::Updated { channel }
     };
     for account in accounts {
-        ctx.server.announce_conversation(account, &change, ctx.turn);
+        call.turn(|turn| call.server.announce_conversation(account, &change, turn));
     }
 }
 
-/// Replies with the members of a private channel, or the followers of a public one.
-fn reply_with_members(ctx: RequestContext<'_>, channel: String) -> Result<Outcome> {
-    let private = ctx.server.access.cache().private_channel(&channel).cloned();
-    if let Some(PrivateChannel { owner, members }) = private {
-        let cache = ctx.server.access.cache();
-        let owner = owner.filter(|owner| members.contains(owner));
-        return Ok(Outcome::Reply(Reply::Members(MembersReply {
-            channel,
-            private: true,
-            owner: owner.and_then(|key| Some(cache.account(&key)?.name.clone())),
-            members: visible_names(&ctx, members),
-        })));
-    }
+/// Lists the members of a private channel, or the followers of a public one, that the caller may
+/// look up.
+async fn list_members(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
+    let access = &call.server.access;
+    let stored = access.cache().private_channel(&channel).cloned();
+    let private = stored.is_some();
+    let (owner, keys) = match stored {
+        Some(PrivateChannel { owner, members }) => (owner, members),
+        None => {
+            let name = channel.clone();
+            let followers = call.query(move |sql, _| conversations::followers(sql, &name));
+            (None, BTreeSet::from_iter(followers.await?))
+        }
+    };
 
-    let name = channel.clone();
-    let tenant = ctx.server.tenant_of(ctx.caller).id;
-    let store = &ctx.server.store;
-    let followers = store.query(tenant, move |sql| conversations::followers(sql, &name));
-    spawn_then(ctx, followers, |ctx, followers| {
-        let followers = BTreeSet::from_iter(followers?);
-        Ok(Outcome::Reply(Reply::Members(MembersReply {
-            channel,
-            members: visible_names(&ctx, followers),
-            ..MembersReply::default()
-        })))
-    })
-}
-
-/// Returns the original spelling of those case-folded account names that the caller may look up.
-fn visible_names(ctx: &RequestContext<'_>, keys: BTreeSet<String>) -> Vec<String> {
-    let access = &ctx.server.access;
     let cache = access.cache();
-    keys.into_iter()
-        .filter(|key| access.can_see(ctx.caller.login.as_deref(), SubjectKind::Person, key))
-        .filter_map(|key| Some(cache.account(&key)?.name.clone()))
-        .take(MAX_LIST_ROWS)
-        .collect()
+    let spelling = |key: String| Some(cache.account(&key)?.name.clone());
+    Ok(Reply::Members(MembersReply {
+        channel,
+        private,
+        owner: owner.filter(|key| keys.contains(key)).and_then(spelling),
+        members: keys
+            .into_iter()
+            .filter(|key| access.can_see(call.login(), SubjectKind::Person, key))
+            .filter_map(spelling)
+            .take(MAX_LIST_ROWS)
+            .collect(),
+    }))
 }
 
 fn too_many_members(channel: &str) -> ProtocolError {

@@ -6,7 +6,7 @@
 pub(crate) mod scheduler;
 
 use super::context::{
-    Call, Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
+    Call, Caller, Outcome, OwnedCall, RequestContext, Result, Server, spawn_then, text_reply,
 };
 use super::publish::{PublishFuture, parse_message};
 use chrono::DateTime;
@@ -36,9 +36,9 @@ pub struct DueTime {
     delay: Option<Duration>,
 }
 
-pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
-    let due = parse_due(&call.command.required("at")?, call.turn.now.unix_ms)?;
-    store_schedule(call, due, false)
+pub(super) async fn schedule(call: Arc<OwnedCall>) -> Result<Reply> {
+    let due = parse_due(&call.command().required("at")?, clock::unix_ms())?;
+    store_schedule(call, due, false).await
 }
 
 /// Runs a `schedule` command for ntfy.
@@ -46,25 +46,21 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
 /// If the command has no key, the schedule's id is stored in the message's `sequence` header. The
 /// id in the reply then also identifies the notification once it is published.
 pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
-    super::check_permissions(&call)?;
+    super::check_permissions(call.server, call.caller, call.command)?;
     super::check_quotas(&call)?;
     call.server.require_shared_database()?;
-    store_schedule(call, due, true)
+    call.spawn(|call| store_schedule(call, due, true))
 }
 
-fn store_schedule(
-    call: Call<'_>,
+async fn store_schedule(
+    call: Arc<OwnedCall>,
     DueTime { at_ms, delay }: DueTime,
     adds_sequence_header: bool,
-) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        turn,
-    } = call;
+) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let client = caller.client()?;
-    let now_ms = turn.now.unix_ms;
+    let now_ms = clock::unix_ms();
     let name = command.required("channel")?;
     let channel = validate_channel_name(&name)?;
     if is_inbox(channel) {
@@ -72,12 +68,7 @@ fn store_schedule(
             "cannot schedule a message for an inbox, which is removed when its client disconnects";
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
-    caller.authorize(
-        Permission::Write,
-        SubjectKind::Channel,
-        channel,
-        &server.access,
-    )?;
+    call.authorize(Permission::Write, channel)?;
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
@@ -112,38 +103,17 @@ fn store_schedule(
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
-    let schedules = server.schedules.clone();
-    let access = server.access.clone();
-    let tenant = client.tenant();
-    let commit = async move {
-        let stored = schedules.put(schedule, delay, tenant).await?;
-        // The sender may have been revoked during the commit. The cleanup after that revocation
-        // would have missed this schedule, so check again.
-        if let Err(error) = check_not_revoked(&sender, &access) {
-            schedules.delete_by_senders(&[sender]).await?;
-            return Err(error);
-        }
-        Ok(stored)
-    };
-    spawn_then(
-        RequestContext {
-            server,
-            caller,
-            id: command.id,
-            turn,
-        },
-        commit,
-        |ctx, stored| {
-            let (id, at_ms) = stored?;
-            let at = Timestamp::from_unix_ms(at_ms).to_string();
-            let in_memory = ctx.server.store.is_in_memory;
-            Ok(Outcome::Reply(Reply::Schedule(ScheduleReply {
-                id,
-                at,
-                in_memory,
-            })))
-        },
-    )
+    let schedules = &server.schedules;
+    let (id, at_ms) = schedules.put(schedule, delay, client.tenant()).await?;
+    // The sender may have been revoked during the commit. The cleanup after that revocation
+    // would have missed this schedule, so check again.
+    if let Err(error) = check_not_revoked(&sender, &server.access) {
+        schedules.delete_by_senders(&[sender]).await?;
+        return Err(error);
+    }
+    let at = Timestamp::from_unix_ms(at_ms).to_string();
+    let in_memory = server.store.is_in_memory;
+    Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))
 }
 
 /// Parses a due time: a duration, RFC 3339, Unix seconds, or words such as `tomorrow, 10am`.
@@ -221,13 +191,9 @@ fn check_key(key: &str) -> Result<&str> {
     )))
 }
 
-pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
+pub(super) async fn schedules(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let pattern = command
         .text("match")?
         .map(|pattern| Pattern::parse(&pattern))
@@ -247,9 +213,7 @@ pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
         client.tenant(),
         server.hub.name.clone(),
     );
-    spawn_then(call.into_context(), list, |_, list| {
-        Ok(Outcome::Reply(Reply::Schedules(list?)))
-    })
+    call.wait(list).await?.map(Reply::Schedules)
 }
 
 /// Lists the scheduled messages that subscriptions to `patterns` would receive. The list is
@@ -356,13 +320,9 @@ fn to_row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
     })
 }
 
-pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
-    let Call {
-        server,
-        caller,
-        command,
-        ..
-    } = &call;
+pub(super) async fn cancel(call: Arc<OwnedCall>) -> Result<Reply> {
+    let OwnedCall { server, caller, .. } = &*call;
+    let command = &call.command();
     let (description, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
         (Some(text), None) => {
             let id = text.parse().map_err(|_| {
@@ -376,12 +336,7 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         (None, Some(key)) => {
             let channel = command.required("channel")?;
             let channel = validate_channel_name(&channel)?;
-            caller.authorize(
-                Permission::Write,
-                SubjectKind::Channel,
-                channel,
-                &server.access,
-            )?;
+            call.authorize(Permission::Write, channel)?;
             let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
             (format!("{key} in {channel}"), None, Some(scoped))
         }
@@ -392,16 +347,12 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         }
     };
     let cancellation = CancelRequest::new(server, caller)?.cancel(key, id, None);
-    spawn_then(
-        call.into_context(),
-        cancellation,
-        move |_, canceled| match canceled? {
-            Some(schedule) => reply_done(format!("canceled {}", schedule.id)),
-            None => Err(ProtocolError::bad_argument(format!(
-                "schedule {description} does not exist; use schedules to list them"
-            ))),
-        },
-    )
+    match cancellation.await? {
+        Some(schedule) => Ok(text_reply(format!("canceled {}", schedule.id))),
+        None => Err(ProtocolError::bad_argument(format!(
+            "schedule {description} does not exist; use schedules to list them"
+        ))),
+    }
 }
 
 /// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and

@@ -183,7 +183,11 @@ impl Session {
     pub(super) async fn execute(
         &mut self,
         id: Option<&str>,
-        start: impl FnOnce(&Server, &mut Caller, &mut TurnContext) -> Result<Outcome, ProtocolError>,
+        start: impl FnOnce(
+            &Arc<Server>,
+            &mut Caller,
+            &mut TurnContext,
+        ) -> Result<Outcome, ProtocolError>,
     ) -> Result<Response, HttpError> {
         let client = self.client.clone();
         let mut command_slot = CommandSlot::default();

@@ -1,0 +1,242 @@
+//! Commands that are written as `async fn`.
+//!
+//! A caller can lose its permissions while its command waits. The methods of [`OwnedCall`] therefore
+//! authorize it again after each read and within each transaction. They check the login and the
+//! permissions in the command table. A command that requires more must check that itself.
+
+use super::{Call, Caller, Outcome, RequestContext, Result, Server, run_bulk_read, spawn_then};
+use futures::FutureExt;
+use futures::channel::oneshot;
+use hubbub_cluster::rpc::PeerRequest;
+use hubbub_hub::quota::{Lease, Tenant};
+use hubbub_hub::{Login, Now, TurnContext};
+use hubbub_runtime::supervisor;
+use hubbub_services::{GatherRequest, ReplyTo};
+use hubbub_shared::clock;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::Reply;
+use hubbub_store::{Error, Reader, Transaction};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Arguments up to this total size, in bytes, need no memory quota. A tenant that has exhausted its
+/// quota can thus still delete what it holds.
+const UNCHARGED_BYTES: usize = 4 << 10;
+
+/// The result of a database operation.
+pub(crate) type SqlResult<T> = std::result::Result<T, Error>;
+
+/// A [`Call`] that has been copied out of the connection's input buffer.
+pub(crate) struct OwnedCall {
+    pub server: Arc<Server>,
+    pub caller: Caller,
+    spec: &'static CommandSpec,
+    /// Each argument, with whether it is JSON.
+    arguments: [Option<(String, bool)>; MAX_ARGS],
+    _memory: Option<Lease>,
+}
+
+impl Call<'_> {
+    /// Runs `operation`, and replies with its result. See [`run_async`].
+    pub(crate) fn spawn<F>(self, operation: impl FnOnce(Arc<OwnedCall>) -> F) -> Result<Outcome>
+    where
+        F: Future<Output = Result<Reply>> + Send + 'static,
+    {
+        let future = operation(OwnedCall::new(&self)?);
+        run_async(self.into(), future, |_, reply| Ok(Outcome::Reply(reply)))
+    }
+
+    /// Passes the command to [`run_bulk_read`], and authorizes it again when `operation` may start.
+    pub(crate) fn queue(self, operation: fn(Call<'_>) -> Result<Outcome>) -> Result<Outcome> {
+        let call = OwnedCall::new(&self)?;
+        run_bulk_read(self.into(), move |ctx| {
+            call.reauthorize()?;
+            operation(Call {
+                server: &call.server,
+                caller: &mut ctx.caller.clone(),
+                command: &Command {
+                    id: ctx.id,
+                    ..call.command()
+                },
+                turn: ctx.turn,
+            })
+        })
+    }
+}
+
+/// Like [`spawn_then`], but runs `future` on the connection until it first has to wait. Rejecting a
+/// command thus needs no task.
+pub(crate) fn run_async<T: Send + 'static>(
+    ctx: RequestContext<'_>,
+    future: impl Future<Output = Result<T>> + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let mut future = future.boxed();
+    if let Some(result) = (&mut future).now_or_never() {
+        return finish(ctx, result?);
+    }
+    let isolated = supervisor::isolate_task(future.map(Some));
+    spawn_then(ctx, isolated, |ctx, result| match result {
+        Some(result) => finish(ctx, result?),
+        None => Err(ProtocolError::new(Code::Internal, "the command panicked")),
+    })
+}
+
+impl OwnedCall {
+    /// Fails with `too-many` if the arguments exceed the caller's memory quota.
+    pub(crate) fn new(call: &Call<'_>) -> Result<Arc<OwnedCall>> {
+        let client = call.caller.client()?;
+        let arguments = call.command.values.map(|value| match value? {
+            Value::Text(text) => Some((text.to_owned(), false)),
+            Value::Json(raw) => Some((raw.to_owned(), true)),
+        });
+        let bytes: usize = arguments.iter().flatten().map(|(raw, _)| raw.len()).sum();
+        let memory = (bytes > UNCHARGED_BYTES).then(|| client.lease_memory(bytes));
+        Ok(Arc::new(OwnedCall {
+            server: call.server.clone(),
+            caller: Caller {
+                read_ticket: None,
+                ..call.caller.clone()
+            },
+            spec: call.command.spec,
+            arguments,
+            _memory: memory.transpose()?,
+        }))
+    }
+
+    /// Returns the command, without its id.
+    pub(crate) fn command(&self) -> Command<'_> {
+        let values = self.arguments.each_ref().map(|value| match value {
+            Some((raw, true)) => Some(Value::Json(raw)),
+            Some((text, false)) => Some(Value::Text(text)),
+            None => None,
+        });
+        Command {
+            spec: self.spec,
+            id: None,
+            values,
+        }
+    }
+
+    pub(crate) fn login(&self) -> Option<&Login> {
+        self.caller.login.as_deref()
+    }
+
+    pub(crate) fn tenant(&self) -> Tenant {
+        self.server.tenant_of(&self.caller)
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.server.access.is_admin(self.login())
+    }
+
+    /// Returns `true` if `account` names the caller's account.
+    pub(crate) fn is_own_account(&self, account: &str) -> bool {
+        let own = self.caller.principal().account();
+        own.is_some_and(|id| id.name.eq_ignore_ascii_case(account))
+    }
+
+    /// Returns `true` if the caller's login has `permission` on a channel or pattern.
+    pub(crate) fn may(&self, permission: Permission, channel: &str) -> bool {
+        let access = &self.server.access;
+        access.allows(self.login(), permission, SubjectKind::Channel, channel)
+    }
+
+    /// Fails with `not-allowed` unless the caller has `permission` on a channel or pattern.
+    pub(crate) fn authorize(&self, permission: Permission, channel: &str) -> Result<()> {
+        let OwnedCall { server, caller, .. } = self;
+        caller.authorize(permission, SubjectKind::Channel, channel, &server.access)
+    }
+
+    /// Fails with `not-allowed` if the caller could no longer start this command.
+    pub(crate) fn reauthorize(&self) -> Result<()> {
+        if let Some(login) = self.login() {
+            let access = &self.server.access;
+            access.validate_login(login, None, clock::unix_ms())?;
+        }
+        crate::check_permissions(&self.server, &self.caller, &self.command())
+    }
+
+    /// Writes a change that the caller has made to the audit log.
+    pub(crate) fn audit(&self, object: &str, change: &str) {
+        self.caller.actor().log(object, change);
+    }
+
+    /// Runs `work` in a turn of its own.
+    pub(crate) fn turn<T>(&self, work: impl FnOnce(&mut TurnContext) -> T) -> T {
+        let turn = TurnContext::new(Now::read());
+        self.server.writer.run_turn(turn, work).0
+    }
+
+    /// Awaits `future`, and then authorizes the caller again.
+    pub(crate) async fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T> {
+        let output = future.await;
+        self.server.writer.input_gate.wait().await;
+        self.reauthorize().map(|()| output)
+    }
+
+    /// Reads from the database. Fails with `storage` or `not-allowed`.
+    pub(crate) async fn query<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
+    ) -> Result<T> {
+        let call = self.clone();
+        let store = &self.server.store;
+        let read = store.query(self.tenant().id, move |sql| work(sql, &call));
+        self.wait(read).await?
+    }
+
+    /// Commits a transaction to the database. Fails with `storage` or `not-allowed`.
+    pub(crate) async fn transact<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl Fn(&mut dyn Transaction, &OwnedCall) -> SqlResult<T> + Send + 'static,
+    ) -> Result<T> {
+        self.transact_channels(Vec::new(), work).await
+    }
+
+    /// Like [`OwnedCall::transact`], but first locks `channels`.
+    pub(crate) async fn transact_channels<T: Send + 'static>(
+        self: &Arc<Self>,
+        channels: Vec<String>,
+        work: impl Fn(&mut dyn Transaction, &OwnedCall) -> SqlResult<T> + Send + 'static,
+    ) -> Result<T> {
+        let call = self.clone();
+        let store = &self.server.store;
+        let write = store.transact_channels(channels, move |sql| match call.reauthorize() {
+            Ok(()) => work(sql, &call).map(Ok),
+            Err(error) => Ok(Err(error)),
+        });
+        write.await?
+    }
+
+    /// Returns the responses of all peers to `request`, as JSON, or `None` if any peer is
+    /// unreachable, fails or times out. Fails like [`OwnedCall::reauthorize`].
+    pub(crate) async fn gather(
+        &self,
+        request: &PeerRequest,
+        timeout: Duration,
+    ) -> Result<Option<Vec<String>>> {
+        let targets = self.server.cluster.all_targets();
+        if !targets.missing.is_empty() || targets.servers.is_empty() {
+            return Ok(targets.missing.is_empty().then(Vec::new));
+        }
+
+        let (sender, responses) = oneshot::channel();
+        let request = GatherRequest {
+            query: &request.to_json(),
+            targets,
+            timeout,
+            reply_to: ReplyTo::Nobody,
+            on_complete: Box::new(|gathered| {
+                if gathered.missing.is_empty() {
+                    let _ = sender.send(gathered.responses.into_iter().flatten().collect());
+                }
+                Ok(None)
+            }),
+        };
+        self.turn(|turn| self.server.services.scatter_gather(request, turn));
+        Ok(self.wait(responses).await?.ok())
+    }
+}
