@@ -30,16 +30,11 @@ pub(super) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
         call.authorize(Permission::Read, channel)?;
     }
 
-    let engine = &server.engine;
     let conversations = &server.conversations;
     match request.channel() {
         // Older matches remain useful if the newest messages cannot be saved.
-        Some(name) => drop(
-            conversations
-                .flush_channels(engine, vec![name.to_owned()])
-                .await,
-        ),
-        None => conversations.flush(engine).await,
+        Some(name) => drop(conversations.flush_channels(vec![name.to_owned()]).await),
+        None => conversations.flush().await,
     }
 
     // The reply must fit into the client's outbox.

@@ -36,7 +36,7 @@ impl Tasks {
             engine,
             ..
         } = &**server;
-        server.channel_sync.refresh(engine).await?;
+        server.channel_sync.start().await?;
         let mut turn = TurnContext::new(Now::read());
         let joined = SysEvent::ServerJoined {
             name: &hub.name,
@@ -53,12 +53,9 @@ impl Tasks {
         if server.has_shared_database() {
             rt::spawn(hubbub_engine::follow_commits(store.clone(), writer.clone()));
         }
-        server.acl.start(engine, writer);
-        server
-            .channel_sync
-            .start(engine, &server.conversations, writer);
-        server.conversations.start(engine, writer).await?;
-        server.routes.start(engine, writer).await?;
+        server.acl.start(writer);
+        server.conversations.start().await?;
+        server.routes.start().await?;
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
 
         let (guard, routes_stopped) = oneshot::channel();
@@ -74,8 +71,8 @@ impl Tasks {
     /// the periodic refresh catches up.
     pub async fn refresh_caches(&self) {
         let server = &self.server;
-        let _ = server.channel_sync.refresh(&server.engine).await;
-        let _ = server.routes.refresh(&server.engine).await;
+        let _ = server.channel_sync.refresh().await;
+        let _ = server.routes.refresh().await;
     }
 
     /// Starts the tasks that publish messages. Call this after connecting to the peers.

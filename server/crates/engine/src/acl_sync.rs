@@ -1,7 +1,7 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
 
-use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, RefreshTrigger};
+use super::follower::SYNC_TIMEOUT;
+use super::{Engine, Follower, RefreshTrigger};
 use futures::channel::oneshot;
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Changes, Version};
@@ -15,7 +15,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::{Error, Transaction};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a change waits for this server's earlier changes to commit. After that, the database is
@@ -33,6 +33,7 @@ const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 /// Synchronizes a server's [`AccessControl`] cache with the database.
 pub struct AclSync {
     cluster: Arc<ClusterView>,
+    engine: Engine,
     /// Serializes cache updates. A commit holds this lock until its change is in the cache.
     ///
     /// The guarded flag is `true` while database reads are failing, so that the failure is logged
@@ -41,7 +42,7 @@ pub struct AclSync {
     /// Commits that are waiting for connected clients to be re-authorized.
     enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
     /// Makes peers refresh their caches and re-authorize their clients.
-    barrier: OnceLock<Arc<Barrier>>,
+    follower: Follower,
     token_uses: Mutex<TokenUses>,
 }
 
@@ -55,12 +56,13 @@ struct TokenUses {
 impl AclSync {
     /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
     /// [`AclSync::start`].
-    pub fn new(cluster: Arc<ClusterView>) -> AclSync {
+    pub fn new(cluster: Arc<ClusterView>, engine: Engine, writer: &Arc<Writer>) -> AclSync {
         AclSync {
+            follower: Follower::new("acl", &cluster, writer),
+            engine,
             cluster,
             update_lock: rt::Mutex::new(false),
             enforcement_waiters: Mutex::default(),
-            barrier: OnceLock::new(),
             token_uses: Mutex::default(),
         }
     }
@@ -79,7 +81,6 @@ impl AclSync {
     /// Returns the error from `plan`, or `storage` if the commit fails.
     pub async fn commit<T: Send + 'static>(
         &self,
-        engine: &Engine,
         mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
         write: impl Fn(&mut dyn Transaction, &Changes) -> Result<(Version, T), Error> + Send + 'static,
         on_commit: impl FnOnce(&Changes, &T),
@@ -95,7 +96,7 @@ impl AclSync {
             .ok_or_else(busy_error)?;
 
         let access = self.cluster.access.clone();
-        let transaction = engine.store.transact_acl(
+        let transaction = self.engine.store.transact_acl(
             move |sql| {
                 acl::lock(sql, &access)?;
                 let mut changes = match plan(&access) {
@@ -117,23 +118,22 @@ impl AclSync {
         self.cluster.access.apply(version, changes);
         drop(guard);
 
-        let barrier = self
-            .barrier
-            .get()
-            .expect("AclSync::start was called at startup");
-        futures::join!(barrier.wait(SYNC_TIMEOUT), self.await_local_enforcement());
+        futures::join!(
+            self.follower.refresh_peers(),
+            self.await_local_enforcement()
+        );
         Ok(output)
     }
 
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.
-    pub async fn refresh(&self, engine: &Engine) -> Result<(), ProtocolError> {
+    pub async fn refresh(&self) -> Result<(), ProtocolError> {
         let mut is_failing = self.update_lock.lock().await;
         let access = self.cluster.access.clone();
-        let refreshed = engine.store.query(Tenant::default().id, move |sql| {
+        let refreshed = self.engine.store.query(Tenant::default().id, move |sql| {
             Ok(acl::refresh(sql, &access))
         });
         let error = refreshed.await?.err();
-        if let Some(error) = error.as_ref().filter(|_| !*is_failing) {
+        if !*is_failing && let Some(error) = &error {
             log::warn!("cannot read accounts and rules; using the cached ones: {error}");
         }
         *is_failing = error.is_some();
@@ -148,14 +148,10 @@ impl AclSync {
     /// Starts applying the changes that other servers make. Changes by connected peers are applied
     /// immediately, and all others at the next database poll.
     ///
-    /// Must be called before the first peer connects and before the first [`AclSync::commit`].
-    pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
-        rt::spawn(self.clone().keep_gate_open(engine.clone(), writer.clone()));
-        let this = self.clone();
-        let engine = engine.clone();
-        let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
-        self.barrier
-            .get_or_init(|| Barrier::start_for_cache("acl", &self.cluster, writer, refresh));
+    /// Must be called before the first peer connects.
+    pub fn start(self: &Arc<Self>, writer: &Arc<Writer>) {
+        rt::spawn(self.clone().keep_gate_open(writer.clone()));
+        self.follower.start(self, AclSync::handle_refresh);
     }
 
     /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
@@ -174,18 +170,15 @@ impl AclSync {
     }
 
     /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
-    pub fn save_token_uses(&self, engine: &Engine) {
+    pub fn save_token_uses(&self) {
         let mut uses = self.token_uses.lock();
         let now_ms = clock::unix_ms();
         uses.recent
             .retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
         if !unsaved.is_empty() {
-            drop(
-                engine
-                    .store
-                    .transact_without_fsync(move |sql| acl::save_token_uses(sql, &unsaved)),
-            );
+            let store = &self.engine.store;
+            drop(store.transact_without_fsync(move |sql| acl::save_token_uses(sql, &unsaved)));
         }
     }
 
@@ -193,11 +186,10 @@ impl AclSync {
     /// database is unavailable, returns only this server's recent uses.
     pub async fn token_last_used(
         &self,
-        engine: &Engine,
         tenant_id: u64,
         account: Option<String>,
     ) -> HashMap<String, i64> {
-        let stored = engine.store.query(tenant_id, move |sql| {
+        let stored = self.engine.store.query(tenant_id, move |sql| {
             acl::token_uses(sql, account.as_deref())
         });
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
@@ -211,8 +203,9 @@ impl AclSync {
 
     /// Returns the account that set each `rule/GRANTEE/SUBJECT` and `ban/TARGET`, or nothing while
     /// the database is unavailable.
-    pub async fn authors(&self, engine: &Engine, tenant_id: u64) -> BTreeMap<String, String> {
-        let stored = engine.store.query(tenant_id, |sql| acl::authors(sql));
+    pub async fn authors(&self, tenant_id: u64) -> BTreeMap<String, String> {
+        let store = &self.engine.store;
+        let stored = store.query(tenant_id, |sql| acl::authors(sql));
         let stored = rt::timeout_at(clock::now() + SYNC_TIMEOUT, stored).await;
         stored.and_then(Result::ok).unwrap_or_default()
     }
@@ -227,12 +220,12 @@ impl AclSync {
 
     /// Renews the input gate periodically. If it has closed, this server may have missed a change,
     /// and first catches up. If the database does not respond in time, the cached ACLs apply.
-    async fn keep_gate_open(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
+    async fn keep_gate_open(self: Arc<Self>, writer: Arc<Writer>) {
         loop {
             let mut now = clock::wall();
             if writer.input_gate.is_closed(now) {
                 let (done, caught_up) = oneshot::channel();
-                let refresh = (self.clone()).handle_refresh(engine.clone(), RefreshTrigger::Hint);
+                let refresh = self.clone().handle_refresh(RefreshTrigger::Hint);
                 // A refresh must not be canceled, so it runs in a task of its own.
                 rt::spawn(async move { drop(done.send(refresh.await)) });
                 rt::timeout_at(clock::now() + SYNC_TIMEOUT, caught_up).await;
@@ -243,15 +236,11 @@ impl AclSync {
         }
     }
 
-    async fn handle_refresh(
-        self: Arc<Self>,
-        engine: Engine,
-        trigger: RefreshTrigger,
-    ) -> Result<(), ProtocolError> {
-        self.refresh(&engine).await?;
+    async fn handle_refresh(self: Arc<Self>, trigger: RefreshTrigger) -> Result<(), ProtocolError> {
+        self.refresh().await?;
         match trigger {
             RefreshTrigger::Hint => self.await_local_enforcement().await,
-            RefreshTrigger::Poll => self.save_token_uses(&engine),
+            RefreshTrigger::Poll => self.save_token_uses(),
         }
         Ok(())
     }

@@ -1,15 +1,13 @@
 //! Commits channel metadata changes and keeps this server's cache in sync with the database.
 
 use super::conversations::Conversations;
-use super::poller::SYNC_TIMEOUT;
-use super::{Barrier, Engine, Hint, POLL_INTERVAL};
+use super::{Engine, Follower, Hint, POLL_INTERVAL};
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now, Topic};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{from_stored_retention, stored_rules};
 use hubbub_runtime::rt;
-use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
@@ -17,7 +15,7 @@ use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// A change to one channel.
 pub enum ChannelChange {
@@ -30,13 +28,14 @@ pub enum ChannelChange {
 /// Synchronizes a server's channel metadata with the database.
 pub struct ChannelSync {
     hub: Arc<Hub>,
-    cluster: Arc<ClusterView>,
+    engine: Engine,
+    conversations: Arc<Conversations>,
     quotas: Arc<Quotas>,
     /// How far the cache has read the database's log of channel changes, or `None` before the first
     /// load. Locked during updates.
     cursor: Mutex<Option<FeedCursor>>,
     unflushed: Mutex<Unflushed>,
-    started: OnceLock<Started>,
+    follower: Follower,
 }
 
 /// The channels that have just become durable. Servers may still have unsaved messages that were
@@ -47,24 +46,23 @@ struct Unflushed {
     in_progress: HashSet<String>,
 }
 
-struct Started {
-    engine: Engine,
-    conversations: Arc<Conversations>,
-    /// Makes peers refresh their caches.
-    barrier: Arc<Barrier>,
-}
-
 impl ChannelSync {
-    /// Creates a synchronizer for the channels of `hub`. The first [`ChannelSync::refresh`] loads
-    /// the cache.
-    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>, quotas: Arc<Quotas>) -> ChannelSync {
+    /// Creates a synchronizer. [`ChannelSync::start`] loads the cache.
+    pub fn new(
+        cluster: &Arc<ClusterView>,
+        engine: Engine,
+        writer: &Arc<Writer>,
+        conversations: Arc<Conversations>,
+        quotas: Arc<Quotas>,
+    ) -> ChannelSync {
         ChannelSync {
-            hub,
-            cluster,
+            hub: writer.hub.clone(),
+            engine,
+            conversations,
             quotas,
             cursor: Mutex::default(),
             unflushed: Mutex::default(),
-            started: OnceLock::new(),
+            follower: Follower::new("channels", cluster, writer),
         }
     }
 
@@ -95,7 +93,6 @@ impl ChannelSync {
     /// Returns the error from `plan`, or `storage` if the commit fails.
     pub async fn commit(
         self: Arc<Self>,
-        engine: Engine,
         tenant: u64,
         name: String,
         plan: impl Fn(
@@ -114,12 +111,13 @@ impl ChannelSync {
         // Do a dry run first, so that a rejected command takes no lock. On PostgreSQL, locking a
         // channel creates its row.
         let dry_run = plan.clone();
-        engine
+        self.engine
             .store
             .query(tenant, move |sql| dry_run(sql))
             .await??;
 
-        let transaction = engine
+        let transaction = self
+            .engine
             .store
             .transact_channels(vec![name.clone()], move |sql| {
                 // Write the channel's buffered messages first, so that `plan` can tell whether the
@@ -143,92 +141,53 @@ impl ChannelSync {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
             ChannelChange::Delete => {
                 // Signal to all servers that the channel's retained MQTT message has been deleted.
-                engine.hints.broadcast(Hint::Retained);
+                self.engine.hints.broadcast(Hint::Retained);
                 true
             }
         };
         if affects_messages {
-            engine.store.request_cleanup();
+            self.engine.store.request_cleanup();
+            self.propagate().await?;
+        } else {
+            futures::join!(self.refresh(), self.follower.refresh_peers()).0?;
         }
-
-        self.propagate(&engine, affects_messages).await?;
         Ok(previous)
     }
 
-    /// Waits until this server has applied a committed change, and each peer has done so or timed
-    /// out. If the change `affects_messages`, unreachable peers are also given time to apply it.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `storage` if the change cannot be read.
-    pub async fn propagate(
-        self: &Arc<Self>,
-        engine: &Engine,
-        affects_messages: bool,
-    ) -> Result<(), ProtocolError> {
-        let deadline = clock::now() + SYNC_TIMEOUT;
-        let barrier = &self.started().barrier;
-        futures::join!(self.refresh(engine), barrier.wait(SYNC_TIMEOUT)).0?;
-
-        // An unreachable peer sees the change only when it polls the database.
-        if affects_messages && !self.cluster.all_targets().missing.is_empty() {
-            rt::sleep(deadline.saturating_duration_since(clock::now())).await;
-        }
-        Ok(())
+    /// Waits until all servers have applied a committed change. Fails with `storage` if this server
+    /// cannot read it.
+    pub async fn propagate(self: &Arc<Self>) -> Result<(), ProtocolError> {
+        self.follower.propagate(self.refresh()).await
     }
 
     /// Applies a channel's settings that a publish has just committed, and asks the peers to do the
     /// same without waiting for them.
     pub fn announce(self: &Arc<Self>, channel: StoredChannel) {
-        self.apply(channel);
-        if let Some(barrier) = self.started.get().map(|started| started.barrier.clone()) {
-            rt::spawn(async move { barrier.wait(SYNC_TIMEOUT).await });
-        }
+        self.apply(channel, false);
+        let this = self.clone();
+        rt::spawn(async move { this.follower.refresh_peers().await });
     }
 
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.
     pub fn refresh(
         self: &Arc<Self>,
-        engine: &Engine,
     ) -> impl Future<Output = Result<(), ProtocolError>> + Send + use<> {
         let this = self.clone();
-        engine
+        self.engine
             .store
             .query(Tenant::default().id, move |sql| this.update(sql))
     }
 
-    /// Starts applying the changes that other servers make. Changes by connected peers are applied
-    /// immediately, and all others at the next database poll.
-    ///
-    /// Must be called before the first peer connects and before the first [`ChannelSync::commit`].
-    pub fn start(
-        self: &Arc<Self>,
-        engine: &Engine,
-        conversations: &Arc<Conversations>,
-        writer: &Arc<Writer>,
-    ) {
-        let handles = (self.clone(), engine.clone());
-        let refresh = move |_| handles.0.refresh(&handles.1);
-        self.started.get_or_init(|| Started {
-            engine: engine.clone(),
-            conversations: conversations.clone(),
-            barrier: Barrier::start_for_cache("channels", &self.cluster, writer, refresh),
-        });
-    }
-
-    fn started(&self) -> &Started {
-        self.started
-            .get()
-            .expect("ChannelSync::start was called at startup")
+    /// Loads the cache, and starts applying the changes that other servers make. Must be called
+    /// before the first peer connects. Fails with `storage` if the database cannot be read.
+    pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
+        self.refresh().await?;
+        self.follower.start(self, |this, _| this.refresh());
+        Ok(())
     }
 
     /// Makes all servers save the messages of the [`Unflushed`] channels, until none are left.
     async fn flush_earlier_messages(self: Arc<Self>) {
-        let Started {
-            engine,
-            conversations,
-            barrier,
-        } = self.started();
         loop {
             let names = {
                 let unflushed = &mut *self.unflushed.lock();
@@ -240,8 +199,8 @@ impl ChannelSync {
             }
 
             // A peer that has passed the barrier accepts no more non-durable messages for them.
-            barrier.wait(SYNC_TIMEOUT).await;
-            let flush = || conversations.flush_channels(engine, names.clone());
+            self.follower.refresh_peers().await;
+            let flush = || self.conversations.flush_channels(names.clone());
             while flush().await.is_err() {
                 rt::sleep(POLL_INTERVAL).await;
             }
@@ -263,7 +222,7 @@ impl ChannelSync {
         match *cached_cursor {
             Some(previous) if cursor.is_reachable_from(previous) => {
                 for channel in channels::changed_after(sql, previous.version)? {
-                    self.apply(channel);
+                    self.apply(channel, false);
                 }
             }
             // Reload everything at startup, or if the database may have lost commits and reused
@@ -272,13 +231,14 @@ impl ChannelSync {
                 let mut stale = cache.metadata.names();
                 channels::for_each(sql, |channel| {
                     stale.remove(channel.name.as_str());
-                    self.apply(channel);
+                    self.apply(channel, cached_cursor.is_none());
                 })?;
                 for name in stale {
-                    self.apply(StoredChannel {
+                    let removed = StoredChannel {
                         name: name.into(),
                         ..StoredChannel::default()
-                    });
+                    };
+                    self.apply(removed, false);
                 }
             }
         }
@@ -286,15 +246,8 @@ impl ChannelSync {
         Ok(())
     }
 
-    fn apply(
-        self: &Arc<Self>,
-        StoredChannel {
-            name,
-            metadata,
-            deleted_version,
-            ..
-        }: StoredChannel,
-    ) {
+    fn apply(self: &Arc<Self>, channel: StoredChannel, is_first_load: bool) {
+        let StoredChannel { name, metadata, .. } = channel;
         let tenant = metadata
             .tenant
             .as_deref()
@@ -309,12 +262,12 @@ impl ChannelSync {
             lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };
         let becomes_durable =
-            metadata.retention.is_some() && self.started.get().is_some() && !self.is_durable(&name);
+            metadata.retention.is_some() && !is_first_load && !self.is_durable(&name);
         // Holding the lock keeps the flush task from starting on a channel that is not durable yet.
         let unflushed = becomes_durable.then(|| self.unflushed.lock());
         self.hub
             .channels
-            .set_metadata(&name, metadata, deleted_version, Now::read());
+            .set_metadata(&name, metadata, channel.deleted_version, Now::read());
         if let Some(mut unflushed) = unflushed {
             if unflushed.waiting.is_empty() && unflushed.in_progress.is_empty() {
                 rt::spawn(self.clone().flush_earlier_messages());

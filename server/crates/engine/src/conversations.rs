@@ -5,13 +5,13 @@
 //! the edits and deletions in the database, and passes them on to its history cache and its
 //! subscribers.
 
-use super::{Barrier, Engine, POLL_INTERVAL, Rpc};
+use super::{Follower, POLL_INTERVAL, Rpc};
 use futures::FutureExt;
 use futures::future::join_all;
 use futures::lock::Mutex;
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{Hub, Now, TurnContext};
+use hubbub_hub::{Now, TurnContext};
 use hubbub_net::writer::Writer;
 use hubbub_persistence::{FlushScope, Store, to_message};
 use hubbub_runtime::rt;
@@ -23,7 +23,7 @@ use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::amendments;
 use hubbub_store::{Error, Reader};
 use std::collections::HashSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a server tries to flush the channels that a command names.
@@ -39,26 +39,24 @@ const PAGE_SIZE: usize = 16;
 
 /// One server's side of the agreement. See the [module documentation](self).
 pub struct Conversations {
-    hub: Arc<Hub>,
+    store: Arc<Store>,
+    writer: Arc<Writer>,
     cluster: Arc<ClusterView>,
     /// The version of the last amendment that was applied. Locked while amendments are applied.
     version: Mutex<i64>,
-    started: OnceLock<Started>,
-}
-
-struct Started {
-    writer: Arc<Writer>,
-    flushes: Arc<Rpc>,
-    amendments: Arc<Barrier>,
+    flushes: Rpc,
+    amendments: Follower,
 }
 
 impl Conversations {
-    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>) -> Conversations {
+    pub fn new(cluster: Arc<ClusterView>, store: Arc<Store>, writer: Arc<Writer>) -> Conversations {
         Conversations {
-            hub,
-            cluster,
+            flushes: Rpc::new("flush", &cluster, &writer),
+            amendments: Follower::new("amendments", &cluster, &writer),
             version: Mutex::new(0),
-            started: OnceLock::new(),
+            store,
+            writer,
+            cluster,
         }
     }
 
@@ -67,33 +65,22 @@ impl Conversations {
     ///
     /// # Errors
     /// `storage` if the database cannot be read.
-    pub async fn start(
-        self: &Arc<Self>,
-        engine: &Engine,
-        writer: &Arc<Writer>,
-    ) -> Result<(), ProtocolError> {
-        let cursor = engine.store.query(Tenant::default().id, amendments::cursor);
+    pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
+        let cursor = self.store.query(Tenant::default().id, amendments::cursor);
         *self.version.lock().await = cursor.await?.version;
 
-        let store = engine.store.clone();
+        let store = self.store.clone();
         let flush = move |scope: FlushScope, _: &mut TurnContext| flush_local(&store, &scope);
-        let handles = (self.clone(), engine.clone(), writer.clone());
-        let refresh = move |_| {
-            let (this, engine, writer) = handles.clone();
-            async move { this.apply_amendments(&engine, &writer).await }
-        };
-        self.started.get_or_init(|| Started {
-            writer: writer.clone(),
-            flushes: Rpc::start("flush", &self.cluster, writer, flush),
-            amendments: Barrier::start_for_cache("amendments", &self.cluster, writer, refresh),
-        });
+        self.flushes.serve(flush);
+        self.amendments
+            .start(self, |this, _| async move { this.apply_amendments().await });
         Ok(())
     }
 
     /// Makes all servers save the messages that they have accepted so far. Some may remain unsaved
     /// if a server is unreachable or overloaded.
-    pub async fn flush(&self, engine: &Engine) {
-        self.flush_all_servers(engine, FlushScope::All).await;
+    pub async fn flush(&self) {
+        self.flush_all_servers(FlushScope::All).await;
     }
 
     /// Makes all servers save the messages that they have accepted for `channels`, ahead of any
@@ -103,14 +90,10 @@ impl Conversations {
     /// # Errors
     /// `storage` if a server fails to save them in time. A peer that does not respond is not an
     /// error, because its unsaved messages are out of reach in any case.
-    pub async fn flush_channels(
-        &self,
-        engine: &Engine,
-        channels: Vec<String>,
-    ) -> Result<(), ProtocolError> {
+    pub async fn flush_channels(&self, channels: Vec<String>) -> Result<(), ProtocolError> {
         let flushes = channels
             .chunks(MAX_FLUSH_NAMES)
-            .map(|names| self.flush_all_servers(engine, FlushScope::Matching(names.to_vec())));
+            .map(|names| self.flush_all_servers(FlushScope::Matching(names.to_vec())));
         if join_all(flushes).await.contains(&false) {
             let message = "the newest messages are not in the database yet; try again";
             return Err(ProtocolError::new(Code::Storage, message));
@@ -119,38 +102,26 @@ impl Conversations {
     }
 
     /// Waits until all servers have applied the committed amendments.
-    pub async fn propagate(&self, engine: &Engine) {
-        if let Some(started) = self.started.get() {
-            let local = self.apply_amendments(engine, &started.writer);
-            // If this server cannot read the change now, its next poll applies it.
-            let _ = started.amendments.propagate(local).await;
-        }
+    pub async fn propagate(&self) {
+        // If this server cannot read the change now, its next poll applies it.
+        let _ = self.amendments.propagate(self.apply_amendments()).await;
     }
 
     /// Returns `false` if a server reports that it has not saved all messages in `scope`.
-    async fn flush_all_servers(&self, engine: &Engine, scope: FlushScope) -> bool {
+    async fn flush_all_servers(&self, scope: FlushScope) -> bool {
         let timeout = flush_timeout(&scope) + RESPONSE_MARGIN;
-        let peers = self.started.get().into_iter().flat_map(|started| {
-            let call = |to| started.flushes.call(to, &scope, timeout);
-            self.cluster.peers.origins().into_iter().map(call)
-        });
-        let peers = join_all(peers.collect::<Vec<_>>());
-        let (is_saved, responses) = futures::join!(flush_local(&engine.store, &scope), peers);
-        is_saved && !responses.contains(&Some(false))
+        let peers = self.flushes.call_all(&scope, timeout);
+        futures::join!(flush_local(&self.store, &scope), peers) == (true, true)
     }
 
-    async fn apply_amendments(
-        &self,
-        engine: &Engine,
-        writer: &Writer,
-    ) -> Result<(), ProtocolError> {
+    async fn apply_amendments(&self) -> Result<(), ProtocolError> {
         let mut version = self.version.lock().await;
         loop {
             let after = *version;
             let read = move |sql: &mut dyn Reader| read_page(sql, after);
-            let (messages, end, has_more) = engine.store.query(Tenant::default().id, read).await?;
+            let (messages, end, has_more) = self.store.query(Tenant::default().id, read).await?;
             for message in &messages {
-                self.apply(message, writer).await;
+                self.apply(message).await;
             }
             *version = end;
             if !has_more {
@@ -159,9 +130,10 @@ impl Conversations {
         }
     }
 
-    async fn apply(&self, message: &Message, writer: &Writer) {
+    async fn apply(&self, message: &Message) {
+        let writer = &self.writer;
         writer.input_gate.wait().await;
-        let hub = &self.hub;
+        let hub = &writer.hub;
         let name = &message.channel;
         // Only the server that accepted a message caches it.
         if message.origin == hub.origin

@@ -2,23 +2,21 @@
 
 mod acl_sync;
 pub mod attachments;
-mod barrier;
 pub mod channel_sync;
 pub mod conversations;
+mod follower;
 pub mod history;
 mod inbox;
-mod poller;
 mod queue;
 pub mod schedules;
 mod tail;
 
 pub use acl_sync::AclSync;
-pub use barrier::Barrier;
+pub use follower::{Follower, Poller, RefreshTrigger};
 pub use hubbub_cluster::peers::hints::Hint;
 pub use hubbub_cluster::rpc::Rpc;
 pub use hubbub_persistence::{CommitHook, FlushScope, WriteOp};
 pub use inbox::Inboxes;
-pub use poller::{Poller, RefreshTrigger};
 pub use queue::group_job::{Envelope, Failure, GroupJob};
 pub use queue::timer::Timer;
 pub use queue::{ClaimOutcome, Consumer, Queue};

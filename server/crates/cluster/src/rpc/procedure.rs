@@ -26,15 +26,22 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Starts serving the procedure `name`. `handler` is called for each request in order, and must
-    /// not block.
-    pub fn start<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
-        name: &'static str,
-        cluster: &Arc<ClusterView>,
-        writer: &Arc<Writer>,
+    /// Creates a handle to the procedure that all servers know as `name`.
+    pub fn new(name: &'static str, cluster: &Arc<ClusterView>, writer: &Arc<Writer>) -> Rpc {
+        Rpc {
+            name,
+            cluster: cluster.clone(),
+            writer: writer.clone(),
+        }
+    }
+
+    /// Starts serving the procedure. `handler` is called for each request in order, and must not
+    /// block.
+    pub fn serve<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
+        &self,
         handler: impl Fn(T, &mut TurnContext) -> F + Send + Sync + 'static,
-    ) -> Arc<Rpc> {
-        let responder = writer.clone();
+    ) {
+        let responder = self.writer.clone();
         let serve: CallHandler = Box::new(move |peer, id, argument, turn| {
             let Ok(argument) = serde_json::from_str(argument) else {
                 return;
@@ -48,12 +55,8 @@ impl Rpc {
                 let _ = writer.submit(turn);
             });
         });
-        cluster.peers.procedures.write().insert(name, serve);
-        Arc::new(Rpc {
-            name,
-            cluster: cluster.clone(),
-            writer: writer.clone(),
-        })
+        let procedures = &self.cluster.peers.procedures;
+        procedures.write().insert(self.name, serve);
     }
 
     /// Sends a request at once to the peer whose origin is `to`. The future resolves to `None` if

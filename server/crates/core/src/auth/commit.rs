@@ -25,7 +25,6 @@ impl OwnedCall {
     ) -> Result<Option<String>> {
         let server = &self.server;
         server.require_shared_database()?;
-        let engine = &server.engine;
         let client = self.caller.client()?;
 
         let call = self.clone();
@@ -51,12 +50,9 @@ impl OwnedCall {
             renew_login(client, &server.access, changes);
         };
 
-        let consequences = server
-            .acl
-            .commit(engine, validate, write, on_commit)
-            .await?;
+        let consequences = server.acl.commit(validate, write, on_commit).await?;
         if !consequences.audit_entries.is_empty() {
-            server.routes.propagate(engine).await;
+            server.routes.propagate().await;
         }
         server.routes.wake(consequences.wakeups);
         Ok(consequences.warning)

@@ -581,11 +581,10 @@ pub(super) async fn access(call: Arc<OwnedCall>) -> Result<Reply> {
 /// `None`.
 async fn list_access(call: &OwnedCall, account: Option<String>) -> Result<Reply> {
     let acl = &call.server.acl;
-    let engine = &call.server.engine;
     let tenant = call.tenant().id;
     let (last_used, authors) = futures::join!(
-        acl.token_last_used(engine, tenant, account.clone()),
-        OptionFuture::from(call.is_admin().then(|| acl.authors(engine, tenant))),
+        acl.token_last_used(tenant, account.clone()),
+        OptionFuture::from(call.is_admin().then(|| acl.authors(tenant))),
     );
     let access = call.server.access.clone();
     let list = move || build_list(&access, account.as_deref(), &last_used, authors.as_ref());

@@ -186,8 +186,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     // The dead letters go first, so that the command can be repeated after a crash.
     call.wait(cascade.clone().run(engine, tenant.id)).await??;
     let sync = server.channel_sync.clone();
-    sync.commit(engine.clone(), tenant.id, name.clone(), plan)
-        .await?;
+    sync.commit(tenant.id, name.clone(), plan).await?;
     call.audit(&format!("channel/{name}"), "deleted");
     // More of the channel's jobs may have failed meanwhile.
     cascade.run(engine, tenant.id).await?;
@@ -211,7 +210,6 @@ impl Server {
         now: Now,
     ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
         self.require_shared_database()?;
-        let engine = self.engine.clone();
         let channels = &self.hub.channels;
         let tenant = caller
             .map(|caller| self.tenant_of(caller))
@@ -262,7 +260,7 @@ impl Server {
         Ok(self
             .channel_sync
             .clone()
-            .commit(engine, tenant.id, name.to_owned(), plan)
+            .commit(tenant.id, name.to_owned(), plan)
             .inspect_ok(audit))
     }
 

@@ -199,12 +199,17 @@ impl Server {
 
         let max_frame = hub.limits.max_frame.min(MAX_PRE_LOGIN_BYTES);
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
+        let conversations = Conversations::new(cluster.clone(), store.clone(), writer.clone());
+        let conversations = Arc::new(conversations);
         let channel_sync = Arc::new(ChannelSync::new(
-            hub.clone(),
-            cluster.clone(),
+            &cluster,
+            engine.clone(),
+            &writer,
+            conversations.clone(),
             quotas.clone(),
         ));
-        let routes = Arc::new(Routes::new(hub.clone(), cluster.clone(), config.delivery));
+        let routes = Routes::new(&cluster, engine.clone(), &writer, config.delivery);
+        let routes = Arc::new(routes);
         Ok(Server {
             pre_login_limits: Limits {
                 max_line: hub.limits.max_line.min(MAX_PRE_LOGIN_BYTES),
@@ -234,8 +239,8 @@ impl Server {
                 MAX_READER_SNOOZE_BYTES_PER_DAY,
                 Duration::from_secs(86_400),
             ),
-            acl: AclSync::new(cluster.clone()).into(),
-            conversations: Conversations::new(hub.clone(), cluster.clone()).into(),
+            acl: AclSync::new(cluster.clone(), engine.clone(), &writer).into(),
+            conversations,
             inboxes: Arc::default(),
             passwords: PasswordVerifier::new(config.workers),
             template_pool: WorkerPool::new(Priority::Normal, 1),

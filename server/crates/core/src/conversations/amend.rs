@@ -93,7 +93,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
     let retained = server.retained_channels.get().cloned();
 
     // If the flush fails, a message can exist without being in the database.
-    let flushed = sync.flush_channels(engine, vec![channel.clone()]).await;
+    let flushed = sync.flush_channels(vec![channel.clone()]).await;
     let not_found = flushed.err().unwrap_or_else(|| no_such_message(id));
 
     // On PostgreSQL, locking a channel creates its row.
@@ -113,7 +113,7 @@ async fn amend(call: Arc<OwnedCall>, payload: Option<PayloadBuf<'static>>) -> Re
     engine.hints.broadcast(Hint::Retained);
     let source = Source::Message(id, amendment.payload.clone());
     let result = amendment.cascade(source).run(engine, tenant).await;
-    sync.propagate(engine).await;
+    sync.propagate().await;
     result?;
     let verb = if is_deletion { "deleted" } else { "edited" };
     Ok(text_reply(format!("{verb} message {id}")))

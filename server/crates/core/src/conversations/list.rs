@@ -69,7 +69,6 @@ pub(super) async fn reply(
     markers: Vec<Conversation>,
 ) -> Result<Reply> {
     let OwnedCall { server, caller, .. } = &*call;
-    let engine = &server.engine;
     let sync = &server.conversations;
     let account = server.access.personal_account(call.login());
     let mut reply = ConversationsReply::default();
@@ -103,7 +102,7 @@ pub(super) async fn reply(
     let names = list.iter().map(|conversation| conversation.channel.clone());
     // A count that lacks the newest messages is better than an error, which would leave the
     // device without its conversations.
-    let _ = sync.flush_channels(engine, names.collect()).await;
+    let _ = sync.flush_channels(names.collect()).await;
 
     reply.conversations = counter.count_all(list).await?;
     Ok(Reply::Conversations(reply))

@@ -53,12 +53,11 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
     let notify = notify.and_then(NotifyLevel::parse);
     let read = parse_marker(&call, "read")?;
 
-    let engine = &server.engine;
     let sync = &server.conversations;
     let key = account.clone();
     let name = channel.clone();
     // If this fails, the conversation merely starts with its newest messages unread.
-    let _ = sync.flush_channels(engine, vec![name.clone()]).await;
+    let _ = sync.flush_channels(vec![name.clone()]).await;
     let transaction = call.transact(move |sql, _| {
         let is_added = if may_create {
             conversations::add(sql, &key, &name, read)?

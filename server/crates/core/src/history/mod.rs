@@ -145,7 +145,7 @@ fn page_before(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome>
     let tenant = server.tenant_of(call.caller).id;
     let name = channel.clone();
     let page = async move {
-        let flushed = sync.flush_channels(&engine, vec![name.clone()]).await;
+        let flushed = sync.flush_channels(vec![name.clone()]).await;
         // Older pages remain readable while the database cannot be written.
         if before == END {
             flushed?;

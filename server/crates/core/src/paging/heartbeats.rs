@@ -148,7 +148,7 @@ async fn add(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     // Only durable messages count as signs of life, so every server must know that the channel
     // is durable.
     if reply.created {
-        server.channel_sync.propagate(engine, true).await?;
+        server.channel_sync.propagate().await?;
     }
     Ok(Reply::Heartbeat(Box::new(reply)))
 }

@@ -77,7 +77,6 @@ pub(crate) async fn routes(call: Arc<OwnedCall>) -> Result<Reply> {
 
 /// Returns the hub's VAPID public key, and generates it on first use.
 pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
-    let engine = &call.server.engine;
     let cache = &call.server.routes;
     if cache.table().vapid_key.is_none() {
         let keys = rt::unblock(SigningKeys::generate).await;
@@ -86,7 +85,7 @@ pub(crate) async fn push_key(call: Arc<OwnedCall>) -> Result<Reply> {
             keys.store(sql)
         });
         store.await?;
-        cache.refresh(engine).await?;
+        cache.refresh().await?;
     }
     let key = cache.table().vapid_key.as_ref().map(|key| key.public_key());
     let key =
@@ -411,7 +410,7 @@ impl NewRoute {
         let (id, created) = write.await??;
         let verb = if created { "added" } else { "set" };
         call.audit(&format!("route/{id}"), &format!("{verb} {summary}"));
-        call.server.routes.propagate(engine).await;
+        call.server.routes.propagate().await;
         engine
             .hints
             .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));
@@ -637,7 +636,6 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         .collect::<Vec<_>>()
         .join(", ");
 
-    let engine = &call.server.engine;
     let delete = call.transact(move |sql, _| {
         lock_hub(sql)?;
         routes::delete(sql, &ids)
@@ -651,7 +649,7 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         );
         call.audit(&format!("route/{}", route.id), &change);
     }
-    call.server.routes.propagate(engine).await;
+    call.server.routes.propagate().await;
     Ok(text_reply(format!("deleted route {names}")))
 }
 
@@ -668,7 +666,6 @@ async fn retry(call: Arc<OwnedCall>) -> Result<Reply> {
             .require_admin(login, "enabling this route")?;
     }
 
-    let engine = &call.server.engine;
     let write = call.transact(move |sql, _| {
         lock_hub(sql)?;
         if let Some(StoredRoute { mut definition, .. }) = routes::load(sql, &[id])?.pop()
@@ -683,7 +680,7 @@ async fn retry(call: Arc<OwnedCall>) -> Result<Reply> {
     });
     let waiting = write.await?;
     call.audit(&format!("route/{id}"), "retried");
-    call.server.routes.propagate(engine).await;
+    call.server.routes.propagate().await;
 
     let mut wakeups = Wakeups::default();
     wakeups.add_route(id, 0, false);

@@ -80,7 +80,7 @@ pub(crate) async fn silence(call: Arc<OwnedCall>) -> Result<Reply> {
         Visibility::new(&server.access, caller.login.clone()).redact_names([&mut replaced.author]);
     }
     call.audit(&format!("silence/{name}"), &change);
-    server.routes.propagate(engine).await;
+    server.routes.propagate().await;
     engine
         .hints
         .broadcast(Hint::NamedQueue(alerts::TIMER_QUEUE.to_owned()));

@@ -542,18 +542,13 @@ impl Server {
 
         // A credential that is not in the cache yet appears to be revoked, so refresh the cache and
         // check again.
-        self.refresh_acl().await?;
+        self.acl.refresh().await?;
         senders.retain(is_revoked);
         let deleted = schedules.delete_by_senders(&senders).await?;
         if deleted > 0 {
             log::warn!(schedules = deleted; "canceled the schedules of revoked credentials");
         }
         Ok(())
-    }
-
-    /// Updates the ACL cache from the database. Fails with `storage`.
-    pub async fn refresh_acl(&self) -> Result<()> {
-        self.acl.refresh(&self.engine).await
     }
 }
 

@@ -26,10 +26,10 @@ use super::sessions::packet_ids::PacketIds;
 use cache::{Cache, charged_bytes};
 use event_listener::Event;
 use futures::channel::oneshot;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use hubbub_auth::Visibility;
 use hubbub_core::{RetainedChannels, Server};
-use hubbub_engine::{Barrier, Engine, Hint, POLL_INTERVAL, Poller};
+use hubbub_engine::{Engine, Hint, POLL_INTERVAL, Poller, Rpc};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_net::writer::Writer;
@@ -80,7 +80,7 @@ pub(super) struct RetainedStore {
     /// Notified when an update is no longer staged.
     unstaged: Event,
     /// Makes the peers save their buffered updates. Remains unset if the server has no database.
-    barrier: OnceLock<Arc<Barrier>>,
+    barrier: OnceLock<Rpc>,
 }
 
 #[derive(Default)]
@@ -205,13 +205,9 @@ impl RetainedStore {
         task.refresh().await?;
 
         let this = self.clone();
-        let flush = move || this.clone().flush_staged();
-        let _ = self.barrier.set(Barrier::start(
-            "mqtt-retained",
-            &self.server.cluster,
-            writer,
-            flush,
-        ));
+        let barrier = Rpc::new("mqtt-retained", &self.server.cluster, writer);
+        barrier.serve(move |(), _| this.clone().flush_staged().map(|()| true));
+        let _ = self.barrier.set(barrier);
         let _ = self.server.retained_channels.set(self.clone());
         rt::spawn(task.run());
         Ok(())
@@ -319,7 +315,9 @@ impl RetainedStore {
             .get()
             .filter(|_| self.server.has_shared_database())
         {
-            barrier.wait(self.server.cluster.peer_timeout / 4).await;
+            barrier
+                .call_all(&(), self.server.cluster.peer_timeout / 4)
+                .await;
         }
     }
 

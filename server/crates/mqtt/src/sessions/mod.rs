@@ -87,11 +87,11 @@ struct Backend {
     writer: Arc<Writer>,
     /// Makes a peer commit its write buffer and refresh its index. Fails if the peer cannot read
     /// the database.
-    sync_rpc: Arc<Rpc>,
+    sync_rpc: Rpc,
     /// Sends a stored session to a peer whose index lacks it.
-    push_rpc: Arc<Rpc>,
+    push_rpc: Rpc,
     /// During a database outage, sends a session's messages to the peer that it is connected to.
-    relay_rpc: Arc<Rpc>,
+    relay_rpc: Rpc,
 }
 
 /// The session parameters from a client's `CONNECT`.
@@ -152,20 +152,23 @@ impl Mqtt {
         let buffer = self.buffer.clone();
         let this = self.clone();
         let receiver = self.clone();
-        self.backend.get_or_init(|| Backend {
+        let backend = self.backend.get_or_init(|| Backend {
             engine,
             writer: writer.clone(),
-            sync_rpc: Rpc::start("mqtt-sessions", cluster, writer, move |(), _| {
-                buffer.sync().map(|result| result.is_ok())
-            }),
-            push_rpc: Rpc::start("mqtt-push", cluster, writer, move |row, turn| {
-                receiver.receive_session(row, turn);
-                ready(true)
-            }),
-            relay_rpc: Rpc::start("mqtt-relay", cluster, writer, move |request, turn| {
-                this.receive_relayed(request, turn)
-            }),
+            sync_rpc: Rpc::new("mqtt-sessions", cluster, writer),
+            push_rpc: Rpc::new("mqtt-push", cluster, writer),
+            relay_rpc: Rpc::new("mqtt-relay", cluster, writer),
         });
+        backend
+            .sync_rpc
+            .serve(move |(), _| buffer.sync().map(|result| result.is_ok()));
+        backend.push_rpc.serve(move |row, turn| {
+            receiver.receive_session(row, turn);
+            ready(true)
+        });
+        backend
+            .relay_rpc
+            .serve(move |request, turn| this.receive_relayed(request, turn));
 
         self.start_sync().await?;
         self.backend().engine.store.set_commit_hook(self.clone());

@@ -28,7 +28,7 @@ pub use wakeups::Wakeups;
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, changes_channel};
 use hubbub_cluster::ClusterView;
-use hubbub_engine::{Barrier, Engine};
+use hubbub_engine::{Engine, Follower};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Channel, Hub, Item};
 use hubbub_net::writer::Writer;
@@ -40,22 +40,21 @@ use hubbub_store::repository::routes;
 use hubbub_store::{Error, Sql};
 use parking_lot::RwLock;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 
 /// A server's cache of the routes, and its means of sending.
 pub struct Routes {
     pub access: Arc<AccessControl>,
     hub: Arc<Hub>,
-    cluster: Arc<ClusterView>,
     table: RwLock<Arc<RouteTable>>,
     /// Changes whenever `table` is replaced. It is 0 until the hub has had a route.
     generation: AtomicU32,
     /// Whether any person has a route, so that mentions must be looked for.
     has_people: AtomicBool,
     pub sender: Sender,
-    /// Makes peers refresh their caches.
-    barrier: OnceLock<Arc<Barrier>>,
+    engine: Engine,
+    follower: Follower,
     /// Carries the routes that have new jobs to the dispatcher.
     wakeups: (
         async_channel::Sender<Wakeups>,
@@ -91,16 +90,21 @@ impl Summary {
 
 impl Routes {
     /// Creates an empty cache. [`Routes::start`] fills it.
-    pub fn new(hub: Arc<Hub>, cluster: Arc<ClusterView>, settings: Settings) -> Routes {
+    pub fn new(
+        cluster: &Arc<ClusterView>,
+        engine: Engine,
+        writer: &Arc<Writer>,
+        settings: Settings,
+    ) -> Routes {
         Routes {
-            hub,
+            hub: writer.hub.clone(),
+            engine,
+            follower: Follower::new("routes", cluster, writer),
             access: cluster.access.clone(),
             table: RwLock::new(RouteTable::empty(cluster.access.private.clone()).into()),
-            cluster,
             generation: AtomicU32::new(0),
             has_people: AtomicBool::new(false),
             sender: Sender::new(settings),
-            barrier: OnceLock::new(),
             wakeups: async_channel::unbounded(),
         }
     }
@@ -110,19 +114,9 @@ impl Routes {
     ///
     /// # Errors
     /// `storage` if the routes cannot be read.
-    pub async fn start(
-        self: &Arc<Self>,
-        engine: &Engine,
-        writer: &Arc<Writer>,
-    ) -> Result<(), ProtocolError> {
-        let this = self.clone();
-        let refreshing = engine.clone();
-        self.barrier.get_or_init(|| {
-            Barrier::start_for_cache("routes", &self.cluster, writer, move |_| {
-                this.refresh(&refreshing)
-            })
-        });
-        self.refresh(engine).await
+    pub async fn start(self: &Arc<Self>) -> Result<(), ProtocolError> {
+        self.follower.start(self, |this, _| this.refresh());
+        self.refresh().await
     }
 
     /// Returns the cached routes and silences.
@@ -143,11 +137,10 @@ impl Routes {
     /// Updates the cache from the database. Fails with `storage` if it cannot be read.
     pub fn refresh(
         self: &Arc<Self>,
-        engine: &Engine,
     ) -> impl Future<Output = Result<(), ProtocolError>> + Send + use<> {
         let this = self.clone();
         // The reader thread runs one query at a time, so an older table never replaces a newer one.
-        engine.store.query(Tenant::default().id, move |sql| {
+        self.engine.store.query(Tenant::default().id, move |sql| {
             let table = this.current_table(sql)?;
             let previous = std::mem::replace(&mut *this.table.write(), table.clone());
             let has_routes = !previous.is_empty() || !table.is_empty();
@@ -160,12 +153,9 @@ impl Routes {
     }
 
     /// Waits until all servers have applied a committed change to the routes or silences.
-    pub async fn propagate(self: &Arc<Self>, engine: &Engine) {
+    pub async fn propagate(self: &Arc<Self>) {
         // If this server cannot read the change now, its next poll applies it.
-        let _ = match self.barrier.get() {
-            Some(barrier) => barrier.propagate(self.refresh(engine)).await,
-            None => self.refresh(engine).await,
-        };
+        let _ = self.follower.propagate(self.refresh()).await;
     }
 
     /// Returns the number of targets that may receive a channel's messages or alerts.
@@ -197,7 +187,7 @@ impl Routes {
     /// Wakes the tasks for which a transaction has created work. Call it after the commit.
     pub fn wake(&self, mut wakeups: Wakeups) {
         for hint in std::mem::take(&mut wakeups.hints) {
-            self.cluster.peers.hints.broadcast(hint);
+            self.engine.hints.broadcast(hint);
         }
         if !wakeups.routes.is_empty() {
             let _ = self.wakeups.0.try_send(wakeups);
