@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
 /// is reported but is not a failure. The tables still count toward the size of the database.
-const LONG_RETENTION: [(&str, &str); 9] = [
+const LONG_RETENTION: [(&str, &str); 8] = [
     (
         "database: search terms",
         "GIN keeps the hashes of expired words",
@@ -22,7 +22,7 @@ const LONG_RETENTION: [(&str, &str); 9] = [
         "PostgreSQL sizes it, up to max_wal_size",
     ),
     ("rows: account_name", "names stay reserved after deletion"),
-    ("rows: acl_change", "logs the last 1,000 changes"),
+    ("rows: feed_change", "logs the last 1,000 changes"),
     ("rows: channel (deleted)", "tombstones last 30 days"),
     (
         "rows: channel (durable)",
@@ -30,7 +30,6 @@ const LONG_RETENTION: [(&str, &str); 9] = [
     ),
     ("rows: channel_counter", "one row per channel and server"),
     ("rows: feed_tombstone", "logs the last 10,000 changes"),
-    ("rows: route_change", "logs the last 1,000 changes"),
 ];
 
 /// The kinds of channels, whose rows are counted separately because their lifetimes differ.

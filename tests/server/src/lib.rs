@@ -6,7 +6,7 @@
 use async_std::net::{TcpListener, TcpStream};
 use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
-use hubbub_auth::records::{Account, Changes, Role, Token, Version};
+use hubbub_auth::records::{Account, Changes, Role, Token};
 use hubbub_auth::{new_token, token_id_and_hash};
 use hubbub_client::Client;
 use hubbub_cluster::membership::State;
@@ -172,7 +172,7 @@ impl Hub {
     fn change_acl(&self, change: impl FnOnce(&mut Changes)) {
         let mut changes = Changes::default();
         change(&mut changes);
-        self.server.access.apply(Version::default(), changes);
+        self.server.access.apply(0, changes);
         self.with_turn(|hub, turn| {
             hub.clients
                 .all()

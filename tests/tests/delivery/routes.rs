@@ -188,7 +188,7 @@ fn cache_reads_only_changed_routes_unless_the_log_has_a_gap(storage: &Storage) {
     assert_eq!(f.sent(&old), ["message first"]);
     assert_eq!(f.sent(&new), ["message first", "message second"]);
 
-    storage.sql("UPDATE hub SET routes_version = 7");
+    storage.sql("DELETE FROM feed_change");
     f.run("silence other off");
     f.run("publish a.edited third");
     assert_eq!(f.sent(&old), ["message third"]);

@@ -135,15 +135,19 @@ fn restored_backup_is_reloaded_and_anonymous_access_stays_denied(storage: &Stora
     let mut eve = login(&hub, &token).unwrap();
 
     // Simulate restoring a backup that lacks the token, followed by an unrelated change. That
-    // change reuses the latest version number, and differs from the original only in its nonce. The
+    // change reuses the latest version number, and differs from the original only in its etag. The
     // server is not notified, and has to detect the difference itself.
     storage.sql("DELETE FROM token");
-    storage.sql(
-        "UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)",
-    );
+    storage.sql("UPDATE feed SET etag = 1 WHERE name = 'acl'");
     assert!(eve.expect_close("not-allowed").contains("revoked"));
 
-    for table in ["acl_state", "account", "account_name", "acl_change"] {
+    for table in [
+        "acl_state",
+        "account",
+        "account_name",
+        "feed",
+        "feed_change",
+    ] {
         storage.sql(&format!("DELETE FROM {table}"));
     }
     wait::until("the empty backup to be loaded", || {

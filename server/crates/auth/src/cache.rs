@@ -2,7 +2,7 @@
 //!
 //! Only committed changes are applied to it, through [`super::AccessControl`].
 
-use super::records::{Account, Ban, Changes, EVERYONE, Invitation, PrivateChannel, Token, Version};
+use super::records::{Account, Ban, Changes, EVERYONE, Invitation, PrivateChannel, Token};
 use super::reserved_names::ReservedNames;
 use super::rules;
 use hubbub_shared::names::{fold_case, quote};
@@ -11,10 +11,10 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
-/// The accounts, tokens, rules and bans of one [`Version`] of the database.
+/// The accounts, tokens, rules and bans of one version of the database.
 #[derive(Debug, Clone, Default)]
 pub struct AclCache {
-    pub(super) version: Version,
+    pub(super) version: i64,
     /// The names of all accounts, including deleted ones, with the time of their last deletion.
     pub(super) account_names: HashMap<String, Option<i64>>,
     pub(super) reserved: ReservedNames,
@@ -46,14 +46,14 @@ pub struct TokenUsage {
 
 impl AclCache {
     /// Builds a cache from all rows of the database.
-    pub fn new(version: Version, rows: Changes) -> AclCache {
+    pub fn new(version: i64, rows: Changes) -> AclCache {
         let mut cache = AclCache::default();
         cache.apply(version, rows);
         cache
     }
 
     /// Applies the changes that lead to `version`.
-    pub fn apply(&mut self, version: Version, changes: Changes) {
+    pub fn apply(&mut self, version: i64, changes: Changes) {
         self.version = version;
         for (name, deleted_ms) in changes.names {
             self.reserved.insert(&name);
@@ -126,8 +126,8 @@ impl AclCache {
         self.tokens.insert(id, token);
     }
 
-    /// Returns the version of the database that the cache reflects.
-    pub fn version(&self) -> Version {
+    /// Returns the etag of the change feed at which the cache was read. Etags have no order.
+    pub fn version(&self) -> i64 {
         self.version
     }
 

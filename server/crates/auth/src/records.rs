@@ -184,16 +184,6 @@ impl PrivateChannel {
     }
 }
 
-/// A position in the database's log of ACL changes. The default value represents an empty log.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Version {
-    /// The number of changes so far.
-    pub number: i64,
-    /// A random value that distinguishes versions with the same number, which occur after a backup
-    /// is restored.
-    pub nonce: i64,
-}
-
 /// Rows to insert or replace, by key. `None` deletes a row. Names in keys are case-folded.
 #[derive(Debug, Clone, Default)]
 pub struct Changes {

@@ -4,7 +4,7 @@ use super::follower::SYNC_TIMEOUT;
 use super::{Engine, Follower, RefreshTrigger};
 use futures::channel::oneshot;
 use hubbub_auth::AccessControl;
-use hubbub_auth::records::{Changes, Version};
+use hubbub_auth::records::Changes;
 use hubbub_cluster::ClusterView;
 use hubbub_hub::quota::Tenant;
 use hubbub_net::writer::Writer;
@@ -82,7 +82,7 @@ impl AclSync {
     pub async fn commit<T: Send + 'static>(
         &self,
         mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
-        write: impl Fn(&mut dyn Transaction, &Changes) -> Result<(Version, T), Error> + Send + 'static,
+        write: impl Fn(&mut dyn Transaction, &Changes) -> Result<(i64, T), Error> + Send + 'static,
         on_commit: impl FnOnce(&Changes, &T),
     ) -> Result<T, ProtocolError> {
         let busy_error = || {

@@ -1,26 +1,22 @@
 //! The access control tables: accounts, tokens, rules, bans and the welcome message, and those of
 //! [`super::people`].
 //!
-//! Every transaction that modifies them holds the hub-wide database lock and appends the changed
-//! keys to the `acl_change` log. A cache catches up by rereading those rows. If the log does not
-//! continue from the cache's version, as after a long outage or a restore from backup, all rows are
-//! reloaded. A corrupt row fails the whole read, because skipping it could lose a deny rule or a
-//! ban.
+//! Every transaction that modifies them records the changed keys in a [`feed`], and a cache catches
+//! up by rereading those rows. A corrupt row fails the whole read, because skipping it could lose a
+//! deny rule or a ban.
 
 use super::people;
-use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
+use hubbub_auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
 use hubbub_auth::{AccessControl, AclCache, new_ping_key};
 use hubbub_hub::Principal;
 use hubbub_shared::names::fold_case;
-use hubbub_store::repository::{self, inbox, lock_hub, monitors, queue, routes};
+use hubbub_store::repository::{self, feed, inbox, lock_hub, monitors, queue, routes};
 use hubbub_store::{Error, ErrorKind, Param, Reader, Row, Sql, ToParam};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The number of entries retained in the change log. On a busy hub, that lets a server catch up
-/// after being disconnected for a few minutes.
-const LOG_LENGTH: i64 = 1_000;
+const FEED: &str = "acl";
 /// The maximum number of rows in an incremental cache update. An update of this size holds the
 /// cache's lock for a few milliseconds.
 const MAX_KEYS: usize = 2_500;
@@ -50,7 +46,7 @@ pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Er
 
 /// Updates the cache if the database has changed. Must not run concurrently for the same cache.
 pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
-    if version(reader)? == access.cache().version() {
+    if feed::etag(reader, FEED)? == access.cache().version() {
         return Ok(());
     }
     reader.snapshot(&mut |sql| catch_up(sql, access))
@@ -90,14 +86,14 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
             "the database had accounts, but they are missing",
         ));
     }
-    Ok((AclCache::new(version(sql)?, rows), had_acl))
+    Ok((AclCache::new(feed::etag(sql, FEED)?, rows), had_acl))
 }
 
-/// Writes `changes` and returns the new version. Requires the hub lock and an up-to-date `cache`.
+/// Writes `changes` and returns the new etag. Requires the hub lock and an up-to-date `cache`.
 ///
 /// Deleting an account also deletes its inbox, the jobs that it owns, and the routes from and to it.
 /// Its other routes and its monitors pass to the operator.
-pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Version, Error> {
+pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<i64, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
     delete_logged_out_devices(sql, cache, changes)?;
@@ -133,17 +129,7 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
     // A row that does not load would stop every server, so it must not be committed.
     read(sql, Some(keys))?;
 
-    let version = Version {
-        number: cache.version().number + 1,
-        nonce: fastrand::i64(..),
-    };
-    let insert = "INSERT INTO acl_change (version, nonce, keys) VALUES ($1, $2, $3)";
-    sql.execute(insert, &[&version.number, &version.nonce, &logged_keys])?;
-    sql.execute(
-        "DELETE FROM acl_change WHERE version <= $1",
-        &[&(version.number - LOG_LENGTH)],
-    )?;
-    Ok(version)
+    feed::record(sql, FEED, logged_keys)
 }
 
 /// Returns the owner string stored for an account's channels.
@@ -161,7 +147,7 @@ pub fn load_if_changed(
     sql: &mut dyn Sql,
     access: &AccessControl,
 ) -> Result<Option<AccessControl>, Error> {
-    if version(sql)? == access.cache().version() {
+    if feed::etag(sql, FEED)? == access.cache().version() {
         return Ok(None);
     }
     load(sql).map(|(cache, _)| Some(access.with_cache(cache)))
@@ -255,56 +241,26 @@ fn corrupt_row_error(table: &str, key: &str) -> Error {
     Error::new(ErrorKind::Corrupt, message)
 }
 
-fn version(sql: &mut dyn Sql) -> Result<Version, Error> {
-    let latest = sql.query_opt(
-        "SELECT version, nonce FROM acl_change ORDER BY version DESC LIMIT 1",
-        &[],
-    )?;
-    latest
-        .as_ref()
-        .map_or(Ok(Version::default()), decode_version)
-}
-
-fn decode_version(row: &Row) -> Result<Version, Error> {
-    Ok(Version {
-        number: row.get(0)?,
-        nonce: row.get(1)?,
-    })
-}
-
 fn reload(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     load(sql).map(|(cache, has_acl)| access.replace(cache, has_acl))
 }
 
 fn catch_up(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     let cached = access.cache().version();
-    let latest = version(sql)?;
+    let latest = feed::etag(sql, FEED)?;
     if cached == latest {
         return Ok(());
     }
-    match changed_keys(sql, cached)? {
+    match feed::keys_between(sql, FEED, cached, latest)?.and_then(merge_keys) {
         Some(keys) => read(sql, Some(keys)).map(|changes| access.apply(latest, changes)),
         None => reload(sql, access),
     }
 }
 
-/// Returns the keys changed after `since`, or `None` if the log does not cover them or there are
-/// too many.
-fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>, Error> {
-    let select = "SELECT version, nonce, keys FROM acl_change WHERE version >= $1 ORDER BY version";
-    let log = sql.query(select, &[&since.number])?;
-    if log.first().map(decode_version).transpose()? != Some(since) {
-        return Ok(None);
-    }
-
+/// Returns the union of the keys of several changes, or `None` if there are too many.
+fn merge_keys(changes: Vec<ChangedKeys>) -> Option<ChangedKeys> {
     let mut merged = ChangedKeys::default();
-    for row in &log[1..] {
-        let Some(keys) = row
-            .get::<Option<&str>>(2)?
-            .and_then(|json| from_json::<ChangedKeys>(json).ok())
-        else {
-            return Ok(None);
-        };
+    for keys in changes {
         merged.accounts.extend(keys.accounts);
         merged.tokens.extend(keys.tokens);
         merged.rules.extend(keys.rules);
@@ -312,7 +268,7 @@ fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>
         merged.invitations.extend(keys.invitations);
         merged.private_channels.extend(keys.private_channels);
     }
-    Ok((merged.len() <= MAX_KEYS).then_some(merged))
+    (merged.len() <= MAX_KEYS).then_some(merged)
 }
 
 /// Reads the rows with the given keys, or all rows if `keys` is `None`. Keys without a row are
@@ -363,7 +319,7 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
                     grantee.clone(),
                     subject
                         .parse()
-                        .map_err(|_| corrupt_row_error("acl_change", grantee))?,
+                        .map_err(|_| corrupt_row_error("feed_change", grantee))?,
                 ),
                 None,
             );

@@ -40,7 +40,17 @@ CREATE TABLE access (
 CREATE TABLE feed (
     name TEXT PRIMARY KEY,
     version BIGINT NOT NULL, -- the version of the latest change
+    etag BIGINT NOT NULL, -- random, and new with every version
     horizon BIGINT NOT NULL -- tombstones up to this version have been purged
+);
+
+-- The recent versions of the feeds whose rows have no version column.
+CREATE TABLE feed_change (
+    feed TEXT NOT NULL,
+    version BIGINT NOT NULL,
+    etag BIGINT NOT NULL,
+    keys TEXT, -- the keys of the changed rows, as JSON; NULL means all rows
+    PRIMARY KEY (feed, version)
 );
 
 -- The keys that were deleted recently.
@@ -151,13 +161,6 @@ CREATE TABLE acl_state (
     had_acl BOOLEAN NOT NULL, -- whether an account, a rule or a ban has ever existed
     had_account BOOLEAN NOT NULL,
     welcome TEXT NOT NULL
-);
-
--- A log of recent changes to the tables above. Servers read it to update their caches.
-CREATE TABLE acl_change (
-    version BIGINT PRIMARY KEY,
-    nonce BIGINT NOT NULL,
-    keys TEXT -- the keys of the changed rows, as JSON; NULL means all rows
 );
 
 -- The admin who last set each rule and ban. Those of the operator have no row.
@@ -340,14 +343,6 @@ CREATE INDEX route_fingerprint ON route (fingerprint);
 CREATE INDEX route_owner ON route (owner);
 CREATE INDEX route_person ON route (person) WHERE person IS NOT NULL;
 CREATE INDEX route_token ON route (token) WHERE token IS NOT NULL;
-
--- The latest changes of hub.routes_version, from which servers update their caches.
-CREATE TABLE route_change (
-    id BIGSERIAL PRIMARY KEY,
-    previous BIGINT NOT NULL, -- the version before the change
-    version BIGINT NOT NULL,
-    routes TEXT NOT NULL -- JSON: the ids of the routes that were created, changed or deleted
-);
 
 CREATE TABLE silence (
     pattern TEXT PRIMARY KEY,

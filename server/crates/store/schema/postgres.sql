@@ -12,8 +12,6 @@ CREATE TABLE hub (
     version INTEGER NOT NULL, -- of the schema
     origin TEXT NOT NULL, -- names the sequence of durable messages
     copying_from TEXT, -- the source database's origin, while `hubbubd migrate` copies into this database
-    groups_version INTEGER NOT NULL DEFAULT 0, -- changes when a consumer group is created, is deleted or changes owner
-    routes_version BIGINT NOT NULL DEFAULT 0, -- changes with a route's definition, a silence or a signing key
     resumed_ms BIGINT NOT NULL DEFAULT 0 -- when the hub last became available after an outage
 );
 INSERT INTO hub (version, origin) VALUES (0, 'hub-' || substr(md5(random()::text), 1, 6));

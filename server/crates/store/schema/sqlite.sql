@@ -7,8 +7,6 @@
 CREATE TABLE hub (
     origin TEXT NOT NULL, -- names the sequence of durable messages
     copying_from TEXT, -- the source database's origin, while `hubbubd migrate` copies into this database
-    groups_version INTEGER NOT NULL DEFAULT 0, -- changes when a consumer group is created, is deleted or changes owner
-    routes_version INTEGER NOT NULL DEFAULT 0, -- changes with a route's definition, a silence or a signing key
     resumed_ms INTEGER NOT NULL DEFAULT 0 -- when the hub last became available after an outage
 ) STRICT;
 INSERT INTO hub (origin) VALUES ('hub-' || lower(hex(randomblob(3))));

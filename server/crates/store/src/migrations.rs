@@ -7,7 +7,7 @@ use crate::{Error, ErrorKind};
 
 /// The version of the baseline. A database with a lower version is refused, and 0 means an empty
 /// one. The numbers below 100 belong to the schemas that preceded the baseline.
-const BASELINE_VERSION: u32 = 100;
+const BASELINE_VERSION: u32 = 101;
 
 /// The version after all [`MIGRATIONS`].
 pub(crate) const LATEST_VERSION: u32 = BASELINE_VERSION + MIGRATIONS.len() as u32 - 1;
@@ -42,7 +42,6 @@ pub(crate) const TABLES: &[&str] = &[
     "ban",
     "acl_author",
     "acl_state",
-    "acl_change",
     "inbox",
     "schedule",
     "attachment",
@@ -52,6 +51,7 @@ pub(crate) const TABLES: &[&str] = &[
     "group_backfill",
     "dead_letter_usage",
     "feed",
+    "feed_change",
     "feed_tombstone",
     "mqtt_retained",
     "mqtt_session",

@@ -4,7 +4,7 @@
 //! holds pages back ends with its author's permission. Whatever stops working, or outlives its
 //! author, is reported to the admins.
 
-use hubbub_auth::records::{Account, Changes, Role, Version};
+use hubbub_auth::records::{Account, Changes, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_hub::Principal;
 use hubbub_paging::delivery::{Route, RouteTable, Routes, Wakeups, enqueue_report};
@@ -39,7 +39,7 @@ pub(super) fn write(
     routes: &Routes,
     changes: &Changes,
     author: &Principal,
-) -> Result<(Version, Consequences), Error> {
+) -> Result<(i64, Consequences), Error> {
     let cache = routes.access.cache();
     let mut consequences = Consequences::default();
     if !changes.affects_acl() && !changes.revokes_token() {

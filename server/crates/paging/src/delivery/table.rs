@@ -21,8 +21,7 @@ const LINK_KEY: &str = "link";
 /// The routes and silences of one version of the database.
 #[derive(Default)]
 pub struct RouteTable {
-    /// The value of [`routes::version`] at which the table was read. `None` until the first read,
-    /// because a database that was copied has routes at version 0.
+    /// The value of [`routes::version`] at which the table was read. `None` until the first read.
     pub version: Option<i64>,
     /// The hub's identity for Web Push, once [`SigningKeys::store`] has run.
     pub vapid_key: Option<Arc<VapidKey>>,

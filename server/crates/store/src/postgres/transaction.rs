@@ -84,9 +84,9 @@ const LOCK_CHANNELS: &str =
     WHERE name = ANY((SELECT $1::text[])::text[])
     ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
-const SELECT_VERSIONS: &str = "SELECT groups_version,
-        coalesce((SELECT version FROM hubbub.feed WHERE name = 'sessions'), 0)
-    FROM hubbub.hub";
+const SELECT_VERSIONS: &str = "SELECT
+    coalesce((SELECT etag FROM hubbub.feed WHERE name = 'groups'), 0),
+    coalesce((SELECT version FROM hubbub.feed WHERE name = 'sessions'), 0)";
 const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000
     FROM unnest($1::text[]) AS name
@@ -193,7 +193,7 @@ impl<'a> PostgresTransaction<'a> {
         let versions = results.next().unwrap_or_default();
         (self.groups_version, self.sessions_version) = versions
             .first()
-            .map_or((-1, -1), |row| (row.get::<_, i32>(0).into(), row.get(1)));
+            .map_or((-1, -1), |row| (row.get(0), row.get(1)));
 
         for row in results.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;

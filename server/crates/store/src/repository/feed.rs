@@ -1,18 +1,25 @@
-//! Change feeds, which let caches follow a table incrementally.
+//! Change feeds, from which every server updates its caches.
 //!
-//! A transaction that modifies the table allocates the next version under a lock, so versions
-//! increase in commit order. The transaction tags its rows with that version and records its
-//! deletions in a log.
+//! A transaction that modifies cached tables allocates the next version of their feed under a lock,
+//! so versions increase in commit order. It records what has changed in one of two ways:
 //!
-//! The log is pruned up to a version called the *horizon*. A reader whose cursor is older than the
-//! horizon receives a snapshot of the whole table.
+//! - It tags its rows with the version, and leaves tombstones for deleted ones. These are pruned up
+//!   to a version called the *horizon*. A cache follows the rows with a [`FeedCursor`].
+//! - If the cache spans several tables, it passes their keys to [`record`]. The cache remembers the
+//!   feed's [`etag`].
+//!
+//! A cache from which the feed does not continue, as after a long outage or a restore, is reloaded.
 
 use super::lock_hub;
 use crate::{Error, Param, Reader, Sql};
+use serde::de::DeserializeOwned;
 
 /// The number of recent versions whose deletions stay in the log. On a busy hub, that is estimated
 /// to cover a few minutes.
 const DELETION_LOG_VERSIONS: i64 = 10_000;
+/// The number of recent versions whose keys [`record`] keeps. A connected server reads each change
+/// as it is made, and any other polls once a second.
+const KEY_LOG_VERSIONS: i64 = 1_000;
 
 /// A cache's position in a feed. The default value stands for an empty table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,6 +78,7 @@ impl<T> Changes<T> {
 pub(super) struct Version {
     feed: &'static str,
     pub number: i64,
+    etag: i64,
     /// The database time at which the version was allocated, in milliseconds since the Unix epoch.
     pub now_ms: i64,
 }
@@ -80,17 +88,62 @@ pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, 
     // All feeds share one lock. Separate locks could deadlock, because a transaction combines many
     // writes and would acquire the locks in any order.
     lock_hub(sql)?;
-    let upsert = "INSERT INTO feed (name, version, horizon)
-        VALUES ($1, 1, 0)
+    let etag = fastrand::i64(1..);
+    let upsert = "INSERT INTO feed (name, version, etag, horizon)
+        VALUES ($1, 1, $2, 0)
         ON CONFLICT (name) DO UPDATE
-        SET version = feed.version + 1
+        SET version = feed.version + 1, etag = $2
         RETURNING version, now_ms()";
-    let row = sql.query_one(upsert, &[&feed])?;
+    let row = sql.query_one(upsert, &[&feed, &etag])?;
     Ok(Version {
         feed,
         number: row.get(0)?,
+        etag,
         now_ms: row.get(1)?,
     })
+}
+
+/// Returns a random number that identifies a feed's latest version, or 0 before the first. Unlike
+/// the version's number, it is not reused after a rollback, a failover or a restore.
+pub fn etag(sql: &mut dyn Sql, feed: &str) -> Result<i64, Error> {
+    sql.query_opt("SELECT etag FROM feed WHERE name = $1", &[&feed])?
+        .map_or(Ok(0), |row| row.get(0))
+}
+
+/// Advances a feed, logs the `keys` of the changed rows as JSON, and returns the new [`etag`].
+/// `None` stands for all rows.
+pub fn record(sql: &mut dyn Sql, feed: &'static str, keys: Option<String>) -> Result<i64, Error> {
+    let Version { number, etag, .. } = advance(sql, feed)?;
+    let insert = "INSERT INTO feed_change (feed, version, etag, keys) VALUES ($1, $2, $3, $4)";
+    sql.execute(insert, &[&feed, &number, &etag, &keys])?;
+    let prune = "DELETE FROM feed_change WHERE feed = $1 AND version <= $2";
+    sql.execute(prune, &[&feed, &(number - KEY_LOG_VERSIONS)])?;
+    Ok(etag)
+}
+
+/// Returns the keys of the changes that lead from one [`etag`] to a later one, or `None` if all
+/// rows must be read again.
+pub fn keys_between<K: DeserializeOwned>(
+    sql: &mut dyn Sql,
+    feed: &str,
+    from: i64,
+    to: i64,
+) -> Result<Option<Vec<K>>, Error> {
+    let select = "SELECT etag, keys FROM feed_change WHERE feed = $1 AND version > (
+            SELECT version FROM feed_change WHERE feed = $1 AND etag = $2
+            ORDER BY version DESC LIMIT 1)
+        ORDER BY version";
+    let mut changes = Vec::new();
+    for row in sql.query(select, &[&feed, &from])? {
+        let Some(Ok(keys)) = row.get::<Option<&str>>(1)?.map(serde_json::from_str) else {
+            break;
+        };
+        changes.push(keys);
+        if row.get::<i64>(0)? == to {
+            return Ok(Some(changes));
+        }
+    }
+    Ok(None)
 }
 
 impl Version {

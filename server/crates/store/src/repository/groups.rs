@@ -6,9 +6,12 @@
 //! Servers cache the groups. Every change updates [`version`] under [`super::lock_hub`], so a
 //! single read shows whether the cache is current.
 
+use super::feed;
 use super::queue::{self, Lease, NewJob, QueueId};
 use crate::{Error, Row, Sql};
 use std::time::Duration;
+
+const FEED: &str = "groups";
 
 /// The name of the queue in which failed jobs wait until they are published as dead letters.
 pub const DEAD_LETTER_QUEUE: &str = "dead-letters";
@@ -51,18 +54,17 @@ pub struct Status {
     pub needs_maintenance: bool,
 }
 
-/// Returns a number that changes whenever a group is created or deleted, or gets a new owner.
+/// Returns the [`feed::etag`] of the groups and their owners.
 pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
-    sql.query_one("SELECT groups_version FROM hub", &[])?.get(0)
+    feed::etag(sql, FEED)
 }
 
 /// Returns the version, and whether there is background work.
 pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
-    let select = "SELECT groups_version,
+    let select = "SELECT coalesce((SELECT etag FROM feed WHERE name = $1), 0),
             EXISTS (SELECT 1 FROM group_backfill)
-                OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
-        FROM hub";
-    let row = sql.query_one(select, &[])?;
+                OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)";
+    let row = sql.query_one(select, &[&FEED])?;
     Ok(Status {
         version: row.get(0)?,
         needs_maintenance: row.get(1)?,
@@ -112,7 +114,7 @@ pub fn create(
     owner: Option<&str>,
     hlc: u64,
 ) -> Result<Group, Error> {
-    bump_version(sql)?;
+    feed::advance(sql, FEED)?;
     let queue = queue::open(sql, &format!("group/{name}/{pattern}"))?;
     let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_hlc)
         VALUES ($1, $2, $3, $4, now_ms(), $5)";
@@ -127,7 +129,7 @@ pub fn create(
 
 /// Sets the owner of a group.
 pub fn set_owner(sql: &mut dyn Sql, group: GroupId, owner: Option<&str>) -> Result<(), Error> {
-    bump_version(sql)?;
+    feed::advance(sql, FEED)?;
     sql.execute(
         "UPDATE consumer_group SET owner = $2 WHERE queue = $1",
         &[&group, &owner],
@@ -137,7 +139,7 @@ pub fn set_owner(sql: &mut dyn Sql, group: GroupId, owner: Option<&str>) -> Resu
 
 /// Deletes a group and frees its name. [`purge`] deletes its jobs later.
 pub fn delete(sql: &mut dyn Sql, group: GroupId) -> Result<(), Error> {
-    bump_version(sql)?;
+    feed::advance(sql, FEED)?;
     sql.execute(
         "UPDATE consumer_group SET name = NULL WHERE queue = $1",
         &[&group],
@@ -403,16 +405,6 @@ pub fn advance_backfill(
         ),
     };
     Ok(changed? > 0)
-}
-
-fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
-    // Add the current time instead of 1, so that a version that was lost in a failover is not
-    // reused for a different set of groups.
-    sql.execute(
-        "UPDATE hub SET groups_version = (groups_version + now_ms()) % 2000000000 + 1",
-        &[],
-    )
-    .map(drop)
 }
 
 fn decode(row: &Row) -> Result<Group, Error> {

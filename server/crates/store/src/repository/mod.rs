@@ -7,7 +7,7 @@ pub mod attachment;
 pub mod channels;
 pub mod conversations;
 pub mod envelope;
-mod feed;
+pub mod feed;
 pub mod groups;
 pub mod history;
 pub mod inbox;

@@ -7,6 +7,7 @@
 //! Functions that write require [`super::lock_hub`], which also orders the row locks of concurrent
 //! transactions.
 
+use super::feed;
 use super::queue::{self, QueueId};
 use crate::{Error, Param, Row, Sql};
 use std::time::Duration;
@@ -15,9 +16,7 @@ use std::time::Duration;
 /// the route's id.
 pub const PURGE_QUEUE: &str = "route-purges";
 
-/// The number of changes that stay in the log. A connected server reads each change as it is made,
-/// and any other polls once a second.
-const LOGGED_CHANGES: i64 = 1_000;
+const FEED: &str = "routes";
 
 /// The id of a route, which is also the id of its queue.
 pub type RouteId = QueueId;
@@ -78,9 +77,9 @@ macro_rules! select {
     };
 }
 
-/// Returns a number that changes whenever a route's definition, a silence or a signing key changes.
+/// Returns the [`feed::etag`] of the routes' definitions, the silences and the signing keys.
 pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
-    sql.query_one("SELECT routes_version FROM hub", &[])?.get(0)
+    feed::etag(sql, FEED)
 }
 
 /// Returns the routes that were created, changed or deleted between two values of [`version`].
@@ -92,22 +91,8 @@ pub fn changed_between(
     from: i64,
     to: i64,
 ) -> Result<Option<Vec<RouteId>>, Error> {
-    let select = "SELECT previous, version, routes FROM route_change
-        WHERE id >= (SELECT id FROM route_change WHERE previous = $1 ORDER BY id DESC LIMIT 1)
-        ORDER BY id";
-    let mut reached = from;
-    let mut changed = Vec::new();
-    for row in sql.query(select, &[&from])? {
-        if reached == to || row.get::<i64>(0)? != reached {
-            break;
-        }
-        let Ok(ids) = serde_json::from_str::<Vec<RouteId>>(row.get(2)?) else {
-            break;
-        };
-        changed.extend(ids);
-        reached = row.get(1)?;
-    }
-    Ok((reached == to).then_some(changed))
+    let changes = feed::keys_between::<Vec<RouteId>>(sql, FEED, from, to)?;
+    Ok(changes.map(|ids| ids.concat()))
 }
 
 /// Returns all routes.
@@ -391,18 +376,7 @@ pub fn ensure_signing_key(sql: &mut dyn Sql, name: &str, secret: &str) -> Result
 
 /// Advances [`version`], and logs the routes that have `changed`.
 pub(super) fn bump_version(sql: &mut dyn Sql, changed: &[RouteId]) -> Result<(), Error> {
-    // Add the current time instead of 1, so that a version that was lost in a failover or a restore
-    // is not reused for different routes.
-    let insert = "INSERT INTO route_change (previous, version, routes)
-        SELECT routes_version, (routes_version + now_ms()) % 1000000000000000 + 1, $1 FROM hub
-        RETURNING id, version";
-    let row = sql.query_one(insert, &[&serde_json::json!(changed).to_string()])?;
-    let id: i64 = row.get(0)?;
-    let version: i64 = row.get(1)?;
-    sql.execute("UPDATE hub SET routes_version = $1", &[&version])?;
-
-    let prune = "DELETE FROM route_change WHERE id <= $1";
-    sql.execute(prune, &[&(id - LOGGED_CHANGES)]).map(drop)
+    feed::record(sql, FEED, Some(serde_json::json!(changed).to_string())).map(drop)
 }
 
 fn ids(rows: &[Row]) -> Result<Vec<i64>, Error> {

@@ -342,9 +342,10 @@ impl<'a> SqliteTransaction<'a> {
         if let Some(versions) = self.writer.versions {
             return Ok(versions);
         }
-        let select = "SELECT position, groups_version,
+        let select = "SELECT position,
+                coalesce((SELECT etag FROM feed WHERE name = 'groups'), 0),
                 coalesce((SELECT version FROM feed WHERE name = 'sessions'), 0)
-            FROM durable_position, hub";
+            FROM durable_position";
         let row = self.query_one(select, &[])?;
         let versions = Versions {
             position: row.get(0)?,
