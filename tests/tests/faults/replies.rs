@@ -43,6 +43,8 @@ pub(crate) struct ReplyChecker {
     /// as `(connection, id, close time)`.
     unacked_publishes: Vec<(usize, u64, Time)>,
     providers: HashMap<usize, Provider>,
+    /// The `id` and the arrival time of each connection's latest reply.
+    latest_replies: HashMap<usize, (u64, Time)>,
 }
 
 impl ReplyChecker {
@@ -120,6 +122,9 @@ impl ReplyChecker {
             );
             return;
         };
+
+        let id = object["re"].as_u64().unwrap_or_default();
+        self.latest_replies.insert(conn, (id, at));
 
         let server = history.conns[&conn].server;
         let op = pending.command["op"].as_str().unwrap_or_default();
@@ -217,6 +222,7 @@ impl ReplyChecker {
         violations: &mut Violations,
     ) {
         let client = &history.conns[&conn];
+        let latest_reply = self.latest_replies.remove(&conn);
         let mut outstanding = Vec::new();
         self.pending.retain(|(owner, id), pending| {
             if *owner == conn {
@@ -245,7 +251,11 @@ impl ReplyChecker {
         for (id, sent_at, command) in outstanding {
             let was_paused =
                 history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
-            if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_paused {
+            // A slow server that was still answering earlier commands may not have read this one.
+            let was_queued = latest_reply.is_some_and(|(answered, answered_at)| {
+                answered < id && answered_at + DRAIN_RACE_WINDOW >= drain_started
+            });
+            if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_paused && !was_queued {
                 let details = format!(
                     "client {conn} sent {command} at {sent_at:.3?}, but was disconnected \
                      before a reply"
