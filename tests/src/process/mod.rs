@@ -70,6 +70,11 @@ impl Process {
         self.status_kib("VmHWM:") * 1024
     }
 
+    /// Returns the resident bytes that are mapped from files, such as the program's code.
+    pub fn file_rss(self) -> u64 {
+        self.status_kib("RssFile:") * 1024
+    }
+
     /// Returns the total number of bytes written to files, sockets and pipes.
     pub fn bytes_written(self) -> u64 {
         self.io_counter("wchar:")

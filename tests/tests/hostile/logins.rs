@@ -1,7 +1,7 @@
 //! Password guessing.
 
 use super::{MEMORY_SLACK, run_attack};
-use hubbub_tests::{Encoding, hub};
+use hubbub_tests::{Encoding, hub, load};
 
 /// Number of guesses per connection.
 const GUESSES: usize = 1_000;
@@ -13,6 +13,7 @@ const HASHING_MEMORY: u64 = 96 << 20;
 
 #[test]
 fn password_guessing_is_throttled_without_affecting_others() {
+    load::reserve_core();
     let hub = hub::builder()
         .allow_remote_clients()
         .args(["--workers", "1"])
