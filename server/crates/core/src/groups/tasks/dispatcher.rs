@@ -20,7 +20,7 @@ use hubbub_shared::encoding::MessageRef;
 use hubbub_store::repository::queue::{self, ClaimLimits, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ pub(super) struct Dispatcher {
     hints: HintSubscription,
     /// The earliest time at which each group may have a due job. Groups known to be empty have no
     /// entry.
-    due: HashMap<GroupId, Instant>,
+    due: BTreeMap<GroupId, Instant>,
     renew_at: Option<Instant>,
     /// Whether the last transaction failed. If so, the next one claims no jobs. On a full disk, a
     /// transaction with only acknowledgments may still succeed.
@@ -91,7 +91,7 @@ impl Dispatcher {
         Dispatcher {
             server,
             hints,
-            due: HashMap::new(),
+            due: BTreeMap::new(),
             renew_at: None,
             has_failed: false,
         }
@@ -194,7 +194,7 @@ impl Dispatcher {
     }
 
     fn job_updates(&self, completions: &[Completion]) -> Vec<(Lease, JobUpdate)> {
-        let mut quotas = HashMap::new();
+        let mut quotas = BTreeMap::new();
         let to_update = |completion: &Completion| {
             let job = &completion.job;
             let update = match &completion.disposition {
