@@ -260,37 +260,6 @@ fn jobs_complete_after_publishing_server_restarts() {
     assert_eq!(done, published);
 }
 
-#[test]
-fn killing_server_expires_only_its_own_leases() {
-    let mut cluster = Cluster::joined(2);
-    let mut publisher = cluster.client(1, Encoding::Json);
-    let mut lease_job = |index: usize, data: &str| {
-        let mut client = cluster.client(index, Encoding::Json);
-        client
-            .call("subscribe jobs group=workers ack=on wait=1d")
-            .ok();
-        publisher.call(&format!("publish jobs {data}")).ok();
-        let job = client.message();
-        (client, job)
-    };
-    // One member on each server takes a lease on a job, that is, receives it without acknowledging
-    // it. The test then kills server 0.
-    let (mut survivor, slow_job) = lease_job(1, "slow");
-    let _victim = lease_job(0, "stranded");
-    let mut bob = join_group(cluster.hub(1));
-    assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
-    cluster.kill(0);
-
-    // Only the job leased on the killed server is redelivered. If the other lease had expired too,
-    // its job would arrive first, because it is older.
-    let job = bob.message();
-    assert_eq!(
-        (payload(&job).as_str(), job.get("attempt").as_u64()),
-        ("stranded", Some(2))
-    );
-    ack(&mut survivor, &slow_job);
-}
-
 fn large_backlog_is_stored_while_workers_are_offline(storage: &Storage) {
     const LINES: usize = 150_000;
     let hub = storage.hub().start();

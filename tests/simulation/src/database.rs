@@ -40,7 +40,7 @@ pub(crate) struct Injector {
 impl Injector {
     /// Creates the schema, and replaces the database's own randomness or clock.
     pub(crate) fn new(storage: &Storage) -> Injector {
-        let database = storage.open("alpha");
+        let database = storage.open("simulation");
         let is_postgres = storage.postgres_url().is_some();
         if is_postgres {
             storage.sql(

@@ -9,7 +9,7 @@ use hubbub_auth::{AccessControl, AnonymousPolicy};
 use hubbub_cluster::Member;
 use hubbub_net::connection_handler;
 use hubbub_net::listener::Port;
-use hubbub_runtime::files::data_dir::Marker;
+use hubbub_runtime::files::data_dir::{Location, Marker};
 use hubbub_server::app::{Instance, Resources};
 use hubbub_server::config::{self, Config, HostInfo};
 use hubbub_shared::{Encoding, clock};
@@ -69,9 +69,13 @@ impl Builder<'_> {
         let dir = world.storage.path();
         let token = OperatorToken::create(dir).expect("failed to create the token");
         let database = Faulty::new(world.storage.open(name), &world.injector);
+        let marker = Marker::new(dir);
+        marker
+            .set_location(&Location::Own)
+            .expect("failed to write the marker");
         let resources = Resources {
             access: AccessControl::new(token, AnonymousPolicy::Open),
-            marker: Some(Marker::new(dir)),
+            marker: Some(marker),
             http_override: Some(receiver::serve),
             ..Resources::new(name, id, ADDR, database)
         };

@@ -47,7 +47,10 @@ impl World {
         // On a disk, waiting for fsync would take half of the time.
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let storage = backend.storage_in(dir.expect("failed to create a temporary directory"));
-        let reader = storage.open("alpha").reader().expect("failed to connect");
+        let reader = storage
+            .open("simulation")
+            .reader()
+            .expect("failed to connect");
         let world = World {
             injector: Arc::new(Mutex::new(Injector::new(&storage))),
             mesh: Rc::default(),

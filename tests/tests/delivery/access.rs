@@ -2,15 +2,13 @@
 
 use crate::fixture::{Fixture, NOTHING, device, text};
 use hubbub_tests::environment::receiver::Response;
-use hubbub_tests::{Client, Clock, Encoding, Storage, hub, on_every_store, wait};
+use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store};
 use serde_json::json;
 
 on_every_store!(
     users_manage_only_their_own_routes,
     permissions_are_checked_at_each_send,
     deleted_account_leaves_shared_routes_to_the_operator,
-    #[cfg(feature = "system")]
-    device_ends_with_its_login_but_not_with_its_expiry,
 );
 
 #[track_caller]
@@ -181,48 +179,6 @@ fn deleted_account_leaves_shared_routes_to_the_operator(storage: &Storage) {
     let route = f.wait_for_route(leak, "state", "ended");
     assert_eq!(route["waiting"], 0);
     assert!(f.receiver.take("leak").is_empty());
-}
-
-fn device_ends_with_its_login_but_not_with_its_expiry(storage: &Storage) {
-    let clock = Clock::new();
-    let mut f = Fixture::with_accounts(clock.apply(storage.hub()));
-    f.run("account add ann can=read=ops correct-horse");
-    let mut ann = f.login("ann correct-horse");
-    let mut register = |name: &str, options: &str| {
-        let reply = ann
-            .call(&format!("token create ann {options}"))
-            .json()
-            .clone();
-        let token = text(&reply["token"]);
-        let mut client = f.login(&token);
-        (add_device(&mut client, name), token, client)
-    };
-    let (laptop, laptop_token, mut laptop_client) = register("laptop", "");
-    let (tablet, tablet_token, _) = register("tablet", "");
-    let (phone, phone_token, _) = register("phone", "expires=1h");
-    let desktop = add_device(&mut ann, "desktop");
-
-    laptop_client.send(&format!("token delete {laptop_token}"));
-    wait::until("the logout", || f.route(laptop).is_none().then_some(()));
-    f.run(&format!("token delete {tablet_token}"));
-    assert!(f.route(tablet).is_none());
-
-    clock.set_offset(7_200);
-    wait::until("the token to expire", || {
-        let reply = f
-            .hub
-            .client(Encoding::Json)
-            .call(&format!("login {phone_token}"));
-        reply.raw_json().get("error").map(drop)
-    });
-    f.token("ann");
-    assert_eq!(
-        [phone, desktop].map(|id| f.route(id).unwrap()["state"].clone()),
-        ["ok", "ok"]
-    );
-
-    f.run("account change ann another-horse");
-    assert_eq!([phone, desktop].map(|id| f.route(id)), [None, None]);
 }
 
 #[test]

@@ -1,138 +1,17 @@
 //! The life of an alert, and the ways to open one.
 
-use crate::fixture::{Fixture, NOTHING, advance_time, server, summary, text};
+use crate::fixture::{Fixture, server, summary, text};
 use hubbub_shared::protocol::limits::{MAX_ALERTS_PER_TENANT, MAX_SILENCES_PER_TENANT};
 use hubbub_tests::client::brokers::{self, Connect, Nats};
 use hubbub_tests::cluster::wait_converged;
-use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
-    alert_rings_once_per_round,
-    acknowledgment_stops_escalation_and_resolution_comes_last,
     every_publisher_can_open_an_alert,
     first_alert_makes_the_channel_durable_on_all_servers,
     quotas_bound_alerts_and_silences,
 );
-
-fn alert_rings_once_per_round(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
-    let hook = f.webhook("ops", "hook", "");
-    let mut subscriber = f.subscriber("ops");
-    let open = |members| json!({"alert": "open", "sequence": "disk", "alert-members": members});
-
-    f.publish("ops", "90%", open("db1"));
-    f.publish("ops", "95%", open("db1"));
-    let [first, second] = [(); 2].map(|()| subscriber.message().get("headers").clone());
-    assert_eq!(
-        (&first["priority"], &first["alert-duplicate"]),
-        (&json!("4"), &json!(null))
-    );
-    assert_eq!(
-        (&second["alert-count"], &second["alert-duplicate"]),
-        (&json!("2"), &json!("true"))
-    );
-    assert_eq!(first["alert-id"], second["alert-id"]);
-    assert_eq!(f.sent(&hook), ["alert.opened 90%"]);
-
-    f.run("alert ack ops disk");
-    assert_eq!(f.sent(&hook), ["alert.acked 95%"]);
-    f.publish("ops", "96%", open("db1"));
-    let alert = f.alert("ops", "disk");
-    assert_eq!(
-        (&alert["state"], &alert["count"]),
-        (&json!("acked"), &json!(3))
-    );
-    assert_eq!(f.sent(&hook), NOTHING);
-
-    f.publish("ops", "two disks", open("db1,db2"));
-    let reopened = f.next(&hook);
-    assert_eq!(summary(&reopened), "alert.opened two disks");
-
-    f.run("alert ack ops for=1h disk");
-    assert_eq!(f.sent(&hook), ["alert.acked two disks"]);
-    advance_time(storage, 61);
-    let expired = f.next(&hook);
-    assert_eq!(summary(&expired), "alert.opened two disks");
-    assert_ne!(expired.id(), reopened.id());
-
-    let resolved = f.run("alert resolve ops")["alert"].clone();
-    assert_eq!(resolved["count"], 4);
-    assert_eq!(f.sent(&hook), ["alert.resolved two disks"]);
-    assert_eq!(f.run("alerts")["alerts"], json!([]));
-    assert_eq!(f.run("alerts state=all")["alerts"][0]["id"], resolved["id"]);
-
-    let next = f.run("alert open ops key=disk again")["alert"].clone();
-    assert!(next["id"] != resolved["id"] && next["count"] == 1, "{next}");
-    assert!(
-        f.hub
-            .http("GET /metrics", &[], "")
-            .body
-            .contains("hubbub_alerts")
-    );
-}
-
-fn acknowledgment_stops_escalation_and_resolution_comes_last(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
-    let primary = f.webhook("ops", "primary", "repeat=10m");
-    let backup = f.webhook("ops", "backup", "after=15m");
-    f.run("alert open ops key=a handled");
-    f.run("alert open ops key=b ignored");
-    assert_eq!(
-        f.sent(&primary),
-        ["alert.opened handled", "alert.opened ignored"]
-    );
-    assert_eq!(f.sent(&backup), NOTHING);
-
-    f.run("alert ack ops a");
-    advance_time(storage, 16);
-    assert_eq!(summary(&f.next(&backup)), "alert.escalated ignored");
-    assert_eq!(summary(&f.next(&primary)), "alert.repeated ignored");
-    f.run("alert resolve ops a");
-    f.run("alert resolve ops b");
-    assert_eq!(
-        f.sent(&primary),
-        ["alert.resolved handled", "alert.resolved ignored"]
-    );
-    assert_eq!(f.sent(&backup), ["alert.resolved ignored"]);
-    let deliveries = f.alert("ops", "b")["deliveries"]
-        .as_array()
-        .unwrap()
-        .clone();
-    assert_eq!(deliveries.len(), 5);
-    assert!(
-        deliveries
-            .iter()
-            .all(|delivery| delivery["state"] == "accepted")
-    );
-
-    // The alert is acknowledged and resolved while its first page is still being retried.
-    let log = f.webhook("db", "log", "");
-    f.respond(&log, Response::Status(500));
-    f.run("alert open db key=c flapping");
-    f.wait_for_route(log.id, "state", "failing");
-    f.respond(&log, Response::RetryAfter(3_600));
-    f.run("alert ack db");
-    wait::until("the route to pause", || {
-        text(&f.route(log.id)?["last_error"])
-            .contains("503")
-            .then_some(())
-    });
-    f.run("alert resolve db");
-    let attempts = f.receiver.take(&log.path);
-    assert!(
-        attempts
-            .iter()
-            .all(|attempt| attempt.json()["type"] == "alert.opened")
-    );
-
-    f.respond(&log, Response::OK);
-    f.run(&format!("route retry {}", log.id));
-    for expected in ["alert.opened", "alert.acked", "alert.resolved"] {
-        assert_eq!(f.next(&log).json()["type"], expected);
-    }
-}
 
 fn every_publisher_can_open_an_alert(storage: &Storage) {
     let mut f = Fixture::start(storage.hub().args(["--nats", "127.0.0.1:0"]));

@@ -2,7 +2,7 @@
 //!
 //! A publish is acknowledged only after its deliveries are queued. So once a route's queue is
 //! empty, its target has received everything that it ever will, which is how the tests prove that
-//! something was not sent. They set long timers, and skip the wait with [`fixture::advance_time`].
+//! something was not sent. Rules that depend on time are tested in `tests/simulation`.
 
 #![cfg_attr(not(feature = "system"), allow(dead_code, unused_imports))]
 #![allow(clippy::unwrap_used)]
@@ -10,13 +10,10 @@
 mod access;
 mod alerts;
 mod audit;
-mod changes;
 mod crashes;
 mod fixture;
 mod monitors;
 mod ownership;
-mod people;
 mod privileges;
 mod routes;
-mod silences;
 mod stores;

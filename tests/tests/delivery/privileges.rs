@@ -1,8 +1,7 @@
 //! Nobody can grant themselves a right, or escape a limit by making the hub write for them.
 
 use crate::fixture::{Fixture, text};
-use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{Client, Encoding, Storage, hub, on_every_store, wait};
+use hubbub_tests::{Client, Storage, hub, on_every_store};
 use serde_json::json;
 
 on_every_store!(
@@ -10,11 +9,8 @@ on_every_store!(
     channel_owner_cannot_remove_the_alerts_of_others,
     one_reporter_cannot_suppress_the_pages_of_another,
     only_route_of_another_writer_assigns_alert,
-    durable_channels_of_non_admins_count_toward_disk_limit,
     channels_of_admins_and_of_later_rules_are_exempt_from_disk_limit,
     edit_cannot_outgrow_history,
-    flood_of_public_channels_spares_private_channel_of_their_owner,
-    reopened_alert_names_sender_of_its_text,
 );
 
 /// Returns the id of the first message of a channel.
@@ -119,59 +115,6 @@ fn edits_count_toward_quota_of_direct_messages() {
     assert_eq!(eve.call_json(edit).code(), "too-many");
 }
 
-fn durable_channels_of_non_admins_count_toward_disk_limit(storage: &Storage) {
-    let args = ["--history-disk-bytes=100000", "--keep=ruled=forever"];
-    let mut f = Fixture::with_accounts(storage.hub().args(args));
-    let mut bob = f.account("bob", "role=member");
-    let mut eve = f.account("eve", "role=member");
-    f.run("allow everyone feedback write");
-    f.hub
-        .client(Encoding::Json)
-        .call("create feedback keep=forever")
-        .ok();
-    bob.call("private create modest").ok();
-    for command in [
-        "create kept keep=forever",
-        "private create hidden",
-        "alert open alerted x",
-        "heartbeat add monitored",
-        "create ruled keep=forever",
-        "create lifted keep=forever",
-    ] {
-        eve.call(command).ok();
-    }
-    f.run("create lifted keep=forever");
-
-    let mut publish = |channel: &str, bytes| f.publish(channel, &"x".repeat(bytes), json!({}));
-    publish("modest", 30_000);
-    for channel in [
-        "ruled",
-        "lifted",
-        "feedback",
-        "kept",
-        "hidden",
-        "alerted",
-        "monitored",
-    ] {
-        publish(channel, 110_000);
-    }
-    // Each of these is smaller than Bob's channel.
-    for n in 0..6 {
-        eve.call(&format!("create small.{n} keep=forever")).ok();
-        publish(&format!("small.{n}"), 20_000);
-    }
-
-    wait::until("the eviction of the large messages", || {
-        let large = storage.sql("SELECT channel FROM history WHERE length(message) > 100000");
-        (large.len() <= 2).then_some(())
-    });
-    let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
-    let remaining = wait::until("the eviction", || {
-        Some(storage.sql(select)).filter(|channels| channels.len() <= 6)
-    });
-    assert_eq!(remaining[..3], ["lifted", "modest", "ruled"]);
-}
-
 #[test]
 fn dead_letters_of_account_are_bounded_by_disk_limit() {
     let mut f = Fixture::with_accounts(hub::builder().args(["--history-disk-bytes=30000"]));
@@ -235,42 +178,6 @@ fn member_is_warned_that_disk_limit_overrides_retention() {
     }
     assert!(!text(&f.run(create)["warning"]).contains("disk limit"));
     assert!(eve.call(create).json()["warning"].is_null());
-}
-
-fn reopened_alert_names_sender_of_its_text(storage: &Storage) {
-    let mut f = Fixture::with_accounts(storage.hub());
-    let mut eve = f.account("eve", "role=member");
-    f.run("alert open ops key=a fire");
-    eve.call("alert open ops key=a notice").ok();
-    f.run("alert ack ops key=a for=1s");
-
-    let reopened = wait::until("the reopening", || {
-        f.run("history ops")["messages"].get(3).cloned()
-    });
-    assert_eq!(reopened["data"], "notice");
-    assert_eq!(reopened["from"], "eve");
-}
-
-fn flood_of_public_channels_spares_private_channel_of_their_owner(storage: &Storage) {
-    let mut f = Fixture::with_accounts(storage.hub().args(["--history-disk-bytes=100000"]));
-    let mut bob = f.account("bob", "role=member");
-    let mut eve = f.account("eve", "role=member");
-    bob.call("private create diary").ok();
-    f.publish("diary", &"x".repeat(30_000), json!({}));
-
-    // Each of these is smaller than the private channel.
-    let flood = "x".repeat(20_000);
-    for n in 0..8 {
-        let owner = if n < 5 { &mut bob } else { &mut eve };
-        owner.call(&format!("create public.{n} keep=forever")).ok();
-        eve.call(&format!("publish public.{n} {flood}")).ok();
-    }
-
-    let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
-    let remaining = wait::until("the eviction", || {
-        Some(storage.sql(select)).filter(|channels| channels.len() <= 4)
-    });
-    assert_eq!(remaining[0], "diary");
 }
 
 fn one_reporter_cannot_suppress_the_pages_of_another(storage: &Storage) {
@@ -370,16 +277,4 @@ fn schedule_is_listed_under_its_account() {
     eve.call("name deploy-bot").ok();
     eve.call("schedule ops 1h later").ok();
     assert_eq!(f.run("schedules")["schedules"][0]["from"], "eve");
-}
-
-#[test]
-fn lower_hop_count_does_not_postpone_an_escalation() {
-    let storage = Backend::Sqlite.storage();
-    let mut f = Fixture::start(storage.hub());
-    f.hub
-        .http("POST /ops/a", &["Alert: open", "Hubbub-Hops: 1"], "fire")
-        .ok();
-    storage.sql("UPDATE alert SET paging_since_ms = 1");
-    f.run("alert open ops key=a fire");
-    assert_eq!(storage.sql("SELECT paging_since_ms FROM alert"), ["1"]);
 }

@@ -1,53 +1,16 @@
 //! Routes from channels to webhooks: retries, failures, backlogs and loops.
 
-use crate::fixture::{Fixture, NOTHING, advance_time, summary, text};
+use crate::fixture::{Fixture, NOTHING, summary, text};
 use hubbub_tests::environment::receiver::Response;
-use hubbub_tests::{Backend, Storage, on_every_store, wait};
+use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
-    temporary_failures_are_retried_with_the_same_id,
     permanent_failures_become_dead_letters,
     backlog_is_bounded_and_delays_nobody_else,
     routing_loop_ends,
     cache_reads_only_changed_routes_unless_the_log_has_a_gap,
 );
-
-fn temporary_failures_are_retried_with_the_same_id(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
-    let hook = f.webhook("builds.>", "ci", "");
-    f.respond(&hook, Response::Status(500));
-    f.run("publish builds.main broken");
-    let first = f.next(&hook);
-    assert_eq!(first.json()["channel"], "builds.main");
-    assert!(first.headers["webhook-signature"].starts_with("v1,"));
-    let route = f.wait_for_route(hook.id, "state", "failing");
-    assert!(text(&route["last_error"]).contains("500"), "{route}");
-
-    f.respond(&hook, Response::RetryAfter(3_600));
-    advance_time(storage, 1);
-    wait::until("the route to pause", || {
-        let error = text(&f.route(hook.id)?["last_error"]);
-        error.contains("503").then_some(())
-    });
-    let retries = f.receiver.take(&hook.path);
-    assert!(!retries.is_empty() && retries.iter().all(|retry| retry.id() == first.id()));
-
-    // Retry-After pauses the whole route. The other route shows that the dispatcher has run.
-    let marker = f.webhook("builds.>", "marker", "");
-    f.respond(&hook, Response::OK);
-    f.run("publish builds.main fixed");
-    assert_eq!(f.sent(&marker), ["message fixed"]);
-    assert_eq!(f.route(hook.id).unwrap()["waiting"], 2);
-
-    f.run(&format!("route retry {}", hook.id));
-    assert_eq!(f.sent(&hook), ["message broken", "message fixed"]);
-    assert_eq!(f.route(hook.id).unwrap()["state"], "ok");
-
-    let tested = f.run(&format!("route test {}", hook.id));
-    assert_eq!(tested["results"][0]["accepted"], true);
-    assert_eq!(f.next(&hook).json()["type"], "test");
-}
 
 fn permanent_failures_become_dead_letters(storage: &Storage) {
     let mut f = Fixture::start(storage.hub());
@@ -143,34 +106,6 @@ fn routing_loop_ends(storage: &Storage) {
     assert_eq!(f.sent(&hook), NOTHING);
     f.run("alert open ops key=a fire");
     assert_eq!(f.sent(&hook), ["alert.opened fire"]);
-}
-
-/// A claimed job returns to its queue if it has waited for a second.
-#[test]
-fn alert_stays_ahead_of_the_backlog_of_a_busy_target() {
-    let storage = Backend::Sqlite.storage();
-    let mut f = Fixture::start(storage.hub());
-    let hook = f.webhook("ops", "hook", "");
-    f.run("publish ops warm-up");
-    f.sent(&hook);
-
-    f.respond(&hook, Response::Hold);
-    for number in 0..100 {
-        f.run(&format!("publish ops {number}"));
-    }
-    f.run("alert open ops urgent");
-    // Claiming and returning each increment the fencing token.
-    let returned = "SELECT 1 FROM job WHERE key LIKE 'alert-%' AND fence >= 2";
-    let is_behind = "SELECT 1 FROM job WHERE key LIKE 'alert-%' AND NOT is_leased AND due_ms > 0";
-    wait::until("the alert's job to be returned or sent", || {
-        let is_sent = f
-            .receiver
-            .take(&hook.path)
-            .iter()
-            .any(|request| summary(request) == "alert.opened urgent");
-        (is_sent || !storage.sql(returned).is_empty()).then_some(())
-    });
-    assert_eq!(storage.sql(is_behind), NOTHING);
 }
 
 fn cache_reads_only_changed_routes_unless_the_log_has_a_gap(storage: &Storage) {

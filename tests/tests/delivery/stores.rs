@@ -1,48 +1,10 @@
 //! Delivery when the database is unavailable, is replaced, or does not exist.
 
 use crate::fixture::{Fixture, advance_time, summary};
-use hubbub_tests::environment::postgres;
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{Backend, Cluster, Program, hub, wait};
+use hubbub_tests::{Backend, Cluster, Program, hub};
 use std::process::Command;
-
-#[test]
-#[cfg(feature = "system")]
-fn database_outage_stops_routes_but_not_live_delivery() {
-    let pg = postgres::shared();
-    let storage = Backend::Postgres.storage();
-    let database = storage.postgres_url().unwrap().rsplit('/').next().unwrap();
-    let allow_connections = |is_allowed: bool| {
-        pg.sql(
-            "postgres",
-            &format!("ALTER DATABASE {database} ALLOW_CONNECTIONS {is_allowed}"),
-        );
-    };
-    let mut f = Fixture::start(storage.hub());
-    let hook = f.webhook("ops", "hook", "");
-    let mut subscriber = f.subscriber("ops");
-
-    allow_connections(false);
-    let terminate = format!(
-        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{database}'"
-    );
-    pg.sql("postgres", &terminate);
-    assert_eq!(f.operator.call("publish ops live").code(), "storage");
-    assert_eq!(subscriber.message().get("data"), "live");
-    assert_eq!(f.operator.call("alert open ops fire").code(), "storage");
-    subscriber.assert_no_events();
-
-    allow_connections(true);
-    wait::until("the database to recover", || {
-        f.operator
-            .call("alert open ops fire")
-            .raw_json()
-            .get("ok")
-            .map(drop)
-    });
-    assert_eq!(summary(&f.next(&hook)), "alert.opened fire");
-}
 
 #[test]
 #[cfg(feature = "system")]

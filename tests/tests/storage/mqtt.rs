@@ -9,17 +9,11 @@ use hubbub_tests::{Cluster, Hub, Storage, hub, hubbub, on_every_store, wait};
 
 on_every_store!(
     retained_messages_are_binary_and_deleted_with_channel,
-    unretain_finds_message_buffered_on_peer,
-    expired_retained_messages_free_quota,
-    queued_messages_survive_crash_of_server_holding_session,
     takeover_resends_only_unacknowledged_messages,
-    new_subscription_receives_retained_message_buffered_on_peer,
     wildcards_find_retained_messages_of_all_servers,
-    shared_subscription_queues_only_when_all_members_are_offline,
     servers_reload_only_changed_subscriptions,
     qos2_publish_stores_packet_id_without_rewriting_session,
     early_pubrel_does_not_overtake_packet_id_write,
-    peer_publishes_delayed_will_and_expires_session,
     admins_list_and_discard_sessions,
     durable_message_reaches_subscription_missing_from_index,
 );
@@ -99,81 +93,12 @@ fn retained_messages_are_binary_and_deleted_with_channel(storage: &Storage) {
     check(&storage.hub().start());
 }
 
-fn unretain_finds_message_buffered_on_peer(storage: &Storage) {
-    let cluster = start_pair(storage);
-    let mut camera = client(cluster.hub(0));
-    // A large QoS 0 message stays in the buffer for seconds. The properties are empty.
-    let image = [&text("camera")[..], &[0], &[b'x'; 40_000]];
-    camera.socket.send(packet(PUBLISH | RETAIN, &image));
-    camera.assert_no_packets();
-
-    let mut operator = cluster.hub(1).operator();
-    operator.call("unretain camera").ok();
-    assert_eq!(operator.call("unretain camera").code(), "bad-argument");
-}
-
-fn expired_retained_messages_free_quota(storage: &Storage) {
-    let hub = storage
-        .hub()
-        .args(["--max-memory", "64MiB", "--history-bytes", "256KiB"])
-        .start();
-    let mut sensor = client(&hub);
-    let payload = "x".repeat(500_000);
-    for n in 0..16 {
-        // Packet ID 1, and a Message Expiry Interval of one second.
-        let id_and_expiry = [0, 1, 5, 0x02, 0, 0, 0, 1];
-        sensor.socket.send(packet(
-            PUBLISH | QOS_1 | RETAIN,
-            &[
-                &text(&format!("old/{n}")),
-                &id_and_expiry,
-                payload.as_bytes(),
-            ],
-        ));
-        sensor.expect(PUBACK);
-    }
-
-    wait::until("the rows to expire", || {
-        (storage.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
-    });
-    // The quota is tracked in the cache, which is updated after the commit.
-    wait::until("the quota to be released", || {
-        (sensor.publish("new", &payload, true) < UNSPECIFIED_ERROR).then_some(())
-    });
-}
-
 /// Starts a cluster of two servers that share one database.
 fn start_pair(storage: &Storage) -> Cluster {
     let args = storage.store_args();
     let cluster = Cluster::with(2, move |_, builder| builder.args(args.clone()));
     cluster.wait_joined();
     cluster
-}
-
-fn queued_messages_survive_crash_of_server_holding_session(storage: &Storage) {
-    let mut cluster = start_pair(storage);
-    let mut app = APP.connect(cluster.hub(0));
-    app.subscribe("a", 1);
-    assert_eq!(client(cluster.hub(0)).publish("a", "local", false), 0);
-    let mut remote = client(cluster.hub(1));
-    assert_eq!(remote.publish("a", "remote", false), 0);
-    assert_eq!(
-        [app.message().text, app.message().text],
-        ["a local", "a remote"]
-    );
-
-    cluster.kill(0);
-    assert_eq!(remote.publish("a", "later", false), 0);
-    let mut app = APP.connect(cluster.hub(1));
-    assert_eq!(
-        [
-            app.receive_and_ack(),
-            app.receive_and_ack(),
-            app.receive_and_ack()
-        ],
-        ["a local", "a remote", "a later"]
-    );
-    app.assert_no_packets();
 }
 
 fn takeover_resends_only_unacknowledged_messages(storage: &Storage) {
@@ -194,21 +119,6 @@ fn takeover_resends_only_unacknowledged_messages(storage: &Storage) {
         ("a 2", DUP | QOS_1, unacked.packet_id)
     );
     second.assert_no_packets();
-}
-
-fn new_subscription_receives_retained_message_buffered_on_peer(storage: &Storage) {
-    let cluster = start_pair(storage);
-    let mut sensor = client(cluster.hub(0));
-    for state in ["on", "off"] {
-        sensor.socket.send(packet(
-            PUBLISH | RETAIN,
-            &[&text("state"), &[0], state.as_bytes()],
-        ));
-        sensor.assert_no_packets();
-        let mut app = client(cluster.hub(1));
-        app.subscribe("state", 0);
-        assert_eq!(app.receive_and_ack(), format!("state {state}"));
-    }
 }
 
 fn wildcards_find_retained_messages_of_all_servers(storage: &Storage) {
@@ -239,26 +149,6 @@ fn wildcards_find_retained_messages_of_all_servers(storage: &Storage) {
         }
         app.assert_no_packets();
     }
-}
-
-fn shared_subscription_queues_only_when_all_members_are_offline(storage: &Storage) {
-    let hub = storage.hub().start();
-    let mut offline = APP.connect(&hub);
-    let mut online = client(&hub);
-    let mut sender = client(&hub);
-    assert_eq!(
-        [&mut offline, &mut online].map(|member| member.subscribe("$share/g/jobs", 1)),
-        [1, 1]
-    );
-    offline.disconnect();
-    sender.publish("jobs", "now", false);
-    assert_eq!(online.receive_and_ack(), "jobs now");
-    online.disconnect();
-    sender.publish("jobs", "later", false);
-
-    let mut offline = APP.connect(&hub);
-    assert_eq!(offline.receive_and_ack(), "jobs later");
-    offline.assert_no_packets();
 }
 
 fn servers_reload_only_changed_subscriptions(storage: &Storage) {
@@ -544,26 +434,6 @@ fn early_pubrel_does_not_overtake_packet_id_write(storage: &Storage) {
     );
 }
 
-fn peer_publishes_delayed_will_and_expires_session(storage: &Storage) {
-    let mut cluster = start_pair(storage);
-    let mut reader = client(cluster.hub(1));
-    reader.subscribe("will", 0);
-    let _device = Connect {
-        expiry_s: 2,
-        will: Some(("will", 1)),
-        ..APP
-    }
-    .connect(cluster.hub(0));
-    cluster.terminate(0);
-
-    assert_eq!(reader.receive_and_ack(), "will gone");
-    let mut operator = cluster.hub(1).operator();
-    wait::until("the session to expire", || {
-        (operator.call("sessions").json()["sessions"][0].is_null()).then_some(())
-    });
-    reader.assert_no_packets();
-}
-
 fn admins_list_and_discard_sessions(storage: &Storage) {
     let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
@@ -703,73 +573,6 @@ fn full_disk_yields_error_puback_but_message_is_delivered() {
     wait::until("a publish to succeed", || {
         (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(())
     });
-}
-
-/// Starts two servers on PostgreSQL, then kills PostgreSQL.
-///
-/// The returned client is connected to the first server and subscribed to `a`. A second, offline
-/// session is subscribed to `b`.
-fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> (Cluster, Postgres, Mqtt) {
-    let mut database = Postgres::start(&[]);
-    let url = database.create_database();
-    let cluster = Cluster::with(2, move |_, builder| {
-        configure(builder).args(["--store", &url])
-    });
-    cluster.wait_joined();
-    let mut app = APP.connect(cluster.hub(0));
-    let mut offline = OFFLINE.connect(cluster.hub(0));
-    assert_eq!([app.subscribe("a", 1), offline.subscribe("b", 1)], [1, 1]);
-    offline.disconnect();
-    // This write also commits the disconnect of `offline`, and makes both servers refresh their
-    // subscription indexes.
-    app.subscribe("c", 1);
-    wait::until("the second server to load the subscriptions", || {
-        (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(())
-    });
-
-    database.kill();
-    (cluster, database, app)
-}
-
-#[test]
-#[cfg(feature = "system")]
-fn connected_sessions_receive_messages_during_database_outage() {
-    let (cluster, mut database, mut app) = start_with_outage(|builder| builder);
-    for hub in cluster.hubs() {
-        let mut sensor = client(hub);
-        sensor.start_publish("a", "x", false);
-        assert_eq!(app.receive_and_ack(), "a x");
-        assert_eq!(
-            [sensor.puback(), sensor.publish("b", "x", false)],
-            [0, UNSPECIFIED_ERROR]
-        );
-    }
-    assert_eq!(client(cluster.hub(1)).subscribe("state", 0), 0);
-
-    database.restart();
-    let mut sensor = client(cluster.hub(0));
-    // `app` no longer acknowledges messages, so a publish can succeed only by being committed.
-    wait::until("a publish to be committed again", || {
-        (sensor.publish("a", "x", false) == 0).then_some(())
-    });
-}
-
-#[test]
-#[cfg(feature = "system")]
-fn message_held_only_in_memory_is_not_acknowledged() {
-    let (mut cluster, _database, mut app) = start_with_outage(hub::Builder::default_peer_timeout);
-    let mut sensors = [0, 0, 1].map(|server| client(cluster.hub(server)));
-    for sensor in &mut sensors {
-        sensor.start_publish("a", "unacknowledged", false);
-        assert_eq!(app.message().text, "a unacknowledged");
-    }
-    assert_eq!(sensors.each_mut().map(Mqtt::puback), [UNSPECIFIED_ERROR; 3]);
-
-    let [.., mut remote] = sensors;
-    remote.start_publish("a", "lost", false);
-    assert_eq!(app.message().text, "a lost");
-    cluster.kill(0);
-    assert_eq!(remote.puback(), UNSPECIFIED_ERROR);
 }
 
 #[test]

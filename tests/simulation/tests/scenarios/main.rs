@@ -2,4 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod fixture;
+mod history;
+mod mqtt;
+mod paging;
+mod queues;
 mod random;
+mod schedules;

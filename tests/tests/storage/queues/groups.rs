@@ -5,15 +5,9 @@ use hubbub_tests::{Client, Encoding, Event, Hub, Program, Storage, on_every_stor
 use serde_json::{Value, json};
 
 on_every_store!(
-    new_group_and_in_flight_job_survive_crash,
-    acked_job_is_not_redelivered_after_crash,
-    deleting_channel_deletes_its_jobs,
     deleting_group_removes_jobs_and_subscriptions,
     dead_letters_are_retried_once_and_only_by_their_group,
-    duplicate_publish_enqueues_one_job,
-    group_created_with_since_receives_history_first,
     group_cannot_evict_dead_letters_of_same_named_group,
-    oldest_jobs_over_quota_become_dead_letters,
 );
 
 const JOIN: &str = "subscribe jobs group=workers ack=on";
@@ -56,59 +50,6 @@ fn log_in_new_account(hub: &Hub, name: &str, rules: &str) -> Client {
     let mut client = hub.client(Encoding::Json);
     client.call(&format!("login {token}")).ok();
     client
-}
-
-fn new_group_and_in_flight_job_survive_crash(storage: &Storage) {
-    let hub = storage.hub().start();
-    let mut worker = connect_subscriber(&hub, &format!("{JOIN} wait=1d"));
-    hub.operator().call("publish jobs resize").ok();
-    let first = worker.event();
-    hub.kill();
-
-    let hub = storage.hub().start();
-    let second = connect_subscriber(&hub, JOIN).event();
-    assert_eq!(second.get("attempt"), 2);
-    for field in ["data", "from", "origin", "seq", "at"] {
-        assert_eq!(first.get(field), second.get(field));
-    }
-}
-
-fn acked_job_is_not_redelivered_after_crash(storage: &Storage) {
-    let hub = storage.hub().start();
-    let mut worker = connect_subscriber(&hub, JOIN);
-    hub.operator().call("publish jobs resize").ok();
-    settle_next(&mut worker, "ack");
-    hub.kill();
-    assert_eq!(job_count(&mut storage.hub().start().operator()), 0);
-}
-
-fn deleting_channel_deletes_its_jobs(storage: &Storage) {
-    let hub = storage.hub().start();
-    connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on")
-        .call("unsubscribe jobs.*")
-        .ok();
-    let mut operator = hub.operator();
-    for line in [
-        "create jobs.a keep=1h",
-        "publish jobs.a 1",
-        "publish jobs.b 2",
-        "publish jobs.c 3",
-    ] {
-        operator.call(line).ok();
-    }
-    assert_eq!(job_count(&mut operator), 3);
-
-    operator.call("delete jobs.a").ok();
-    operator.call("delete jobs.b").ok();
-    wait::until("the jobs to be deleted", || {
-        (job_count(&mut operator) == 1).then_some(())
-    });
-    assert_eq!(
-        connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on")
-            .event()
-            .get("channel"),
-        "jobs.c"
-    );
 }
 
 fn deleting_group_removes_jobs_and_subscriptions(storage: &Storage) {
@@ -241,16 +182,6 @@ fn keyed_publish(data: &str) -> Value {
     json!({"op": "publish", "channel": "jobs", "data": data, "once": format!("{data}-1")})
 }
 
-fn duplicate_publish_enqueues_one_job(storage: &Storage) {
-    let hub = storage.hub().start();
-    let mut worker = connect_subscriber(&hub, JOIN);
-    let mut publisher = hub.operator();
-    let first = publisher.call_json(keyed_publish("resize")).json().clone();
-    settle_next(&mut worker, "ack");
-    assert_eq!(publisher.call_json(keyed_publish("resize")).json(), &first);
-    assert_eq!(job_count(&mut publisher), 0);
-}
-
 #[test]
 fn message_that_fails_to_enqueue_is_delivered_live_and_retryable() {
     let storage = Backend::Sqlite.storage();
@@ -339,38 +270,6 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
     }
 }
 
-fn group_created_with_since_receives_history_first(storage: &Storage) {
-    let hub = storage.hub().start();
-    let mut publisher = hub.operator();
-    // Trigger several flushes to the database in a row, which delays the next flush by two seconds.
-    // The message in `jobs.b` is then still unflushed when the group is created.
-    for n in 0..4 {
-        publisher.call(&format!("publish busy.{n} x")).ok();
-        wait::until("the flush", || {
-            storage
-                .sql(&format!(
-                    "SELECT seq FROM history WHERE channel = 'busy.{n}'"
-                ))
-                .pop()
-        });
-    }
-    for line in [
-        "create jobs.a keep=1h",
-        "publish jobs.a one",
-        "publish jobs.b two",
-        "publish other x",
-    ] {
-        publisher.call(line).ok();
-    }
-    let mut worker = connect_subscriber(&hub, "subscribe jobs.* group=late ack=on since=1h");
-    publisher.call("publish jobs.b three").ok();
-    assert_eq!(
-        [0; 3].map(|_| settle_next(&mut worker, "ack").get("data").clone()),
-        ["one", "two", "three"]
-    );
-    assert_eq!(job_count(&mut publisher), 0);
-}
-
 fn group_cannot_evict_dead_letters_of_same_named_group(storage: &Storage) {
     let hub = storage.hub().args(["--keep", "$dead.>=30d/100KiB"]).start();
     let mut admin = log_in_new_account(&hub, "ann", "role=admin");
@@ -441,47 +340,4 @@ fn users_cannot_exhaust_group_capacity_reserved_for_admins() {
         "too-many"
     );
     admin.call(JOIN).ok();
-}
-
-fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
-    let hub = storage.hub().args(["--max-job-bytes", "70000"]).start();
-    let mut operator = hub.operator();
-    operator.call("account add ann role=admin").ok();
-    let mut eve = log_in_new_account(&hub, "eve", "can=read=>");
-    for line in [
-        "subscribe jobs group=idle ack=on",
-        "subscribe other group=empty ack=on",
-        "unsubscribe jobs",
-    ] {
-        eve.call(line).ok();
-    }
-    for line in [JOIN, "unsubscribe jobs", "subscribe $dead.idle"] {
-        operator.call(line).ok();
-    }
-
-    // The quota is divided equally between eve's two groups, and each half holds three of these
-    // jobs.
-    let mut publisher = hub.operator();
-    for n in 0..8 {
-        publisher
-            .call(&format!("publish jobs {n}{}", "x".repeat(10_000)))
-            .ok();
-    }
-    for n in 0..5 {
-        let dead_letter = operator.event();
-        assert!(
-            dead_letter
-                .get("data")
-                .as_str()
-                .unwrap()
-                .starts_with(&n.to_string())
-        );
-        assert_eq!(
-            dead_letter.get("headers")["reason"],
-            "the group has exceeded its quota of waiting jobs"
-        );
-    }
-    let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) \
-                   GROUP BY name ORDER BY name";
-    assert_eq!(storage.sql(waiting), ["idle|3", "workers|8"]);
 }

@@ -1,5 +1,4 @@
 //! Durable queues: consumer groups, schedules and timers.
 
 pub(crate) mod groups;
-pub(crate) mod schedules;
 pub(crate) mod timers;

@@ -6,10 +6,7 @@ use hubbub_tests::{Client, Cluster, Encoding, Hub, Storage, hubbub, on_every_sto
 use serde_json::{Value, json};
 
 on_every_store!(
-    another_server_lists_and_cancels_schedule,
-    schedule_keys_are_scoped_to_account_and_channel,
     delayed_notification_is_replaced_and_canceled_by_sequence_id,
-    ban_deletes_schedules_permanently,
     anonymous_quota_usage_survives_restart,
 );
 
@@ -22,82 +19,6 @@ fn list_schedules(client: &mut Client, field: &str) -> Vec<Value> {
         .iter()
         .map(|row| row[field].clone())
         .collect()
-}
-
-/// Creates an account with access to all channels and returns a client logged in to it.
-fn log_in_new_account(hub: &Hub, name: &str) -> Client {
-    let mut operator = hub.operator();
-    operator
-        .call(&format!("account add {name} can=read-write=>"))
-        .ok();
-    let reply = operator.call(&format!("token create {name}"));
-    let mut client = hub.client(Encoding::Json);
-    client
-        .call(&format!(
-            "login {}",
-            reply.json()["token"].as_str().unwrap()
-        ))
-        .ok();
-    client
-}
-
-fn start_with_admin(storage: &Storage) -> Hub {
-    let hub = storage.hub().start();
-    hub.operator().call("account add root role=admin").ok();
-    hub
-}
-
-fn another_server_lists_and_cancels_schedule(storage: &Storage) {
-    let hub = storage.hub().start();
-    let id = hub
-        .named(Encoding::Json, "bob")
-        .call("schedule ops 1h x")
-        .json()["id"]
-        .clone();
-    hub.kill();
-
-    let hub = storage.hub_named("beta").start();
-    let mut bob = hub.named(Encoding::Json, "bob");
-    assert_eq!(list_schedules(&mut bob, "id"), std::slice::from_ref(&id));
-    bob.call_json(json!({"op": "cancel", "schedule_id": id}))
-        .ok();
-    assert_eq!(
-        storage.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM schedule)"),
-        ["0"]
-    );
-}
-
-fn schedule_keys_are_scoped_to_account_and_channel(storage: &Storage) {
-    let hub = start_with_admin(storage);
-    let [mut bob, mut eve] = ["bob", "eve"].map(|name| log_in_new_account(&hub, name));
-    let id = bob.call("schedule ops key=backup 1h first").json()["id"].clone();
-    bob.call("schedule dev key=backup 2h other channel").ok();
-    eve.call("schedule ops key=backup 3h other account").ok();
-    assert_eq!(
-        bob.call("schedule ops key=backup 4h key=second").json()["id"],
-        id
-    );
-    assert_eq!(
-        list_schedules(&mut bob, "data"),
-        ["other channel", "other account", "key=second"]
-    );
-    assert_eq!(list_schedules(&mut bob, "key"), ["backup"; 3]);
-
-    eve.call("cancel channel=ops key=backup").ok();
-    for line in [
-        "cancel channel=ops key=backup",
-        "cancel key=backup",
-        "cancel",
-        "schedule ops key=é 1h x",
-    ] {
-        assert_eq!(eve.call(line).code(), "bad-argument", "{line}");
-    }
-    eve.call("subscribe ops").ok();
-    bob.call("schedule ops key=backup 1ms third").ok();
-    assert_eq!(eve.event().line, "[ops] bob: third");
-    wait::until("the schedule to be deleted", || {
-        (list_schedules(&mut bob, "data") == ["other channel"]).then_some(())
-    });
 }
 
 fn delayed_notification_is_replaced_and_canceled_by_sequence_id(storage: &Storage) {
@@ -147,22 +68,6 @@ fn delayed_notification_is_replaced_and_canceled_by_sequence_id(storage: &Storag
     wait::until("the schedules to be deleted", || {
         list_schedules(&mut operator, "id").is_empty().then_some(())
     });
-}
-
-fn ban_deletes_schedules_permanently(storage: &Storage) {
-    let hub = start_with_admin(storage);
-    for name in ["bob", "eve"] {
-        log_in_new_account(&hub, name)
-            .call("schedule ops 1h x")
-            .ok();
-    }
-    hub.operator().call("ban eve").ok();
-    hub.operator().call("unban eve").ok();
-    hub.kill();
-    assert_eq!(
-        list_schedules(&mut storage.hub().start().operator(), "from"),
-        ["bob"]
-    );
 }
 
 fn anonymous_quota_usage_survives_restart(storage: &Storage) {

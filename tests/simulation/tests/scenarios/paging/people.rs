@@ -1,18 +1,19 @@
 //! Routes to and from people, and the conditions of routes.
 
-use crate::fixture::{Fixture, NOTHING, advance_time, device, summary};
+use crate::fixture::{Fixture, NOTHING, device, summary, text};
+use hubbub_simulation::{HOUR, MINUTE, Receiver, World, simulate, wait};
 use hubbub_tests::environment::receiver::Response;
-use hubbub_tests::{Storage, on_every_store, wait};
+use hubbub_tests::{Client, Encoding};
 use serde_json::json;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-on_every_store!(
+simulate!(
     person_receives_each_message_once,
     conditions_select_messages_and_alerts,
+    device_ends_with_its_login_but_not_with_its_expiry,
 );
 
-fn person_receives_each_message_once(storage: &Storage) {
-    let mut f = Fixture::with_accounts(storage.hub());
+fn person_receives_each_message_once(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
     f.run("account add ann can=read=team.>");
     let phone = f.webhook("person:ann", "phone", "");
 
@@ -52,9 +53,9 @@ fn person_receives_each_message_once(storage: &Storage) {
         f.run(&format!("publish team.chat line {number}"));
     }
     f.respond(&phone, Response::OK);
-    advance_time(storage, 90);
+    world.fast_forward(90 * MINUTE);
     f.wait_for_route(phone.id, "waiting", 0);
-    let requests = f.receiver.take(&phone.path);
+    let requests = Receiver.take(&phone.path);
     let more = requests
         .iter()
         .filter_map(|request| request.json()["more"].as_u64());
@@ -68,25 +69,19 @@ fn person_receives_each_message_once(storage: &Storage) {
     }
 
     // A push service reports that a subscription has expired.
-    let command = format!("route add person:ann {}", device(&f.receiver.url("push")));
+    let command = format!("route add person:ann {}", device(&Receiver.url("push")));
     let id = f.run(&command)["route"]["id"].as_u64().unwrap();
-    f.receiver.respond("push", Response::Status(404));
+    Receiver.respond("push", Response::Status(404));
     f.run("msg ann anyone?");
     wait::until("the device's removal", || {
         f.route(id).is_none().then_some(())
     });
 }
 
-fn conditions_select_messages_and_alerts(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
-    let hour = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap()
-        .as_secs()
-        / 3_600;
-    let later = format!("hours={}-{} tz=UTC", (hour + 6) % 24, (hour + 7) % 24);
+fn conditions_select_messages_and_alerts(world: &World) {
+    let mut f = Fixture::start(world.hub());
     let high = f.webhook("ops", "high", "priority=high");
-    let asleep = f.webhook("ops", "asleep", &later);
+    let asleep = f.webhook("ops", "asleep", "hours=6-7 tz=UTC");
     let pager = f.webhook("ops", "pager", "after=0s");
 
     for priority in ["3", "4", "5"] {
@@ -110,4 +105,53 @@ fn conditions_select_messages_and_alerts(storage: &Storage) {
     assert_eq!(f.webhook("ops", "asleep", "").id, asleep.id);
     assert_eq!(summary(&f.next(&asleep)), "alert.opened worse");
     assert_eq!(f.sent(&asleep), NOTHING);
+}
+
+#[track_caller]
+fn add_route(client: &mut Client, arguments: &str) -> u64 {
+    let reply = client.call(&format!("route add {arguments}"));
+    reply.json()["route"]["id"].as_u64().unwrap()
+}
+
+fn add_device(client: &mut Client, name: &str) -> u64 {
+    let target = device(&format!("https://push.example.org/{name}"));
+    add_route(client, &format!("person:ann {target}"))
+}
+
+fn device_ends_with_its_login_but_not_with_its_expiry(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run("account add ann can=read=ops correct-horse");
+    let mut ann = f.login("ann correct-horse");
+    let mut register = |name: &str, options: &str| {
+        let reply = ann
+            .call(&format!("token create ann {options}"))
+            .json()
+            .clone();
+        let token = text(&reply["token"]);
+        let mut client = f.login(&token);
+        (add_device(&mut client, name), token, client)
+    };
+    let (laptop, laptop_token, mut laptop_client) = register("laptop", "");
+    let (tablet, tablet_token, _) = register("tablet", "");
+    let (phone, phone_token, _) = register("phone", "expires=1h");
+    let desktop = add_device(&mut ann, "desktop");
+
+    laptop_client.send(&format!("token delete {laptop_token}"));
+    wait::until("the logout", || f.route(laptop).is_none().then_some(()));
+    f.run(&format!("token delete {tablet_token}"));
+    assert!(f.route(tablet).is_none());
+
+    world.fast_forward(2 * HOUR);
+    f.hub
+        .client(Encoding::Json)
+        .call(&format!("login {phone_token}"))
+        .error();
+    f.token("ann");
+    assert_eq!(
+        [phone, desktop].map(|id| f.route(id).unwrap()["state"].clone()),
+        ["ok", "ok"]
+    );
+
+    f.run("account change ann another-horse");
+    assert_eq!([phone, desktop].map(|id| f.route(id)), [None, None]);
 }

@@ -1,11 +1,11 @@
 //! Routes, silences and monitors that change while an alert is open.
 
-use crate::fixture::{Fixture, NOTHING, advance_time, summary};
+use crate::fixture::{Fixture, NOTHING, summary};
+use hubbub_simulation::{MINUTE, Receiver, World, simulate, wait};
 use hubbub_tests::environment::receiver::Response;
-use hubbub_tests::{Storage, on_every_store, wait};
 use serde_json::json;
 
-on_every_store!(
+simulate!(
     unsent_page_survives_changes_to_its_route,
     silence_and_routing_loop_do_not_end_paging,
     old_resolution_never_follows_a_new_occurrence,
@@ -20,8 +20,8 @@ fn wait_for_delivery(f: &mut Fixture, state: &str) {
     });
 }
 
-fn unsent_page_survives_changes_to_its_route(storage: &Storage) {
-    let mut f = Fixture::with_accounts(storage.hub());
+fn unsent_page_survives_changes_to_its_route(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
     f.run("account add ann can=read=ops");
     let phone = f.webhook("person:ann", "phone", "");
     let first = f.run("route add ops person:ann")["route"]["id"].clone();
@@ -49,8 +49,8 @@ fn unsent_page_survives_changes_to_its_route(storage: &Storage) {
     assert!(f.route(step.as_u64().unwrap()).is_some());
 }
 
-fn silence_and_routing_loop_do_not_end_paging(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
+fn silence_and_routing_loop_do_not_end_paging(world: &World) {
+    let mut f = Fixture::start(world.hub());
     let primary = f.webhook("ops", "primary", "");
     let backup = f.webhook("ops", "backup", "after=15m");
     f.run("alert open ops key=a fire");
@@ -58,7 +58,7 @@ fn silence_and_routing_loop_do_not_end_paging(storage: &Storage) {
 
     f.run("silence ops 1h");
     wait::until("the silence to reach the alert", || {
-        (storage.sql("SELECT round FROM alert") == ["1"]).then_some(())
+        (world.sql("SELECT round FROM alert") == ["1"]).then_some(())
     });
     f.run("silence ops off");
     let second = f.next(&primary);
@@ -66,31 +66,30 @@ fn silence_and_routing_loop_do_not_end_paging(storage: &Storage) {
     assert_ne!(first.id(), second.id());
 
     f.open_looped_alert("ops", "a");
-    advance_time(storage, 16);
+    world.fast_forward(16 * MINUTE);
     assert_eq!(summary(&f.next(&backup)), "alert.escalated fire");
 }
 
-fn old_resolution_never_follows_a_new_occurrence(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
+fn old_resolution_never_follows_a_new_occurrence(world: &World) {
+    let mut f = Fixture::start(world.hub());
     let hook = f.webhook("ops", "hook", "");
     f.run("alert open ops key=a first");
     assert_eq!(f.sent(&hook), ["alert.opened first"]);
     f.respond(&hook, Response::Status(500));
     f.run("alert resolve ops a");
     wait_for_delivery(&mut f, "retrying");
-    storage.sql("UPDATE job SET due_ms = due_ms + 3600000 WHERE key LIKE 'alert-%-resolved'");
 
     f.respond(&hook, Response::OK);
     f.run("alert open ops key=a second");
     wait_for_delivery(&mut f, "accepted");
-    let last = f.receiver.take(&hook.path).pop().unwrap();
+    let last = Receiver.take(&hook.path).pop().unwrap();
     assert_eq!(summary(&last), "alert.opened second");
     f.run(&format!("route retry {}", hook.id));
     assert_eq!(f.sent(&hook), NOTHING);
 }
 
-fn new_monitor_takes_over_an_open_alert(storage: &Storage) {
-    let mut f = Fixture::start(storage.hub());
+fn new_monitor_takes_over_an_open_alert(world: &World) {
+    let mut f = Fixture::start(world.hub());
     let hook = f.webhook("backup", "hook", "after=0s");
     f.run("heartbeat add backup every=1h");
     f.publish("backup", "disk full", json!({"heartbeat": "fail"}));

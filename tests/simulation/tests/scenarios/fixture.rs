@@ -1,0 +1,181 @@
+//! A hub with an operator's connection and a webhook receiver.
+
+use hubbub_simulation::{Builder, Hub, Receiver, wait};
+use hubbub_tests::environment::receiver::{Request, Response};
+use hubbub_tests::{Client, Encoding};
+use serde_json::{Value, json};
+
+/// The expected value of [`Fixture::sent`] for a target that has received nothing.
+pub(crate) const NOTHING: [&str; 0] = [];
+
+pub(crate) struct Fixture {
+    pub hub: Hub,
+    pub operator: Client,
+}
+
+/// A route to a path of the receiver.
+pub(crate) struct Webhook {
+    pub id: u64,
+    pub path: String,
+}
+
+impl Fixture {
+    pub(crate) fn start(builder: Builder<'_>) -> Fixture {
+        Fixture::new(builder.start())
+    }
+
+    pub(crate) fn new(hub: Hub) -> Fixture {
+        Fixture {
+            operator: hub.operator(),
+            hub,
+        }
+    }
+
+    /// Starts a hub with an admin named `root`.
+    pub(crate) fn with_accounts(builder: Builder<'_>) -> Fixture {
+        let mut fixture = Fixture::start(builder);
+        fixture.run("account add root role=admin");
+        fixture
+    }
+
+    /// Runs a command as the operator, and returns the reply.
+    #[track_caller]
+    pub(crate) fn run(&mut self, command: &str) -> Value {
+        self.operator.call(command).json().clone()
+    }
+
+    #[track_caller]
+    pub(crate) fn publish(&mut self, channel: &str, text: &str, headers: Value) {
+        let command =
+            json!({"op": "publish", "channel": channel, "data": text, "headers": headers});
+        self.operator.call_json(command).ok();
+    }
+
+    /// Opens an alert with a request that has passed through the maximum number of routes.
+    #[track_caller]
+    pub(crate) fn open_looped_alert(&self, channel: &str, key: &str) {
+        let request = format!("POST /v1/alert?action=open&channel={channel}&key={key}&text=looped");
+        self.hub.http(&request, &["Hubbub-Hops: 3"], "").ok();
+    }
+
+    /// Creates an account with `options`, and returns a client that is logged in to it.
+    #[track_caller]
+    pub(crate) fn account(&mut self, name: &str, options: &str) -> Client {
+        self.run(&format!("account add {name} {options}"));
+        let token = self.token(name);
+        self.login(&token)
+    }
+
+    #[track_caller]
+    pub(crate) fn token(&mut self, arguments: &str) -> String {
+        text(&self.run(&format!("token create {arguments}"))["token"])
+    }
+
+    #[track_caller]
+    pub(crate) fn login(&self, credentials: &str) -> Client {
+        let mut client = self.hub.client(Encoding::Json);
+        client.call(&format!("login {credentials}")).ok();
+        client
+    }
+
+    #[track_caller]
+    pub(crate) fn subscriber(&self, arguments: &str) -> Client {
+        let mut client = self.hub.operator();
+        client.call(&format!("subscribe {arguments}")).ok();
+        client
+    }
+
+    /// Adds a route from `source` to `path` on the receiver.
+    #[track_caller]
+    pub(crate) fn webhook(&mut self, source: &str, path: &str, conditions: &str) -> Webhook {
+        let url = Receiver.url(path);
+        let reply = self.run(&format!("route add {source} {url} {conditions}"));
+        Webhook {
+            id: reply["route"]["id"].as_u64().unwrap(),
+            path: path.to_owned(),
+        }
+    }
+
+    pub(crate) fn respond(&self, webhook: &Webhook, response: Response) {
+        Receiver.respond(&webhook.path, response);
+    }
+
+    /// Waits for the next request of a route.
+    pub(crate) fn next(&self, webhook: &Webhook) -> Request {
+        Receiver.next(&webhook.path)
+    }
+
+    /// Waits until a route's queue is empty, and returns the [`summary`] of each request that has
+    /// not been taken yet. They are sorted, because a route may send concurrently.
+    pub(crate) fn sent(&mut self, webhook: &Webhook) -> Vec<String> {
+        self.wait_for_route(webhook.id, "waiting", 0);
+        let requests = Receiver.take(&webhook.path);
+        let mut summaries: Vec<_> = requests.iter().map(summary).collect();
+        summaries.sort();
+        summaries
+    }
+
+    /// Returns a route's row in the list of routes.
+    pub(crate) fn route(&mut self, id: u64) -> Option<Value> {
+        let reply = self.run("routes");
+        let routes = reply["routes"].as_array().unwrap();
+        routes.iter().find(|route| route["id"] == id).cloned()
+    }
+
+    /// Waits until a route's `field` equals `value`, and returns the route.
+    pub(crate) fn wait_for_route(
+        &mut self,
+        id: u64,
+        field: &str,
+        value: impl Into<Value>,
+    ) -> Value {
+        let value = value.into();
+        wait::until(&format!("{field}={value} in route {id}"), || {
+            self.route(id).filter(|route| route[field] == value)
+        })
+    }
+
+    /// Returns the latest occurrence of an alert with its deliveries, or null.
+    #[track_caller]
+    pub(crate) fn alert(&mut self, channel: &str, key: &str) -> Value {
+        self.run(&format!("alerts {channel} {key}"))["alerts"][0].clone()
+    }
+
+    /// Returns a channel's monitor, or null.
+    #[track_caller]
+    pub(crate) fn monitor(&mut self, channel: &str) -> Value {
+        self.run(&format!("heartbeats {channel}"))["heartbeats"][0].clone()
+    }
+}
+
+/// Returns the type and the text of a webhook's event, such as `alert.opened disk full`.
+pub(crate) fn summary(request: &Request) -> String {
+    let event = request.json();
+    format!("{} {}", text(&event["type"]), text(&event["data"]))
+}
+
+#[track_caller]
+pub(crate) fn text(value: &Value) -> String {
+    let text = value.as_str();
+    text.unwrap_or_else(|| panic!("not a string: {value}"))
+        .to_owned()
+}
+
+/// Returns a Web Push target with the example keys of RFC 8291.
+pub(crate) fn device(endpoint: &str) -> String {
+    format!(
+        "webpush:{endpoint}#auth=BTBZMqHH6r4Tts7J_aSIgg&p256dh=BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLex\
+         hqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4"
+    )
+}
+
+/// Returns the texts of a channel's latest messages, oldest first.
+pub(crate) fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
+    let history = client.call(&format!("history {channel}"));
+    let texts = history.json()["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|m| m["data"].as_str().unwrap().to_owned());
+    texts.collect()
+}

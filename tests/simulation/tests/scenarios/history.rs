@@ -1,0 +1,137 @@
+//! Retention, and the outcome of failed commits.
+
+use crate::fixture::{Fixture, NOTHING, history_texts};
+use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, SECOND, World, simulate, wait};
+use hubbub_tests::Encoding;
+use serde_json::json;
+
+simulate!(
+    durable_channels_of_non_admins_count_toward_disk_limit,
+    flood_of_public_channels_spares_private_channel_of_their_owner,
+    retry_after_a_failed_commit_stores_the_message_once,
+    messages_expire_with_time_but_not_with_a_wrong_clock,
+);
+
+fn durable_channels_of_non_admins_count_toward_disk_limit(world: &World) {
+    let args = ["--history-disk-bytes=100000", "--keep=ruled=forever"];
+    let mut f = Fixture::with_accounts(world.hub().args(args));
+    let mut bob = f.account("bob", "role=member");
+    let mut eve = f.account("eve", "role=member");
+    f.run("allow everyone feedback write");
+    f.hub
+        .client(Encoding::Json)
+        .call("create feedback keep=forever")
+        .ok();
+    bob.call("private create modest").ok();
+    for command in [
+        "create kept keep=forever",
+        "private create hidden",
+        "alert open alerted x",
+        "heartbeat add monitored",
+        "create ruled keep=forever",
+        "create lifted keep=forever",
+    ] {
+        eve.call(command).ok();
+    }
+    f.run("create lifted keep=forever");
+
+    let mut publish = |channel: &str, bytes| f.publish(channel, &"x".repeat(bytes), json!({}));
+    publish("modest", 30_000);
+    for channel in [
+        "ruled",
+        "lifted",
+        "feedback",
+        "kept",
+        "hidden",
+        "alerted",
+        "monitored",
+    ] {
+        publish(channel, 110_000);
+    }
+    // Each of these is smaller than Bob's channel.
+    for n in 0..6 {
+        eve.call(&format!("create small.{n} keep=forever")).ok();
+        publish(&format!("small.{n}"), 20_000);
+    }
+
+    wait::until("the eviction of the large messages", || {
+        let large = world.sql("SELECT channel FROM history WHERE length(message) > 100000");
+        (large.len() <= 2).then_some(())
+    });
+    let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
+    let remaining = wait::until("the eviction", || {
+        Some(world.sql(select)).filter(|channels| channels.len() <= 6)
+    });
+    assert_eq!(remaining[..3], ["lifted", "modest", "ruled"]);
+}
+
+fn flood_of_public_channels_spares_private_channel_of_their_owner(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub().args(["--history-disk-bytes=100000"]));
+    let mut bob = f.account("bob", "role=member");
+    let mut eve = f.account("eve", "role=member");
+    bob.call("private create diary").ok();
+    f.publish("diary", &"x".repeat(30_000), json!({}));
+
+    // Each of these is smaller than the private channel.
+    let flood = "x".repeat(20_000);
+    for n in 0..8 {
+        let owner = if n < 5 { &mut bob } else { &mut eve };
+        owner.call(&format!("create public.{n} keep=forever")).ok();
+        eve.call(&format!("publish public.{n} {flood}")).ok();
+    }
+
+    let select = "SELECT channel FROM history WHERE length(message) > 10000 ORDER BY channel";
+    let remaining = wait::until("the eviction", || {
+        Some(world.sql(select)).filter(|channels| channels.len() <= 4)
+    });
+    assert_eq!(remaining[0], "diary");
+}
+
+fn retry_after_a_failed_commit_stores_the_message_once(world: &World) {
+    let alpha = world.hub().start();
+    let beta = world.hub_named("beta").start();
+    let mut subscriber = alpha.operator();
+    subscriber.call("create log keep=1d").ok();
+    subscriber.call("subscribe log").ok();
+
+    let faults = [
+        DatabaseFault::Down,
+        DatabaseFault::RejectsCommits,
+        DatabaseFault::LosesConfirmations,
+        DatabaseFault::LosesCommits,
+    ];
+    for (seq, fault) in (1..).zip(faults) {
+        let mut publish =
+            json!({"op": "publish", "channel": "log", "data": seq, "once": format!("k{seq}")});
+        world.set_database_fault(Some(fault));
+        assert_eq!(
+            alpha.operator().call_json(publish.clone()).code(),
+            "storage"
+        );
+        world.set_database_fault(None);
+
+        publish["repeat"] = true.into();
+        assert_eq!(beta.operator().call_json(publish).json()["seq"], seq);
+        assert_eq!(subscriber.message().get("data"), seq);
+    }
+    world.advance(3 * SECOND);
+    subscriber.assert_no_events();
+}
+
+fn messages_expire_with_time_but_not_with_a_wrong_clock(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("create log keep=1d");
+    f.run("publish log entry");
+    world.jump_clock(1_000_000);
+    world.fast_forward(30 * MINUTE);
+    world.jump_clock(-1_000_000);
+    world.fast_forward(23 * HOUR);
+    assert_eq!(history_texts(&mut f.operator, "log"), ["entry"]);
+
+    world.fast_forward(2 * HOUR);
+    assert_eq!(history_texts(&mut f.operator, "log"), NOTHING);
+    assert_eq!(
+        world.sql("SELECT id FROM history WHERE channel = 'log'"),
+        NOTHING
+    );
+}

@@ -1,0 +1,8 @@
+//! Routes, alerts, silences and heartbeat monitors, as seen by a webhook receiver.
+
+mod alerts;
+mod changes;
+mod crashes;
+mod monitors;
+mod people;
+mod routes;

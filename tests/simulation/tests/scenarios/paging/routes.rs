@@ -1,0 +1,104 @@
+//! Retries of webhooks, and failures of their targets and of the database.
+
+use crate::fixture::{Fixture, NOTHING, summary, text};
+use hubbub_simulation::{DatabaseFault, MINUTE, Receiver, SECOND, World, simulate, wait};
+use hubbub_tests::environment::receiver::Response;
+
+simulate!(
+    temporary_failures_are_retried_with_the_same_id,
+    alert_stays_ahead_of_the_backlog_of_a_busy_target,
+    database_outage_stops_routes_but_not_live_delivery,
+    lease_of_a_hanging_send_is_renewed_until_it_times_out,
+);
+
+fn temporary_failures_are_retried_with_the_same_id(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("builds.>", "ci", "");
+    f.respond(&hook, Response::Status(500));
+    f.run("publish builds.main broken");
+    let first = f.next(&hook);
+    assert_eq!(first.json()["channel"], "builds.main");
+    assert!(first.headers["webhook-signature"].starts_with("v1,"));
+    let route = f.wait_for_route(hook.id, "state", "failing");
+    assert!(text(&route["last_error"]).contains("500"), "{route}");
+
+    f.respond(&hook, Response::RetryAfter(3_600));
+    world.fast_forward(MINUTE);
+    wait::until("the route to pause", || {
+        let error = text(&f.route(hook.id)?["last_error"]);
+        error.contains("503").then_some(())
+    });
+    let retries = Receiver.take(&hook.path);
+    assert!(!retries.is_empty() && retries.iter().all(|retry| retry.id() == first.id()));
+
+    // Retry-After pauses the whole route. The other route shows that the dispatcher has run.
+    let marker = f.webhook("builds.>", "marker", "");
+    f.respond(&hook, Response::OK);
+    f.run("publish builds.main fixed");
+    assert_eq!(f.sent(&marker), ["message fixed"]);
+    assert_eq!(f.route(hook.id).unwrap()["waiting"], 2);
+
+    f.run(&format!("route retry {}", hook.id));
+    assert_eq!(f.sent(&hook), ["message broken", "message fixed"]);
+    assert_eq!(f.route(hook.id).unwrap()["state"], "ok");
+
+    let tested = f.run(&format!("route test {}", hook.id));
+    assert_eq!(tested["results"][0]["accepted"], true);
+    assert_eq!(f.next(&hook).json()["type"], "test");
+}
+
+/// A claimed job returns to its queue if it has waited for a second.
+fn alert_stays_ahead_of_the_backlog_of_a_busy_target(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "");
+    f.run("publish ops warm-up");
+    f.sent(&hook);
+
+    f.respond(&hook, Response::Hold);
+    for number in 0..100 {
+        f.run(&format!("publish ops {number}"));
+    }
+    f.run("alert open ops urgent");
+    // Claiming and returning each increment the fencing token.
+    let returned = "SELECT 1 FROM job WHERE key LIKE 'alert-%' AND fence >= 2";
+    let is_behind = "SELECT 1 FROM job WHERE key LIKE 'alert-%' AND NOT is_leased AND due_ms > 0";
+    wait::until("the alert's job to be returned or sent", || {
+        let is_sent = Receiver
+            .take(&hook.path)
+            .iter()
+            .any(|request| summary(request) == "alert.opened urgent");
+        (is_sent || !world.sql(returned).is_empty()).then_some(())
+    });
+    assert_eq!(world.sql(is_behind), NOTHING);
+}
+
+fn database_outage_stops_routes_but_not_live_delivery(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "hook", "");
+    let mut subscriber = f.subscriber("ops");
+
+    world.set_database_fault(Some(DatabaseFault::Down));
+    assert_eq!(f.operator.call("publish ops live").code(), "storage");
+    assert_eq!(subscriber.message().get("data"), "live");
+    assert_eq!(f.operator.call("alert open ops fire").code(), "storage");
+    subscriber.assert_no_events();
+
+    world.set_database_fault(None);
+    f.run("alert open ops fire");
+    assert_eq!(summary(&f.next(&hook)), "alert.opened fire");
+}
+
+fn lease_of_a_hanging_send_is_renewed_until_it_times_out(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let _beta = world.hub_named("beta").start();
+    let hook = f.webhook("ops", "hook", "");
+    f.respond(&hook, Response::Hold);
+    f.run("publish ops slow");
+    let first = f.next(&hook);
+
+    f.respond(&hook, Response::OK);
+    world.advance(14 * SECOND);
+    assert!(Receiver.take(&hook.path).is_empty());
+    assert_eq!(f.next(&hook).id(), first.id());
+    assert_eq!(f.sent(&hook), NOTHING);
+}
