@@ -12,6 +12,7 @@ use hubbub_store::repository::{history, retention, search};
 use hubbub_store::{
     Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
 };
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -339,7 +340,7 @@ impl HistoryWriter {
     }
 
     /// Takes channels from `source` until they have [`MAX_MESSAGES`], and saves them in one
-    /// transaction. Returns the number of channels.
+    /// transaction. Returns the number of channels taken.
     pub(super) fn flush_batch(
         &mut self,
         source: &mut dyn Iterator<Item = Arc<Channel>>,
@@ -358,6 +359,14 @@ impl HistoryWriter {
             return Ok(0);
         }
 
+        // `source` can repeat a channel, whose messages must not be staged twice. Its last state
+        // includes the earlier ones.
+        let count = channels.len();
+        let mut seen = HashSet::new();
+        channels.reverse();
+        channels.retain(|(channel, _)| seen.insert(Arc::as_ptr(channel)));
+        channels.reverse();
+
         let result = self.write(&channels, may_stage);
         let history = &self.hub.channels.history;
         for (channel, unsaved) in &channels {
@@ -372,7 +381,7 @@ impl HistoryWriter {
                 Err(_) => history.mark_changed(channel),
             }
         }
-        result.map(|()| channels.len())
+        result.map(|()| count)
     }
 
     fn write(

@@ -6,6 +6,7 @@ use hubbub_tests::Encoding;
 use serde_json::json;
 
 simulate!(
+    channel_that_is_queued_twice_is_saved_once,
     durable_channels_of_non_admins_count_toward_disk_limit,
     flood_of_public_channels_spares_private_channel_of_their_owner,
     retry_after_a_failed_commit_stores_the_message_once,
@@ -133,5 +134,23 @@ fn messages_expire_with_time_but_not_with_a_wrong_clock(world: &World) {
     assert_eq!(
         world.sql("SELECT id FROM history WHERE channel = 'log'"),
         NOTHING
+    );
+}
+
+fn channel_that_is_queued_twice_is_saved_once(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("publish ops first");
+    world.advance(3 * SECOND);
+
+    // The failed flush queues the channel, and so does the next message.
+    world.set_database_fault(Some(DatabaseFault::Down));
+    f.run("publish ops second");
+    world.advance(SECOND / 2);
+    f.run("publish ops third");
+    world.set_database_fault(None);
+    f.hub.stop();
+    assert_eq!(
+        world.sql("SELECT messages FROM channel WHERE name = 'ops'"),
+        ["3"]
     );
 }
